@@ -193,6 +193,7 @@ async fn may_adopt<O: Kind>(client: &Client, owner: &O) -> Result<()> {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestClaimPods`.
     #[test]
     fn claims() {
         let meta = |uid: &str, owner: Option<&str>, deleted: bool| ObjectMeta {

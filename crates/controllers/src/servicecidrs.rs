@@ -236,6 +236,7 @@ mod tests {
         Arc::new(tree::from_value(object).unwrap())
     }
 
+    /// The subjects of upstream's `TestControllerSync` and `TestController_canDeleteCIDR`.
     #[test]
     fn plans() {
         let check = |all: &[Arc<ServiceCIDR>], addresses: &[&str], expect: &str| {

@@ -136,6 +136,7 @@ mod tests {
         check(content, "joshua", "my voice is my passcode", known);
     }
 
+    /// The subjects of upstream's `TestValidateSecretForSigning`.
     #[test]
     fn which_tokens_sign() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
@@ -153,6 +154,7 @@ mod tests {
         check("ABCDEF", &[], false);
     }
 
+    /// The subjects of upstream's `TestSimpleSign` and `TestRemoveSignature`.
     #[test]
     fn the_map() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();

@@ -124,6 +124,7 @@ mod tests {
     use api::ByteString;
     use tree::json;
 
+    /// The subjects of upstream's `TestRecognizers`.
     #[test]
     fn ways() {
         let client = ["digital signature", "client auth"];

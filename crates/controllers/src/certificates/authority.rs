@@ -297,6 +297,7 @@ mod tests {
         assert!(twice.to_string().ends_with("expected 1 certificate, found 2"));
     }
 
+    /// The subjects of upstream's `TestCertificateAuthority`.
     #[test]
     fn lives() {
         let (certificate, key) = AUTHORITIES[0];
@@ -325,6 +326,7 @@ mod tests {
         check(-300, 3600, Err("the signer has expired: NotAfter="));
     }
 
+    /// The subjects of upstream's `TestKeyUsagesFromStrings`.
     #[test]
     fn key_usages() {
         let (certificate, key) = AUTHORITIES[0];

@@ -101,6 +101,7 @@ mod tests {
     use api::ByteString;
     use tree::json;
 
+    /// The subjects of upstream's `TestCleanerWithApprovedExpiredCSR`.
     #[test]
     fn ends() {
         let hours = |expect: Option<i64>| expect.map(|hours| hours * 3600);

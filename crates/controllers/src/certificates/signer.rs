@@ -255,6 +255,7 @@ mod tests {
         request
     }
 
+    /// The subjects of upstream's `TestHandle`.
     #[test]
     fn plans() {
         let client = ["digital signature", "client auth"];
@@ -280,6 +281,7 @@ mod tests {
         check(&other, "leave");
     }
 
+    /// The subjects of upstream's `Test_signer_duration`.
     #[test]
     fn durations() {
         let year = Duration::from_secs(365 * 86_400);

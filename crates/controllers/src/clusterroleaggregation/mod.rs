@@ -86,6 +86,7 @@ impl Controller {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestSyncClusterRole`.
     #[test]
     fn rules_are_united() {
         let role = |name: &str, label: &str, resources: &[&str]| -> Arc<ClusterRole> {

@@ -98,6 +98,7 @@ mod tests {
         format!("2026-03-{text}Z").parse().unwrap()
     }
 
+    /// The subjects of upstream's `TestMostRecentScheduleTime`.
     #[test]
     fn last_due() {
         let check = |text: &str, since: &str, now: &str, expect: Option<(&str, bool)>| {
@@ -120,6 +121,7 @@ mod tests {
         assert_eq!(never, Err(Never));
     }
 
+    /// The subjects of upstream's `TestNextScheduleTimeDuration`.
     #[test]
     fn waits() {
         let check = |text: &str, zone: &str, since: &str, now: &str, expect: u128| {

@@ -34,6 +34,7 @@ impl Failures {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestDaemonKillFailedPodsBackoff`.
     #[test]
     fn pauses_double() {
         let mut failures = Failures::default();

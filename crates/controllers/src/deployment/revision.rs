@@ -145,6 +145,7 @@ mod tests {
         .unwrap()
     }
 
+    /// The subjects of upstream's `TestFindNewReplicaSet` and `TestFindOldReplicaSets`.
     #[test]
     fn the_new_set_is_known_by_its_template() {
         let sets = vec![set("c", "1", "1"), set("b", "2", "2"), set("a", "3", "x")];
@@ -153,6 +154,7 @@ mod tests {
         assert_eq!(max_revision(&old), 1);
     }
 
+    /// The subjects of upstream's `TestAnnotationUtils`.
     #[test]
     fn annotations_of_the_new_set() {
         let d = deployment(
@@ -178,6 +180,7 @@ mod tests {
         assert!(next.starts_with("1001,") && next.ends_with(",1400"));
     }
 
+    /// The subjects of upstream's `TestDeploymentController_cleanupDeployment`.
     #[test]
     fn only_empty_sets_beyond_the_limit_go() {
         let mut sets = vec![set("c", "1", "4"), set("b", "1", "2"), set("a", "1", "3"), set("d", "1", "1")];

@@ -233,6 +233,7 @@ mod tests {
             "lastUpdateTime": time, "lastTransitionTime": time}])
     }
 
+    /// The subjects of upstream's `TestSyncRolloutStatus`.
     #[test]
     fn conditions_in_a_rollout() {
         let check = |status: Value, new: &str, old: &str, second: i64, expect: &[&str]| {

@@ -120,6 +120,7 @@ mod tests {
         Arc::new(tree::from_value(claim).unwrap())
     }
 
+    /// The subjects of upstream's `TestController`.
     #[test]
     fn evictions() {
         let pod = |node: &str| -> Pod {

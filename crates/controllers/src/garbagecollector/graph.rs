@@ -411,6 +411,7 @@ mod tests {
         check(&[("a", Standing::Solid), ("b", Standing::Absent)], None);
     }
 
+    /// The subjects of upstream's `TestConflictingData`.
     #[test]
     fn references_into_other_namespaces() {
         let check = |owner: &str, dependent: &str, named: &str, expect: usize| {
@@ -459,6 +460,7 @@ mod tests {
         assert_eq!(text, expect, "{events:?}");
     }
 
+    /// The subjects of upstream's `TestProcessEvent`.
     #[test]
     fn what_events_lead_to() {
         check(&["+a", "+b:a"], &[]);

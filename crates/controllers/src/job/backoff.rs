@@ -100,6 +100,7 @@ mod tests {
         json!({"name": name, "state": state, "image": "", "imageID": "", "ready": false, "restartCount": 0})
     }
 
+    /// The subjects of upstream's `TestNewBackoffRecord`.
     #[test]
     fn records() {
         let check = |before: (i32, i64), succeeded: &[i64], failed: &[i64], expect: (i32, i64)| {
@@ -120,6 +121,7 @@ mod tests {
         check((2, 50), &[60, 62], &[61, 63, 65], (2, 65));
     }
 
+    /// The subjects of upstream's `TestGetRemainingBackoffTime`.
     #[test]
     fn waits() {
         let check = |count: i32, since: i64, expect: u64| {
@@ -145,6 +147,7 @@ mod tests {
         assert_eq!(failed(json!({(facts::FAILURES): "-7", (facts::IGNORED_FAILURES): "x"})), 10);
     }
 
+    /// The subjects of upstream's `TestGetFinishedTime`.
     #[test]
     fn ends() {
         let check =

@@ -145,6 +145,7 @@ mod tests {
         assert_eq!([4, 2, 3, 2, 9].into_iter().collect::<Indexes>().to_string(), "2-4,9");
     }
 
+    /// The subjects of upstream's `TestIntervalsHaveIndex`.
     #[test]
     fn membership() {
         let check = |text: &str, within: &[i32]| {
@@ -168,6 +169,7 @@ mod tests {
         check("0-2,5-9", "2-6", 3);
     }
 
+    /// The subjects of upstream's `TestFirstPendingIndexes`.
     #[test]
     fn gaps() {
         let check = |text: &str, count: usize, completions: i32, expect: &[i32]| {

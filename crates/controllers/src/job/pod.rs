@@ -132,6 +132,7 @@ mod tests {
         );
     }
 
+    /// The subjects of upstream's `TestPodGenerateNameWithIndex`.
     #[test]
     fn names() {
         let check = |job: &str, index: i32, expect: &str| assert_eq!(generate_name(job, index), expect);

@@ -108,6 +108,7 @@ mod tests {
             "onExitCodes": {"containerName": container, "operator": operator, "values": values}})
     }
 
+    /// The subjects of upstream's `TestMatchPodFailurePolicy`.
     #[test]
     fn exit_codes() {
         let failed = |text: &str| Verdict::FailJob(text.into());

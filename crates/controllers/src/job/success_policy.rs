@@ -27,6 +27,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
+    /// The subjects of upstream's `TestMatchSuccessPolicy`.
     #[test]
     fn rules() {
         let check = |rules: Value, succeeded: &str, expect: Option<usize>| {

@@ -77,6 +77,7 @@ mod tests {
         assert_eq!(names, expect, "{indexed:?} {number} {pods:?}");
     }
 
+    /// The subjects of upstream's `TestSortingActivePods`.
     #[test]
     fn order() {
         let pods =
@@ -89,6 +90,7 @@ mod tests {
         check(None, 9, &pods, &["a", "b", "c", "d", "e"]);
     }
 
+    /// The subjects of upstream's `TestAppendDuplicatedIndexPodsForRemoval`.
     #[test]
     fn indexes() {
         let twice = ["a 0 n Running 50", "b 0 n Pending 0", "c 1 n Running 50", "d 1 n Running 40"];

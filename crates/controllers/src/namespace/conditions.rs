@@ -111,6 +111,7 @@ fn problem(kind: &str, findings: &Findings) -> Option<(&'static str, String)> {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestUpdateConditions` and `TestProcessContentTotals`.
     #[test]
     fn conditions_follow_findings() {
         let time = |second| Time(jiff::Timestamp::from_second(second).unwrap());

@@ -150,6 +150,7 @@ impl Pool {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestAllocateOrOccupyCIDRSuccess` and `TestReleaseCIDRSuccess`.
     #[test]
     fn taking_and_releasing() {
         let mut pools = Pools::parse("10.244.0.0/22", [24, 64]).unwrap();

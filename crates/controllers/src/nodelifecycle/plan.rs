@@ -253,6 +253,7 @@ mod tests {
         assert_eq!(observe(None, &bare, None, at(100)).at, at(10));
     }
 
+    /// The subjects of upstream's `TestMonitorNodeHealthUpdateStatus`.
     #[test]
     fn silent_nodes_are_unknown() {
         let status = unknown(&node("True", 5, json!({})), &time(99)).unwrap();
@@ -275,6 +276,7 @@ mod tests {
         assert!(unknown(&again, &time(100)).is_none());
     }
 
+    /// The subjects of upstream's `TestTaintsNodeByCondition`.
     #[test]
     fn taints_follow_conditions() {
         let check = |node: &Node, execute: Execute, expect: Option<&[&str]>| {
@@ -330,6 +332,7 @@ mod tests {
         assert_eq!(zone(3, 3, 0.5), Zone::Partial);
     }
 
+    /// The subjects of upstream's `TestReconcileNodeLabels`.
     #[test]
     fn labels_of_nodes() {
         let node =

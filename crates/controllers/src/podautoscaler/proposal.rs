@@ -220,6 +220,7 @@ mod tests {
         Err(Failure { reason: "R", why: why.into(), error: format!("getting it: {why}") })
     }
 
+    /// The subjects of upstream's `TestScaleUpOneMetricInvalid` and `TestNoScaleDownOneMetricInvalid`.
     #[test]
     fn the_highest_wins() {
         let check = |outcomes: &[Result<Proposal, Failure>],
@@ -239,6 +240,7 @@ mod tests {
         check(&[failure("x"), failure("y")], None, all);
     }
 
+    /// The subjects of upstream's `TestConditionFailedGetMetrics`.
     #[test]
     fn words_for_failures() {
         let target = Target {

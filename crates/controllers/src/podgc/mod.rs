@@ -171,6 +171,7 @@ mod tests {
     use super::*;
     use tree::json;
 
+    /// The subjects of upstream's `TestGCTerminated`, `TestGCUnscheduledTerminating` and `TestGCOrphaned`.
     #[test]
     fn what_is_collected() {
         let pod = |name: &str, node: &str, phase: &str, age: i64, deleted: bool| -> Arc<Pod> {

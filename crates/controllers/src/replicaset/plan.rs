@@ -164,6 +164,7 @@ mod tests {
         )
     }
 
+    /// The subjects of upstream's `TestSortingActivePodsWithRanks`.
     #[test]
     fn deletion_order() {
         let check = |pods: &[&str], expect: &[&str]| {
@@ -191,6 +192,7 @@ mod tests {
         assert!(matches!(scale(&rs(1, 0), &two, &two, at(9)), Scale::Delete(pods) if pods.len() == 1));
     }
 
+    /// The subjects of upstream's `TestCalculateStatus`.
     #[test]
     fn statuses() {
         let pods = [pod("a n Running 5 0"), pod("b n Running 95 0"), pod("c n Pending 0 0")];

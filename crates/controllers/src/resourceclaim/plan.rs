@@ -128,6 +128,7 @@ mod tests {
         check(&"p".repeat(52), "gpu", &format!("{}-gpu-", "p".repeat(52)));
     }
 
+    /// The subjects of upstream's `TestSyncHandler`.
     #[test]
     fn releases() {
         // What is held, deleted, allocated, by how many reserved; how many remain; then allocated, reserved.

@@ -120,6 +120,7 @@ impl Controller {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestConfigMapCreation`.
     #[test]
     fn the_map() {
         let made = plan("n", "PEM", None).unwrap();

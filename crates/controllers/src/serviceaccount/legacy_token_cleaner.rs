@@ -178,6 +178,7 @@ mod tests {
     use super::*;
     use tree::Value;
 
+    /// The subjects of upstream's `TestLegacyServiceAccountTokenCleanUp`.
     #[test]
     fn plans() {
         let account = |secret: &str| -> ServiceAccount {

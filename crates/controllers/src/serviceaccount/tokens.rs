@@ -242,6 +242,7 @@ impl Controller {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestTokenCreation`.
     #[test]
     fn what_a_secret_lacks() {
         let account: ServiceAccount =

@@ -136,6 +136,7 @@ mod tests {
 
     use super::*;
 
+    /// The subjects of upstream's `TestGetParentNameAndOrdinal`.
     #[test]
     fn names() {
         let check = |pod: &str, expect| assert_eq!(parse(pod), expect, "{pod}");
@@ -148,6 +149,7 @@ mod tests {
         check("-1", Some(("", Some(1))));
     }
 
+    /// The subjects of upstream's `TestUpdateIdentity` and `TestUpdateStorage`.
     #[test]
     fn pods_are_corrected() {
         let set: StatefulSet = tree::from_value(json!({

@@ -194,6 +194,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
+    /// The subjects of upstream's `TestCreatePod` and `TestGetMinTolerationTime`.
     #[test]
     fn stays() {
         let check = |taints: Value, tolerations: Value, expect: Stay| {

@@ -108,6 +108,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
+    /// The subjects of upstream's `TestTimeLeft`.
     #[test]
     fn time_left() {
         let check = |ttl: Option<i32>, conditions: Value, deleted: bool, now: i64, expect: Option<u64>| {

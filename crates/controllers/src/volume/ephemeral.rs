@@ -122,6 +122,7 @@ mod tests {
     use super::*;
     use tree::json;
 
+    /// The subjects of upstream's `TestSyncHandler`.
     #[test]
     fn a_claim_for_a_pod() {
         let pod: Pod = tree::from_value(json!({

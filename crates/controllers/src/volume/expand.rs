@@ -99,6 +99,7 @@ impl Controller {
 mod tests {
     use super::*;
 
+    /// The subjects of upstream's `TestSyncHandler`.
     #[test]
     fn who_lets_it_grow() {
         let check = |spec: tree::Value, expect: (&str, Option<&str>)| {

@@ -76,6 +76,7 @@ mod tests {
     use super::*;
     use tree::json;
 
+    /// The subjects of upstream's `TestAnnealMigrationAnnotations` and `TestModifyDeletionFinalizers`.
     #[test]
     fn what_a_provisioner_wants() {
         let check =

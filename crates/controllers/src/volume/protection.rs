@@ -55,6 +55,7 @@ mod tests {
     use super::*;
     use tree::json;
 
+    /// The subjects of upstream's `TestIsDeletionCandidateSuccess` and `TestNeedToAddFinalizerSuccess`.
     #[test]
     fn guards() {
         for (finalizers, deleted, expect) in [

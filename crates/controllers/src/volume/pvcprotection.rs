@@ -103,6 +103,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
+    /// The subjects of upstream's `TestPVCProtectionController`.
     #[test]
     fn who_uses_a_claim() {
         let claim = json!({"metadata": {"name": "p-own", "namespace": "n", "ownerReferences": [

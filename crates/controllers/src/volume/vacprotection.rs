@@ -99,6 +99,7 @@ mod tests {
     use super::*;
     use tree::json;
 
+    /// The subjects of upstream's `TestVACProtectionController`.
     #[test]
     fn classes_of_a_claim() {
         let claim = json!({"spec": {"volumeAttributesClassName": "new"}, "status": {

@@ -90,6 +90,7 @@ fn slices_over_time() {
     step(&[], "+[] ~[0] -0");
 }
 
+/// The subjects of upstream's `TestSyncService`.
 #[test]
 fn the_content_of_a_slice() {
     let plan = plan(&service(json!({"clusterIP": "None"})), &[pod(1, false, 8080)], node, &[]);

@@ -21,6 +21,7 @@ fn at_zero(holds: bool) -> HorizontalPodAutoscalerStatus {
         .unwrap()
 }
 
+/// The subjects of upstream's `TestZeroReplicas`, `TestTooFewReplicas` and `TestTooManyReplicas`.
 #[test]
 fn ways() {
     let check = |min: i32, metric: &str, allowed: bool, was: bool, current: i32, expect: Way| {

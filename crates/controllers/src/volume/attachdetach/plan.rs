@@ -224,6 +224,7 @@ mod tests {
         assert_eq!(unique_name(&source), "kubernetes.io/csi/d^h");
     }
 
+    /// The subjects of upstream's `Test_ReportMultiAttachError`.
     #[test]
     fn who_has_it() {
         let check = |others: &[(&str, &str)], expect: &str| {

@@ -113,6 +113,7 @@ fn claims_without_a_volume_of_their_choice() {
     assert_eq!(text(&plan(&gold, &seen)), "nothing");
 }
 
+/// The subjects of upstream's `TestSync`.
 #[test]
 fn claims_with_a_volume() {
     let check = |claim: PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], expect: &str| {

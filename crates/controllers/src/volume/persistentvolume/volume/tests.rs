@@ -14,6 +14,7 @@ fn text(plan: &Plan) -> String {
     }
 }
 
+/// The subjects of upstream's `TestSync`.
 #[test]
 fn volumes() {
     let claim = |spec: Value| -> Option<PersistentVolumeClaim> {
@@ -57,6 +58,7 @@ fn what_is_left_of_a_binding() {
     check(json!({"a": "b"}), json!([{"claimRef": {"name": "c"}}, {"name": "v", "annotations": {"a": "b"}}]));
 }
 
+/// The subjects of upstream's `TestDeleteSync`.
 #[test]
 fn who_deletes() {
     let check = |spec: Value, by: &str, expect: Result<(), &str>| {
