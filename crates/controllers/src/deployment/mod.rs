@@ -1,9 +1,10 @@
 //! Rolls a Deployment's pods from one template to the next by sizing ReplicaSets.
 //!
-//! The numbers are worked out in `size`, conditions in `status`, revisions in `revision`; here is the order of
-//! things; `apply` carries it out.
+//! The numbers are worked out in `size`, conditions in `status`, revisions in `revision`; which way to go in
+//! `plan`; here is the order of things; `apply` carries it out.
 
 mod apply;
+mod plan;
 mod revision;
 mod rollback;
 mod size;
@@ -22,6 +23,7 @@ use crate::error::Doing;
 use crate::observed::Pod;
 use crate::written::Written;
 use crate::{Error, Result, owners, pods};
+use plan::Way;
 use size::{Step, size, wanted};
 
 pub(crate) fn start(context: &Context) {
@@ -152,27 +154,18 @@ impl Controller {
         }
         self.note_pause(&mut rollout).await?;
         self.note_revision(&mut rollout).await?;
-        let paused = spec.paused == Some(true);
-        let back_to = rollback::wanted(&rollout.d);
-        if let Some(revision) = back_to.filter(|_| !paused) {
-            return self.roll_back(rollout, revision).await;
-        }
-        // Several with pods (adopted ones, say) are scaled together only in a rolling update; else it goes on until
-        // there is one.
-        let can_scale = size::is_rolling(&rollout.d)
-            || size::active_or_latest(rollout.new.as_ref(), &rollout.old).is_some();
-        if paused || (can_scale && is_scaled(&rollout)) {
-            self.scale(&mut rollout).await?;
-            if paused && back_to.is_none() {
-                self.clean_up(&rollout).await?;
+        match plan::way(&spec, &rollout) {
+            Way::RollBack(revision) => self.roll_back(rollout, revision).await,
+            Way::Scale { clean_up } => {
+                self.scale(&mut rollout).await?;
+                if clean_up {
+                    self.clean_up(&rollout).await?;
+                }
+                self.write_status(rollout).await
             }
-            return self.write_status(rollout).await;
-        }
-        match spec.strategy.and_then(|strategy| strategy.type_).as_deref() {
-            Some("Recreate") => self.recreate(rollout).await,
-            Some("RollingUpdate") => self.roll(rollout).await,
-            other => {
-                let strategy = other.unwrap_or_default();
+            Way::Recreate => self.recreate(rollout).await,
+            Way::Roll => self.roll(rollout).await,
+            Way::Unknown(strategy) => {
                 Err(Error::NotYet(format!("unexpected deployment strategy type: {strategy}")))
             }
         }
@@ -180,21 +173,7 @@ impl Controller {
 
     /// A pause is noted so that the time of it does not count as lack of progress.
     async fn note_pause(&self, rollout: &mut Rollout) -> Result<()> {
-        if status::deadline(&rollout.d).is_none() {
-            return Ok(());
-        }
-        let paused = rollout.d.spec.as_ref().is_some_and(|spec| spec.paused == Some(true));
-        let reason =
-            status::find(rollout.d.status.as_ref(), status::PROGRESSING).and_then(|c| c.reason.clone());
-        let noted = reason.as_deref() == Some(status::PAUSED);
-        if reason.as_deref() == Some(status::TIMED_OUT) || paused == noted {
-            return Ok(());
-        }
-        let (reason, message) = if paused {
-            (status::PAUSED, "Deployment is paused")
-        } else {
-            (status::RESUMED, "Deployment is resumed")
-        };
+        let Some((reason, message)) = plan::pause_note(&rollout.d) else { return Ok(()) };
         self.progress(rollout, "Unknown", reason, message.into());
         self.write_rollout(rollout).await
     }
@@ -314,11 +293,4 @@ fn set_revision(d: &mut Deployment, revision: String) -> bool {
     }
     annotations.insert(revision::REVISION.into(), revision);
     true
-}
-
-/// Whether the Deployment's size is not the one that its active ReplicaSets were sized for.
-fn is_scaled(rollout: &Rollout) -> bool {
-    rollout.active().iter().any(|set| {
-        size::annotation(set, revision::DESIRED_REPLICAS).is_some_and(|size| size != wanted(&rollout.d))
-    })
 }

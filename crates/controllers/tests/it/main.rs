@@ -6,6 +6,7 @@ mod fake;
 mod garbage;
 mod jobs;
 mod policies;
+mod quotas;
 mod roles;
 mod scaling;
 mod tokens;

@@ -1,8 +1,8 @@
-//! StatefulSets and DaemonSets: rollouts, sizes, nodes that come, and controllers that start again in the middle.
+//! Workloads: rollouts, sizes, nodes that come, and controllers that start again in the middle.
 
 use tree::{Value, json};
 
-use crate::World;
+use crate::{World, deployment};
 
 /// Without the controllers that would miss the node's heartbeats.
 const CONTROLLERS: &[&str] = &["*", "-node-lifecycle-controller", "-node-ipam-controller"];
@@ -166,5 +166,50 @@ async fn a_daemon_set_follows_nodes_and_templates() {
     world.fake.edit("nodes", "", "b", |node| node["spec"]["taints"] = taint);
     world.settle().await;
     assert_eq!(on(&world), ["c", "node"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_deployment_scales_and_rolls_only_when_resumed() {
+    let world = World::quiet().await;
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    world.fake.edit("deployments", "n", "d", |d| {
+        d["spec"] = deployment(3, "two")["spec"].clone();
+        d["spec"]["paused"] = json!(true);
+    });
+    world.settle().await;
+    assert_eq!(world.condition("Progressing"), "Unknown DeploymentPaused");
+    assert_eq!(world.images(), ["one"; 3]);
+    assert_eq!(world.count("replicasets"), 1);
+
+    world.fake.edit("deployments", "n", "d", |d| d["spec"]["paused"] = json!(false));
+    world.settle().await;
+    assert_eq!(world.images(), ["two"; 3]);
+    assert_eq!(world.condition("Progressing"), "True NewReplicaSetAvailable");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deployment_whose_hash_is_taken_finds_another() {
+    // One cluster tells the name; in the next a stranger has it.
+    let world = World::quiet().await;
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    let taken = world.names("replicasets").remove(0);
+    world.stop().await;
+
+    let world = World::quiet().await;
+    let spec =
+        json!({"replicas": 0, "selector": {"matchLabels": {"app": "w"}}, "template": template("other")});
+    world
+        .fake
+        .put("replicasets", json!({"metadata": {"name": taken.as_str(), "namespace": "n"}, "spec": spec}));
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    assert_eq!(world.deployment()["status"]["collisionCount"], 1);
+    assert_eq!(world.count("replicasets"), 2);
+    assert_eq!(world.images(), ["one"; 2]);
+    assert!(world.fake.get("replicasets", "n", &taken).unwrap()["metadata"]["ownerReferences"].is_null());
     world.stop().await;
 }

@@ -1,0 +1,126 @@
+//! Which way a sync goes, and what is noted of a pause. Pure.
+
+use api::apps::v1::{Deployment, DeploymentSpec};
+
+use super::size::{self, wanted};
+use super::{Rollout, revision, rollback, status};
+
+/// What a sync does.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    /// To this revision.
+    RollBack(i64),
+    /// The rollout does not go on. With `clean_up`, history beyond the limit goes.
+    Scale {
+        clean_up: bool,
+    },
+    Recreate,
+    Roll,
+    /// There is no strategy of this name.
+    Unknown(String),
+}
+
+/// `spec` is the one with which the sync began.
+pub(super) fn way(spec: &DeploymentSpec, rollout: &Rollout) -> Way {
+    let back_to = rollback::wanted(&rollout.d);
+    if spec.paused == Some(true) {
+        // A rollback that waits needs the history.
+        return Way::Scale { clean_up: back_to.is_none() };
+    }
+    if let Some(revision) = back_to {
+        return Way::RollBack(revision);
+    }
+    // Several with pods (adopted ones, say) are scaled together only in a rolling update; else it goes on until
+    // there is one.
+    let can_scale =
+        size::is_rolling(&rollout.d) || size::active_or_latest(rollout.new.as_ref(), &rollout.old).is_some();
+    if can_scale && is_scaled(rollout) {
+        return Way::Scale { clean_up: false };
+    }
+    match spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) {
+        Some("Recreate") => Way::Recreate,
+        Some("RollingUpdate") => Way::Roll,
+        other => Way::Unknown(other.unwrap_or_default().to_owned()),
+    }
+}
+
+/// Whether the Deployment's size is not the one that its active ReplicaSets were sized for.
+fn is_scaled(rollout: &Rollout) -> bool {
+    rollout.active().iter().any(|set| {
+        size::annotation(set, revision::DESIRED_REPLICAS).is_some_and(|size| size != wanted(&rollout.d))
+    })
+}
+
+/// Reason and message for the condition Progressing, if a pause has begun or ended and it does not say so yet.
+pub(super) fn pause_note(d: &Deployment) -> Option<(&'static str, &'static str)> {
+    status::deadline(d)?;
+    let paused = d.spec.as_ref().is_some_and(|spec| spec.paused == Some(true));
+    let reason = status::find(d.status.as_ref(), status::PROGRESSING).and_then(|c| c.reason.as_deref());
+    let noted = reason == Some(status::PAUSED);
+    if reason == Some(status::TIMED_OUT) || paused == noted {
+        None
+    } else if paused {
+        Some((status::PAUSED, "Deployment is paused"))
+    } else {
+        Some((status::RESUMED, "Deployment is resumed"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::apps::v1::ReplicaSet;
+    use tree::json;
+
+    use super::status::{NEW_AVAILABLE, PAUSED, RESUMED, TIMED_OUT};
+    use super::*;
+
+    /// Of a size, and sized for a Deployment of another.
+    fn set((replicas, desired): (i32, &str)) -> ReplicaSet {
+        tree::from_value(json!({"metadata": {"annotations": {(revision::DESIRED_REPLICAS): desired}},
+            "spec": {"replicas": replicas, "selector": {}}}))
+        .unwrap()
+    }
+
+    #[test]
+    fn ways() {
+        let check = |strategy: &str, paused: bool, back_to: &str, old: &[(i32, &str)], expect: Way| {
+            let d = json!({"metadata": {"annotations": {"deprecated.deployment.rollback.to": back_to}},
+                "spec": {"replicas": 3, "paused": paused, "selector": {}, "template": {},
+                    "strategy": {"type": strategy}}});
+            let d = tree::from_value(d).unwrap();
+            let rollout = Rollout { d, new: None, old: old.iter().copied().map(set).collect() };
+            let got = way(rollout.d.spec.as_ref().unwrap(), &rollout);
+            assert_eq!(got, expect, "{strategy} {paused} {back_to:?} {old:?}");
+        };
+        check("RollingUpdate", false, "", &[], Way::Roll);
+        check("Recreate", false, "", &[(3, "3")], Way::Recreate);
+        check("Other", false, "", &[], Way::Unknown("Other".into()));
+        // A new size comes before the rollout; empty sets do not tell of one.
+        check("RollingUpdate", false, "", &[(1, "2"), (1, "2")], Way::Scale { clean_up: false });
+        check("RollingUpdate", false, "", &[(0, "2"), (3, "3")], Way::Roll);
+        check("Recreate", false, "", &[(2, "2")], Way::Scale { clean_up: false });
+        check("Recreate", false, "", &[(1, "2"), (1, "2")], Way::Recreate);
+        // A rollback comes before that, and a pause before everything.
+        check("RollingUpdate", false, "4", &[(2, "2")], Way::RollBack(4));
+        check("RollingUpdate", true, "4", &[(3, "3")], Way::Scale { clean_up: false });
+        check("RollingUpdate", true, "", &[(3, "3")], Way::Scale { clean_up: true });
+    }
+
+    #[test]
+    fn pauses() {
+        let check = |deadline: i32, paused: bool, reason: &str, expect: Option<&str>| {
+            let d = json!({"metadata": {},
+                "spec": {"progressDeadlineSeconds": deadline, "paused": paused, "selector": {}, "template": {}},
+                "status": {"conditions": [{"type": "Progressing", "status": "Unknown", "reason": reason}]}});
+            let d: Deployment = tree::from_value(d).unwrap();
+            assert_eq!(pause_note(&d).map(|note| note.0), expect, "{deadline} {paused} {reason}");
+        };
+        check(600, false, NEW_AVAILABLE, None);
+        check(600, true, NEW_AVAILABLE, Some(PAUSED));
+        check(600, true, PAUSED, None);
+        check(600, false, PAUSED, Some(RESUMED));
+        check(600, false, RESUMED, None);
+        check(600, true, TIMED_OUT, None);
+        check(i32::MAX, true, NEW_AVAILABLE, None);
+    }
+}

@@ -1,0 +1,32 @@
+//! ResourceQuotas follow what there is.
+
+use tree::json;
+
+use crate::World;
+
+#[tokio::test(start_paused = true)]
+async fn what_is_deleted_is_given_back() {
+    let fake = World::cluster();
+    for (name, cpu) in [("a", "100m"), ("b", "250m")] {
+        let meta = || json!({"name": name, "namespace": "n"});
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+        fake.put(
+            "pods",
+            json!({"metadata": meta(), "spec": {"nodeName": "node", "containers": [container]}}),
+        );
+        fake.put("configmaps", json!({"metadata": meta()}));
+    }
+    let hard = json!({"configmaps": "5", "pods": "5", "requests.cpu": "1"});
+    fake.put("resourcequotas", json!({"metadata": {"name": "q", "namespace": "n"}, "spec": {"hard": hard}}));
+    let world = World::over(fake, &["resourcequota-controller"]).await;
+    let used = || world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"].clone();
+    assert_eq!(used(), json!({"configmaps": "2", "pods": "2", "requests.cpu": "350m"}));
+
+    world.fake.delete("pods", "n", "b", json!({}));
+    world.settle().await;
+    assert_eq!(used(), json!({"configmaps": "2", "pods": "1", "requests.cpu": "100m"}));
+    world.fake.delete("configmaps", "n", "a", json!({}));
+    world.settle().await;
+    assert_eq!(used()["configmaps"], "1");
+    world.stop().await;
+}
