@@ -99,6 +99,18 @@ impl Scheduler {
         entropy: Arc<dyn Entropy>,
         informers: SharedInformers,
     ) -> Result<Scheduler, Error> {
+        Scheduler::build_with(config, client, clock, entropy, informers, config::arrange)
+    }
+
+    /// The same with profiles that the caller makes, which may have plugins of its own.
+    pub fn build_with(
+        config: Config,
+        client: Client,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+        informers: SharedInformers,
+        arrange: impl Fn(&config::Profile, &Handle) -> Result<Profile, Unbuildable>,
+    ) -> Result<Scheduler, Error> {
         if let Some(faults) = field::aggregate(&config.validate()) {
             return Err(Error::Invalid(faults));
         }
@@ -126,7 +138,7 @@ impl Scheduler {
         let profile = |(config, recorder): (&config::Profile, &Recorder)| {
             let handle = Handle { recorder: recorder.clone(), ..handle.clone() };
             let name = || config.name().to_owned();
-            config::arrange(config, &handle).map_err(|source| Error::Profile { name: name(), source })
+            arrange(config, &handle).map_err(|source| Error::Profile { name: name(), source })
         };
         let profiles: Result<Vec<Profile>, Error> = configs.iter().zip(&recorders).map(profile).collect();
         let profiles = Arc::new(Profiles::new(profiles?));

@@ -2,6 +2,7 @@
 
 mod api;
 mod devices;
+mod permit;
 mod recorded;
 
 use std::sync::Arc;

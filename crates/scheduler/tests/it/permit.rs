@@ -1,0 +1,126 @@
+//! Permit and PostBind, at which none of the default plugins takes part.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use client::SharedInformers;
+use scheduler::framework::{
+    ClusterEvent, CycleState, Enabled, Permit, Plugin, Point, Profile, Rejection, WaitingPods,
+};
+use scheduler::plugins::default_plugins;
+use scheduler::pod::PodInfo;
+use scheduler::{Config, Scheduler};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::api::Api;
+use crate::{Fixed, node, node_of, pass, pod};
+
+const NAME: &str = "Doorman";
+
+/// Answers by the name of the pod, and notes who was bound.
+#[derive(Default)]
+struct Doorman {
+    waiting: OnceLock<WaitingPods>,
+    bound: Mutex<Vec<String>>,
+}
+
+impl Plugin for Doorman {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn points(&self) -> &'static [Point] {
+        &[Point::Permit, Point::PostBind]
+    }
+
+    /// Nothing brings back a pod that it has refused.
+    fn events(&self) -> Vec<ClusterEvent> {
+        Vec::new()
+    }
+
+    fn permit(&self, _state: &CycleState, pod: &PodInfo, _node: &str) -> Result<Permit, Rejection> {
+        match pod.name() {
+            "welcome" => Ok(Permit::Allow),
+            "barred" => Err(Rejection::unschedulable(NAME, "not on the list")),
+            _ => Ok(Permit::Wait(Duration::from_secs(10))),
+        }
+    }
+
+    fn post_bind(&self, _state: &CycleState, pod: &PodInfo, node: &str) {
+        self.bound.lock().unwrap().push(format!("{} on {node}", pod.name()));
+    }
+}
+
+/// A second after a pod has come to a cluster with room for one.
+async fn arrived(name: &str) -> (Api, Arc<Doorman>, DropGuard) {
+    let api = Api::default();
+    api.put("nodes", node("one", "1"));
+    api.put("pods", pod(name, "1"));
+    let doorman = Arc::new(Doorman::default());
+    let informers = SharedInformers::new(api.client(), Arc::new(Fixed));
+    let built = Scheduler::build_with(
+        Config::default(),
+        api.client(),
+        Arc::new(Fixed),
+        Arc::new(Fixed),
+        informers,
+        |_, handle| {
+            doorman.waiting.get_or_init(|| handle.waiting.clone());
+            let mut plugins = default_plugins(handle).unwrap();
+            plugins.push(Enabled { plugin: doorman.clone(), weight: 0 });
+            Ok(Profile::new("default-scheduler", plugins))
+        },
+    );
+    let shutdown = CancellationToken::new();
+    tokio::spawn(built.unwrap().run(shutdown.clone()));
+    pass(1).await;
+    (api, doorman, shutdown.drop_guard())
+}
+
+/// The pod is told why it has no node, and the next one gets its place.
+async fn check_refused(api: &Api, doorman: &Doorman, name: &str, why: &str) {
+    let told = api.pod(name)["status"]["conditions"][0].clone();
+    assert_eq!(told["reason"], "Unschedulable");
+    assert!(told["message"].as_str().unwrap().contains(why), "{told}");
+    api.put("pods", pod("welcome", "1"));
+    pass(1).await;
+    assert_eq!(node_of(api, name), "");
+    assert_eq!(*doorman.bound.lock().unwrap(), ["welcome on one"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_holds_its_place_until_it_is_allowed() {
+    let (api, doorman, _shutdown) = arrived("p").await;
+    api.put("pods", pod("welcome", "1"));
+    pass(1).await;
+    assert_eq!(api.bindings(), 0);
+    let waiting = doorman.waiting.get().unwrap();
+    waiting.allow(waiting.list()[0].uid, NAME);
+    pass(1).await;
+    assert_eq!(node_of(&api, "p"), "one");
+    assert_eq!(*doorman.bound.lock().unwrap(), ["p on one"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_rejected_at_once() {
+    let (api, doorman, _shutdown) = arrived("barred").await;
+    check_refused(&api, &doorman, "barred", "not on the list").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_rejected_while_it_waits() {
+    let (api, doorman, _shutdown) = arrived("p").await;
+    let waiting = doorman.waiting.get().unwrap();
+    assert!(waiting.reject(waiting.list()[0].uid, Rejection::unschedulable(NAME, "closed")));
+    pass(1).await;
+    check_refused(&api, &doorman, "p", "closed").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_only_so_long() {
+    let (api, doorman, _shutdown) = arrived("p").await;
+    pass(8).await;
+    assert_eq!(doorman.waiting.get().unwrap().list().len(), 1);
+    pass(2).await;
+    check_refused(&api, &doorman, "p", "timeout after waiting 10s at plugin Doorman").await;
+}
