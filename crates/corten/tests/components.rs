@@ -707,6 +707,18 @@ fn five_programs() {
             assert!(text.contains(line), "{line} is not in {text}");
         }
     }
+
+    step("the scheduler says why a pod waits");
+    let overrides = r#"{"spec":{"nodeSelector":{"disk":"fast"}}}"#;
+    m.kubectl(&format!("run choosy --image={IMAGE} --overrides={overrides}")).unwrap();
+    m.until("get pod choosy -o jsonpath={.status.conditions[0].reason}", "Unschedulable");
+    let at = format!("https://127.0.0.1:{}/debug/explain-pod/default/choosy", ports[1]);
+    let (code, body) = page(&at, &["--cert", &m.path("admin.crt"), "--key", &m.path("admin.key")]);
+    assert_eq!(code, "200", "{body}");
+    assert!(body.contains(&format!("label the node disk=fast, on {NODE}")), "{body}");
+    assert_eq!(page(&at, &["-H", &monitor]).0, "403");
+    m.kubectl("delete pod choosy").unwrap();
+
     step("a proxy in front that says whom it speaks for");
     let at = format!("https://127.0.0.1:{}/metrics", ports[0]);
     let proxy = |name: &str, headers: &[&str]| {

@@ -1,3 +1,5 @@
+use etcd::proto::health::HealthCheckRequest;
+use etcd::proto::health::health_check_response::ServingStatus;
 use etcd::server::{Config, VERSION};
 use pb::alarm_request::AlarmAction;
 use tonic::Code;
@@ -94,4 +96,14 @@ async fn snapshots() {
         .into_inner();
     let read = etcd::bbolt::hash_kv(file, 0).expect("reads");
     assert_eq!((read.hash, read.hash_revision), (told.hash, told.hash_revision));
+}
+
+#[tokio::test]
+async fn grpc_health_is_of_the_whole_server() {
+    let mut served = Served::new(Config::default()).await;
+    let health = &mut served.client.health;
+    let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
+    let answer = health.check(of("")).await.expect("tells").into_inner();
+    assert_eq!(answer.status(), ServingStatus::Serving);
+    assert_eq!(fault(health.check(of("etcdserverpb.KV")).await), refused(Code::NotFound, "unknown service"));
 }

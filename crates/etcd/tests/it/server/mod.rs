@@ -16,6 +16,7 @@ use std::time::Duration;
 use etcd::Store;
 use etcd::disk::SimDisk;
 use etcd::proto::etcdserverpb as pb;
+use etcd::proto::health::health_client::HealthClient;
 use etcd::server::{Config, Server, Tokens, World};
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
@@ -81,6 +82,7 @@ pub struct Client {
     pub cluster: ClusterClient<Way>,
     pub maintenance: MaintenanceClient<Way>,
     pub auth: AuthClient<Way>,
+    pub health: HealthClient<Way>,
 }
 
 type Way = InterceptedService<Channel, Token>;
@@ -110,6 +112,7 @@ impl Client {
             cluster: ClusterClient::new(way()),
             maintenance: MaintenanceClient::new(way()),
             auth: AuthClient::new(way()),
+            health: HealthClient::new(way()),
         }
     }
 
