@@ -34,6 +34,8 @@ pub fn run(args: &[String]) -> Result<()> {
     ensure!(counts.exists(), "there is no {}: leave out --counted", counts.display());
     // The linker keeps what runs often together only if it may have sections of its own.
     let flags = format!("-Cprofile-use={} -Clink-arg=-Wl,-z,keep-text-section-prefix", counts.display());
+    // Else all but the hottest loops is made small instead of fast, and a request has no such loops.
+    let flags = format!("{flags} -Cllvm-args=-pgso-cold-code-only");
     let built = step("the program", || build("laid-out", host, &flags))?;
     let program = program();
     std::fs::copy(&built, &program).with_context(|| format!("writing {}", program.display()))?;
@@ -92,7 +94,7 @@ fn train(program: &Path) -> Result<()> {
         bed.load(&["fill"])?;
         SERVER.iter().try_for_each(|workload| work(workload).map(drop))?;
         // Each lays its own nodes.
-        ["rollout", "lost", "namespace"].iter().try_for_each(|workload| {
+        ["rollout", "lost", "lost", "lost", "namespace"].iter().try_for_each(|workload| {
             bed.renew()?;
             work(&[workload]).map(drop)
         })?;

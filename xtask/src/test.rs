@@ -47,10 +47,13 @@ pub fn run(args: &[String]) -> Result<()> {
     for (name, start) in
         [("three members", Stores::members as Start), ("Debian's etcd", Stores::debian as Start)]
     {
-        step(&format!("end-to-end tests over {name}"), || {
+        step(&format!("the API server's and the end-to-end tests over {name}"), || {
             let stores = start()?;
             let mut tests = command("cargo", &nextest);
-            tests.args(["--package", "corten", "--test", "e2e"]).args(&filters);
+            // Of the whole workspace, or what they depend on would be built again with other features.
+            tests
+                .args(["--workspace", "-E", "binary(e2e) or package(apiserver) and kind(test)"])
+                .args(&filters);
             execute(tests.env("CORTEN_TEST_ETCD_SERVERS", stores.urls()))
         })?;
     }

@@ -89,11 +89,14 @@ fn here(directory: &Path) -> (etcd::Store, JoinHandle<()>) {
     (store, writer)
 }
 
-/// The same tests over an etcd that runs already (`CORTEN_TEST_ETCD=http://127.0.0.1:2379`), in which each has a prefix
+/// The same tests over an etcd that runs already (`CORTEN_TEST_ETCD_SERVERS=http://127.0.0.1:2379`), in which each has a prefix
 /// of its own.
 #[allow(clippy::disallowed_methods, reason = "a test is its own binary and gives the mirror its thread")]
-fn elsewhere(endpoint: String, directory: &Path) -> (etcd::Store, JoinHandle<()>) {
-    let client = etcd::client::Config { endpoints: vec![endpoint], ..etcd::client::Config::default() };
+fn elsewhere(urls: &str, directory: &Path) -> (etcd::Store, JoinHandle<()>) {
+    let client = etcd::client::Config {
+        endpoints: urls.split(',').map(str::to_owned).collect(),
+        ..etcd::client::Config::default()
+    };
     let remote_prefix = directory.file_name().unwrap().to_string_lossy().into_owned();
     let config = etcd::mirror::Config { client, prefix: "/registry".into(), remote_prefix, memory: 64 << 20 };
     let (opened, store) = std::sync::mpsc::channel();
@@ -134,8 +137,8 @@ impl World {
     /// An empty server.
     pub fn with(config: Config) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let (store, writer) = match std::env::var("CORTEN_TEST_ETCD") {
-            Ok(endpoint) => elsewhere(endpoint, directory.path()),
+        let (store, writer) = match std::env::var("CORTEN_TEST_ETCD_SERVERS") {
+            Ok(urls) => elsewhere(&urls, directory.path()),
             Err(_) => here(directory.path()),
         };
         let clock = Arc::new(Hand(AtomicI64::new(1_700_000_000)));
@@ -146,7 +149,7 @@ impl World {
 
     /// The store is an etcd that runs already.
     pub fn is_elsewhere() -> bool {
-        std::env::var_os("CORTEN_TEST_ETCD").is_some()
+        std::env::var_os("CORTEN_TEST_ETCD_SERVERS").is_some()
     }
 
     /// Another server on the same store.

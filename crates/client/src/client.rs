@@ -6,6 +6,7 @@ use api::meta::v1::{DeleteOptions, ListMeta};
 use apimachinery::codec;
 use apimachinery::status::{Status, reason};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
@@ -373,7 +374,21 @@ impl Client {
     }
 
     /// A successful answer, after as many tries as the server asked for with `Retry-After`.
-    async fn answer(
+    ///
+    /// In a box, or each caller would have a copy of it, and its room.
+    #[inline(never)]
+    fn answer<'a>(
+        &'a self,
+        method: &'a Method,
+        uri: &'a str,
+        types: (&'static str, &'static str),
+        body: &'a Bytes,
+        unread: bool,
+    ) -> BoxFuture<'a, Result<Response<Body>>> {
+        Box::pin(self.ask(method, uri, types, body, unread))
+    }
+
+    async fn ask(
         &self,
         method: &Method,
         uri: &str,
@@ -447,9 +462,10 @@ pub(crate) fn one(gvr: &Gvr, namespace: &str, name: &str, subresource: &str) -> 
 /// A body with the escapes of Go's encoder: what an API server keeps byte for byte, such as a ControllerRevision's
 /// data, is then the same whoever wrote it.
 pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes> {
-    let text = serde_json::to_vec(value).map_err(Error::request)?;
+    let mut text = Vec::with_capacity(1024);
+    serde_json::to_writer(&mut text, value).map_err(Error::request)?;
     // The last begins U+2028 and U+2029.
-    if !text.iter().any(|byte| matches!(byte, b'<' | b'>' | b'&' | 0xe2)) {
+    if memchr::memchr3(b'<', b'>', b'&', &text).or_else(|| memchr::memchr(0xe2, &text)).is_none() {
         return Ok(text.into());
     }
     let mut escaped = Vec::with_capacity(text.len() + 64);

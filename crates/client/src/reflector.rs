@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 use apimachinery::managed_fields::without_managed_fields;
+use futures::future::BoxFuture;
 use serde_json::value::RawValue;
 
 use crate::watch::Frames;
@@ -52,7 +53,12 @@ pub(crate) struct Reflector {
 
 impl Reflector {
     /// Goes on for ever; drop it to end it.
-    pub(crate) async fn follow(&self, keeper: &dyn Keeper) {
+    #[inline(never)]
+    pub(crate) fn follow<'a>(&'a self, keeper: &'a dyn Keeper) -> BoxFuture<'a, ()> {
+        Box::pin(self.list_and_watch(keeper))
+    }
+
+    async fn list_and_watch(&self, keeper: &dyn Keeper) {
         let mut backoff = Backoff::reflector();
         // "0" lets the server answer from what it has at hand. After an error the newest state is asked for,
         // since a state as old as the one that was just found too old would not help.

@@ -76,7 +76,7 @@ impl<K: Object> Store<K> {
             return;
         }
         let mut index = Index { values: Arc::new(values), found: BTreeMap::new() };
-        core.objects.iter().for_each(|object| index.insert(&object.0));
+        core.objects.iter().for_each(|object| index.put(&object.0, None));
         core.indexes.insert(name, index);
     }
 
@@ -184,7 +184,8 @@ impl<K: Object> PartialOrd for Ordered<K> {
 
 impl<K: Object> Ord for Ordered<K> {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        let (one, other) = (self.place(), other.place());
+        if tree::same_name(one.0, other.0) { one.1.cmp(other.1) } else { one.0.cmp(other.0) }
     }
 }
 
@@ -206,8 +207,13 @@ struct Index<K> {
 }
 
 impl<K: Object> Index<K> {
-    fn insert(&mut self, object: &Arc<K>) {
-        for value in (self.values)(object) {
+    /// In the place of `old`, which is mostly found under the same values.
+    fn put(&mut self, object: &Arc<K>, old: Option<&Arc<K>>) {
+        let values = (self.values)(object);
+        if let Some(old) = old.filter(|old| (self.values)(old) != values) {
+            self.remove(old);
+        }
+        for value in values {
             self.found.entry(value).or_default().replace(Ordered(object.clone()));
         }
     }
@@ -228,10 +234,7 @@ impl<K: Object> Core<K> {
     fn put(&mut self, object: Arc<K>) -> Option<Arc<K>> {
         let old = self.objects.replace(Ordered(object.clone())).map(|old| old.0);
         for index in self.indexes.values_mut() {
-            if let Some(old) = &old {
-                index.remove(old);
-            }
-            index.insert(&object);
+            index.put(&object, old.as_ref());
         }
         old
     }

@@ -122,7 +122,7 @@ impl Lines {
 
     fn take(&mut self) -> Option<Bytes> {
         loop {
-            let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') else {
+            let Some(at) = memchr::memchr(b'\n', &self.buffer[self.searched..]) else {
                 self.searched = self.buffer.len();
                 return None;
             };
@@ -181,8 +181,8 @@ impl<'a> WatchEvent<&'a str> {
 /// Type and object of a frame as API servers write it, without reading the object.
 fn usual(frame: &str) -> Option<(&str, &str)> {
     let rest = frame.trim_ascii_end().strip_prefix("{\"type\":\"")?;
-    let (kind, rest) = rest.split_once("\",\"object\":")?;
-    Some((kind, rest.strip_suffix('}')?))
+    let (kind, rest) = rest.split_once('"')?;
+    Some((kind, rest.strip_prefix(",\"object\":")?.strip_suffix('}')?))
 }
 
 #[cfg(test)]

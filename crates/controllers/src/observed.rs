@@ -7,13 +7,14 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 use api::Read as _;
 use api::core::v1::{ContainerState, PodIP, PodResourceClaimStatus, PodSpec, ResourceRequirements};
 use api::meta::v1::{ObjectMeta, Time};
+use apimachinery::codec::json::skim;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 /// What the volume with a pod's token is called, before its random part.
 const TOKEN: &str = "\"kube-api-access-";
-/// So long is the random part.
-const RANDOM: usize = 5;
+/// What takes the place of the random part.
+const RANDOM: &str = "00000";
 
 /// A pod that was read, and is not to be written: those that are made are [`api::core::v1::Pod`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -214,21 +215,29 @@ impl TryFrom<Read> for Pod {
 
 /// A specification's text: its node, and the rest as it is for all pods that were made alike.
 fn split(text: &str) -> serde_json::Result<(Box<str>, String)> {
-    let mut fields: BTreeMap<&str, &RawValue> = serde_json::from_str(text)?;
-    let node = fields.remove("nodeName").map(|node| serde_json::from_str::<Option<Box<str>>>(node.get()));
-    let mut rest = String::with_capacity(text.len());
-    let mut before = '{';
-    for (name, value) in fields {
-        rest.push(before);
-        rest.extend(["\"", name, "\":", value.get()]);
-        before = ',';
-    }
-    rest.push_str(if before == '{' { "{}" } else { "}" });
-    let own = rest.find(TOKEN).and_then(|at| rest.get(at..at + TOKEN.len() + RANDOM)).map(str::to_owned);
-    if let Some(own) = own {
-        rest = rest.replace(&own, &format!("{TOKEN}{}", "0".repeat(RANDOM)));
-    }
-    Ok((node.transpose()?.flatten().unwrap_or_default(), rest))
+    let json = text.as_bytes();
+    let place = skim::member(json, 0, "nodeName").and_then(|start| Some((start, skim::skip(json, start)?)));
+    let (node, mut rest) = match place {
+        None => (None, text.to_owned()),
+        Some((start, end)) => {
+            // Without the member's name, and without one of its commas.
+            let before = text[..start].trim_end().trim_end_matches(':').trim_end();
+            let (before, after) =
+                (before.strip_suffix("\"nodeName\"").unwrap_or(before).trim_end(), text[end..].trim_start());
+            let rest = match before.strip_suffix(',') {
+                Some(before) => [before, after],
+                None => [before, after.trim_start_matches(',')],
+            };
+            (serde_json::from_str::<Option<Box<str>>>(&text[start..end])?, rest.concat())
+        }
+    };
+    let random = |at: usize| at + TOKEN.len()..at + TOKEN.len() + RANDOM.len();
+    let mut names: Vec<_> = memchr::memmem::find_iter(rest.as_bytes(), TOKEN).map(random).collect();
+    let is_random = |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let own = names.first().and_then(|first| rest.get(first.clone())).filter(is_random);
+    names.retain(|name| own.is_some() && rest.get(name.clone()) == own);
+    names.into_iter().for_each(|name| rest.replace_range(name, RANDOM));
+    Ok((node.unwrap_or_default(), rest))
 }
 
 /// What is in use, by its text.
@@ -312,6 +321,9 @@ mod tests {
         check(spec("n1", "abcde", "i"), spec("n1", "abcde", "j"), false);
         check(json!({"containers": []}), json!({"containers": [], "nodeName": null}), true);
         check(json!({"containers": []}), json!({"containers": [], "hostname": "h"}), false);
+        check(json!({"priority": 1}), json!({"nodeName": "n", "priority": 1}), true);
+        // A name that only begins as a token's does.
+        check(spec("n1", "a", "i"), spec("n1", "b", "i"), false);
         let read = pod(&spec("n1", "abcde", "i"));
         assert_eq!(&*read.node_name, "n1");
         let spec = read.spec.unwrap();

@@ -713,7 +713,13 @@ fn five_programs() {
     m.kubectl(&format!("run choosy --image={IMAGE} --overrides={overrides}")).unwrap();
     m.until("get pod choosy -o jsonpath={.status.conditions[0].reason}", "Unschedulable");
     let at = format!("https://127.0.0.1:{}/debug/explain-pod/default/choosy", ports[1]);
-    let (code, body) = page(&at, &["--cert", &m.path("admin.crt"), "--key", &m.path("admin.key")]);
+    m.kubectl("create serviceaccount operator").unwrap();
+    m.kubectl(
+        "create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator",
+    )
+    .unwrap();
+    let operator = format!("Authorization: Bearer {}", m.kubectl("create token operator").unwrap().trim());
+    let (code, body) = page(&at, &["-H", &operator]);
     assert_eq!(code, "200", "{body}");
     assert!(body.contains(&format!("label the node disk=fast, on {NODE}")), "{body}");
     assert_eq!(page(&at, &["-H", &monitor]).0, "403");

@@ -162,8 +162,10 @@ fn conclude(report: &Report) -> ExitCode {
 mod tests {
     use super::run::run;
 
-    fn check(seeds: std::ops::Range<u64>) {
-        for seed in seeds {
+    /// Every other seed, for a minute.
+    fn check(first: u64) {
+        let began = std::time::Instant::now();
+        for seed in (first..).step_by(2).take_while(|_| began.elapsed().as_secs() < 60) {
             let report = run(seed);
             assert_eq!(report.violation, None, "seed {seed}");
             assert!(report.deeds > 20, "seed {seed} did nothing");
@@ -173,12 +175,12 @@ mod tests {
     // Two, so that they run side by side.
     #[test]
     fn rules_hold_0() {
-        check(0..60);
+        check(0);
     }
 
     #[test]
     fn rules_hold_1() {
-        check(60..120);
+        check(1);
     }
 
     #[test]

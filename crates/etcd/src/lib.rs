@@ -11,7 +11,7 @@
 //! is durable. A transaction compares against the sequenced, not yet visible, state. After a crash no revision
 //! that anybody saw is issued again. A failed sync is never tried again as if it could still succeed.
 //!
-//! It knows no Kubernetes: keys and values are bytes. It has one member and speaks no wire protocol. It reads
+//! It knows no Kubernetes: keys and values are bytes. [`raft`] replicates it and [`server`] serves it. It reads
 //! no clock and makes no threads or randomness: all are given in.
 
 mod backup;

@@ -53,10 +53,7 @@ impl Queue {
                 return Err(Error::TooManyRequests);
             }
             state.proposals.push_back(Proposal { request, reply });
-            if std::mem::take(&mut state.waiting) {
-                self.arrived.notify_one();
-                self.notify.notify_one();
-            }
+            self.ring(state);
         }
         answer.await.unwrap_or(Err(Error::Stopped))
     }
@@ -86,7 +83,13 @@ impl Queue {
     pub(crate) fn wake(&self) {
         let mut state = self.lock();
         state.woken = true;
+        self.ring(state);
+    }
+
+    fn ring(&self, mut state: std::sync::MutexGuard<'_, State>) {
         if std::mem::take(&mut state.waiting) {
+            // First, or the writer wakes only to wait for the lock.
+            drop(state);
             self.arrived.notify_one();
             self.notify.notify_one();
         }

@@ -3,7 +3,7 @@
 //!
 //! A snapshot is written from a view, which nothing changes any more, a block at a time between batches. It
 //! also says where each revision that can still be read lies in the log. The format is the log's: records of
-//! the kinds below, one after the other.
+//! the kinds below, one after the other. What the file has behind the last one means nothing.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::kv::KeyValue;
 use crate::log::codec::{Reader, put_bytes, put_kv, put_number};
 use crate::log::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
 use crate::log::replicated::Standing;
-use crate::log::{Position, segments::Positions};
+use crate::log::{Position, Spares, segments::Positions};
 use crate::mvcc::history::History;
 use crate::mvcc::{Effect, Older, View};
 
@@ -376,9 +376,14 @@ pub(crate) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(crate) fn begin(disk: &dyn Disk, content: Content, cluster_id: u64) -> io::Result<SnapshotWriter> {
+    pub(crate) fn begin(
+        disk: &dyn Disk,
+        spares: &Spares,
+        content: Content,
+        cluster_id: u64,
+    ) -> io::Result<SnapshotWriter> {
         let end = content.end;
-        let file = disk.create(TEMPORARY)?;
+        let file = spares.take(disk, TEMPORARY)?;
         let (header, encoder) = Encoder::new(content, cluster_id);
         file.write_at(0, &header.write())?;
         Ok(SnapshotWriter { file, offset: FILE_HEADER as u64, encoder, buffer: Vec::new(), end })

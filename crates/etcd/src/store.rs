@@ -41,6 +41,8 @@ pub struct Config {
     /// A snapshot is written when the log after the last one has so many bytes (or as many as that snapshot,
     /// if it is larger).
     pub snapshot_bytes: u64,
+    /// So many files that are no longer needed, of a segment's size at most, are kept to be written over.
+    pub spare_files: usize,
     /// Recent events are kept in memory up to so many bytes, for watchers.
     pub window_bytes: usize,
     /// Operations in one branch of a transaction; etcd's `--max-txn-ops`.
@@ -59,6 +61,7 @@ impl Default for Config {
             cluster_id: 0,
             segment_bytes: 16 << 20,
             snapshot_bytes: 32 << 20,
+            spare_files: 10,
             window_bytes: 4 << 20,
             max_txn_ops: 128,
             max_txn_bytes: 3 << 19,
@@ -346,13 +349,18 @@ impl Store {
         Ok(now)
     }
 
-    /// Writes a snapshot now, so that the log before it can go. Nobody waits for that but the caller.
+    /// Writes a snapshot now, and removes the log before it and the spare files. Nobody waits for that but the caller.
     pub async fn defragment(&self) -> Result<(), Error> {
         let before = self.shared.tidied.borrow().snapshots;
         self.shared.snapshot_wanted.store(true, Ordering::Release);
         // Changes nothing, and wakes the writer.
         self.change_settings(SettingsChange::default()).await?;
         self.tidied(|tidied| tidied.snapshots > before).await
+    }
+
+    /// Returns once a reader of an older revision has found the log damaged, and says where.
+    pub async fn damage(&self) -> String {
+        self.shared.segments.damage().await
     }
 
     async fn tidied(&self, enough: impl FnMut(&Tidied) -> bool) -> Result<(), Error> {
@@ -477,6 +485,18 @@ impl Store {
             Reply::Members(added) => Ok(added),
             other => unreachable!("a change of members was answered with {other:?}"),
         }
+    }
+
+    /// Puts a new member with the same peer URLs in the place of one that has lost its data, in one change; gives its id.
+    /// The old id must not go on: it has promised votes and entries that it no longer knows of.
+    ///
+    /// # Errors
+    /// Those of removing and of adding a member.
+    pub async fn member_replace(&self, id: u64) -> Result<u64, Error> {
+        let found = self.members().into_iter().find(|member| member.id == id);
+        let Member { peer_urls, is_learner, .. } = found.ok_or(Error::MemberNotFound)?;
+        let changes = vec![MemberChange::Remove(id), MemberChange::Add { peer_urls, is_learner }];
+        self.change_members(changes).await?.pop().ok_or(Error::MemberNotFound)
     }
 
     /// Lets another member lead. Returns when it does.

@@ -1,5 +1,5 @@
 //! What the writer does between batches, a small piece at a time: trimming what was compacted, writing
-//! snapshots, removing log segments that nothing needs any more.
+//! snapshots, retiring log segments that nothing needs any more.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -31,6 +31,16 @@ pub(crate) struct Point {
 /// After a snapshot or a trimming that failed, the next try is so much later.
 const RETRY: Duration = Duration::from_secs(60);
 
+/// A file that is longer than a segment loses so many bytes in one step.
+const SHRINK: u64 = 4 << 20;
+
+enum Useless {
+    Closed(String),
+    /// Somebody may still read it: it must stay as it is.
+    Open(String),
+    Spares,
+}
+
 pub(crate) struct Upkeep {
     disk: Arc<dyn Disk>,
     cluster_id: u64,
@@ -46,7 +56,9 @@ pub(crate) struct Upkeep {
     last_snapshot: Option<u64>,
     snapshot: Option<(SnapshotWriter, u64)>,
     /// Files that the last snapshot has made useless.
-    useless: VecDeque<String>,
+    useless: VecDeque<Useless>,
+    /// The snapshot was asked for, by somebody who wants room back: spare files go, too.
+    frees: bool,
     /// The last key trimmed; `None` when there is nothing to trim.
     trim: Option<Option<Bytes>>,
     retry: Duration,
@@ -65,6 +77,7 @@ impl Upkeep {
             last_snapshot: recovered.snapshot,
             snapshot: None,
             useless: VecDeque::new(),
+            frees: false,
             // A compaction may have been cut short by a crash.
             trim: Some(None),
             retry: Duration::ZERO,
@@ -126,13 +139,14 @@ impl Upkeep {
         if now < self.retry {
             return false;
         }
-        if let Some(name) = self.useless.pop_front() {
-            self.remove(&name, shared);
+        if let Some(useless) = self.useless.pop_front() {
+            self.retire(useless, shared, log);
         } else if let Some((snapshot, keep)) = self.snapshot.take() {
-            self.snapshot_step(shared, snapshot, keep, now);
+            self.snapshot_step(shared, snapshot, keep, log, now);
         } else if let Some(from) = self.trim.take() {
             self.trim_step(shared, core, from, now);
-        } else if shared.snapshot_wanted.swap(false, Ordering::AcqRel) || self.wants_snapshot(shared, log) {
+        } else if shared.snapshot_wanted.load(Ordering::Acquire) || self.wants_snapshot(shared, log) {
+            self.frees |= shared.snapshot_wanted.swap(false, Ordering::AcqRel);
             self.begin_snapshot(shared, core, point(), log, now);
         }
         self.is_writing() || self.trim.is_some()
@@ -178,19 +192,26 @@ impl Upkeep {
         let content = Content { view: core.head.clone(), positions, end, raft };
         self.replay = 0;
         self.end = Some(log.end().position);
-        match SnapshotWriter::begin(&*self.disk, content, self.cluster_id) {
+        match SnapshotWriter::begin(&*self.disk, &log.spares, content, self.cluster_id) {
             Ok(snapshot) => self.snapshot = Some((snapshot, keep)),
-            Err(error) => self.snapshot_failed(&error, now),
+            Err(error) => self.snapshot_failed(&error, log, now),
         }
     }
 
-    fn snapshot_step(&mut self, shared: &Shared, mut snapshot: SnapshotWriter, keep: u64, now: Duration) {
+    fn snapshot_step(
+        &mut self,
+        shared: &Shared,
+        mut snapshot: SnapshotWriter,
+        keep: u64,
+        log: &Log,
+        now: Duration,
+    ) {
         match snapshot.step(&*self.disk) {
             Ok(false) => self.snapshot = Some((snapshot, keep)),
             Ok(true) => self.finished(&snapshot, keep, shared),
             Err(error) => {
                 snapshot.abandon(&*self.disk);
-                self.snapshot_failed(&error, now);
+                self.snapshot_failed(&error, log, now);
             }
         }
     }
@@ -200,26 +221,42 @@ impl Upkeep {
         self.last_size = snapshot.size();
         self.from_segment = snapshot.end.position.segment();
         let old = self.last_snapshot.replace(snapshot.end.next_seq);
-        let old = old.filter(|old| *old != snapshot.end.next_seq).map(snapshot_name);
-        let segments = shared.segments.drop_before(keep).into_iter().map(segment_name);
+        let old = old.filter(|old| *old != snapshot.end.next_seq).map(snapshot_name).map(Useless::Closed);
+        let segments = shared.segments.drop_before(keep).into_iter().map(|segment| {
+            let name = segment_name(segment.number);
+            if Arc::into_inner(segment).is_some() { Useless::Closed(name) } else { Useless::Open(name) }
+        });
         self.useless.extend(old.into_iter().chain(segments));
+        self.useless.extend(std::mem::take(&mut self.frees).then_some(Useless::Spares));
         if self.useless.is_empty() {
             shared.tidied.send_modify(|tidied| tidied.snapshots += 1);
         }
     }
 
-    /// One file at a time: many take the file system longer than anybody should wait for a commit.
-    fn remove(&mut self, name: &str, shared: &Shared) {
-        if let Err(error) = self.disk.remove(name) {
+    /// A little at a time: more takes the file system longer than anybody should wait for a commit.
+    fn retire(&mut self, useless: Useless, shared: &Shared, log: &Log) {
+        let (disk, most) = (&*self.disk, shared.config.segment_bytes);
+        let done = match &useless {
+            Useless::Open(name) => disk.remove(name).map(|()| true),
+            Useless::Closed(name) => disk.open(name).and_then(|file| match file.size()? {
+                size if size > most => file.truncate(size.saturating_sub(SHRINK).max(most)).map(|()| false),
+                _ => log.spares.keep(disk, name).map(|()| true),
+            }),
+            Useless::Spares => Ok(!log.spares.remove_one(disk)),
+        };
+        match done {
+            Ok(true) => {}
+            Ok(false) => self.useless.push_front(useless),
             // The next start removes it.
-            tracing::warn!(%error, name, "removing a file that the store no longer needs");
+            Err(error) => tracing::warn!(%error, "removing a file that the store no longer needs"),
         }
         if self.useless.is_empty() {
             shared.tidied.send_modify(|tidied| tidied.snapshots += 1);
         }
     }
 
-    fn snapshot_failed(&mut self, error: &std::io::Error, now: Duration) {
+    fn snapshot_failed(&mut self, error: &std::io::Error, log: &Log, now: Duration) {
+        log.spares.remove_all(&*self.disk);
         tracing::error!(%error, "writing a snapshot of the store");
         self.replay = self.snapshot_bytes.max(self.last_size);
         self.retry = now.saturating_add(RETRY);

@@ -66,7 +66,7 @@ impl Writer {
             return Err(OpenError::Replicated);
         }
         let upkeep = Upkeep::new(Arc::clone(&disk), &config, &recovered);
-        let log = Log::after(&recovered, disk, config.segment_bytes)?;
+        let log = Log::after(&recovered, disk, &config)?;
         let shared = Arc::new(Shared::new(&recovered, config, None));
         let view = recovered.view;
         let store = Store::from_shared(Arc::clone(&shared));

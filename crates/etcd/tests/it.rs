@@ -13,6 +13,7 @@ mod it {
     mod model;
     mod random;
     mod server;
+    mod spares;
     mod v2;
     mod watch;
     mod world;

@@ -89,7 +89,7 @@ impl Meter<'_> {
         Ok(Meter { pids, used: used(pids)?, begin: Instant::now() })
     }
 
-    fn stop(self, operations: usize) -> Result<Value> {
+    fn stop(&self, operations: usize) -> Result<Value> {
         let (seconds, now) = (self.begin.elapsed().as_secs_f64(), used(self.pids)?);
         let processor = now.saturating_sub(self.used).as_secs_f64();
         Ok(json!({
@@ -224,7 +224,11 @@ pub async fn lost(target: &Target, pids: &[u32], nodes: usize, pods: usize) -> R
     let taint = json!({"spec": {"taints": [{"key": "example.org/lost", "effect": "NoExecute"}]}});
     target.connect().await?.exchange(merge("/api/v1/nodes/lost-0".into(), &taint)).await?;
     bound.wait(pods).await?;
-    meter.stop(pods)
+    let mut result = meter.stop(pods)?;
+    // Events are written one after the other, and the last ones only now.
+    rest(pids).await?;
+    result["processorSecondsUntilRest"] = meter.stop(pods)?["processorSeconds"].take();
+    Ok(result)
 }
 
 /// A namespace with `objects` ConfigMaps and Secrets, from its deletion until it is gone.

@@ -205,3 +205,21 @@ impl fmt::Debug for Value {
         fmt::Display::fmt(self, f)
     }
 }
+
+/// `one == other` for names: most are so short that calling `memcmp` takes longer than comparing them.
+#[inline]
+pub fn same_name(one: &str, other: &str) -> bool {
+    #[inline]
+    fn ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+        one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
+    }
+    let (one, other) = (one.as_bytes(), other.as_bytes());
+    one.len() == other.len()
+        && match one.len() {
+            2..4 => ends::<2>(one, other),
+            4..8 => ends::<4>(one, other),
+            8..16 => ends::<8>(one, other),
+            16..=32 => ends::<16>(one, other),
+            _ => one == other,
+        }
+}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ecow::EcoVec;
 
-use crate::{Text, Value};
+use crate::{Text, Value, same_name};
 
 /// The fields of a JSON object, sorted by name, each name once.
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl Map {
 
     fn find(&self, name: &str) -> Option<&Value> {
         match &self.0 {
-            Few(fields) => fields.iter().find(|(key, _)| key == name).map(|(_, value)| value),
+            Few(fields) => fields.iter().find(|(key, _)| same_name(key, name)).map(|(_, value)| value),
             Many(fields) => fields.get(name),
         }
     }
@@ -65,7 +65,7 @@ impl Map {
         let name = name.as_ref();
         match &mut self.0 {
             Few(fields) => {
-                let at = fields.iter().position(|(key, _)| key == name)?;
+                let at = fields.iter().position(|(key, _)| same_name(key, name))?;
                 fields.make_mut().get_mut(at).map(|(_, value)| value)
             }
             Many(fields) if fields.contains_key(name) => Arc::make_mut(fields).get_mut(name),
@@ -75,6 +75,16 @@ impl Map {
 
     /// Sets a field; what it was before is given back.
     pub fn insert(&mut self, name: Text, value: Value) -> Option<Value> {
+        if let Few(fields) = &mut self.0
+            && fields.len() < FEW
+        {
+            match place(fields, &name) {
+                Ok(at) => return Some(std::mem::replace(&mut fields.make_mut()[at].1, value)),
+                Err(at) if at == fields.len() => fields.push((name, value)),
+                Err(at) => fields.insert(at, (name, value)),
+            }
+            return None;
+        }
         match self.entry(name) {
             Entry::Occupied(mut entry) => Some(entry.insert(value)),
             Entry::Vacant(entry) => {
@@ -88,7 +98,7 @@ impl Map {
         let name = name.as_ref();
         match &mut self.0 {
             Few(fields) => {
-                let at = fields.iter().position(|(key, _)| key == name)?;
+                let at = fields.iter().position(|(key, _)| same_name(key, name))?;
                 Some(fields.remove(at).1)
             }
             Many(fields) if fields.contains_key(name) => Arc::make_mut(fields).remove(name),
@@ -132,6 +142,9 @@ impl Map {
 
     /// Changes a field, if it is there. A map that somebody else has too stays shared if nothing is changed.
     pub fn update(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
+        if !self.contains_key(name) {
+            return;
+        }
         let alone = match &mut self.0 {
             Few(fields) => fields.is_unique(),
             Many(fields) => Arc::get_mut(fields).is_some(),
@@ -181,10 +194,10 @@ impl Map {
 
 /// Where a field is, or else where it belongs. What is read is mostly sorted, so the end is looked at first.
 fn place(fields: &[(Text, Value)], name: &str) -> Result<usize, usize> {
+    // Byte by byte: most names differ in their first.
+    let order = |key: &Text| key.bytes().cmp(name.bytes());
     match fields.last() {
-        Some((last, _)) if last.as_str() >= name => {
-            fields.binary_search_by(|(key, _)| key.as_str().cmp(name))
-        }
+        Some((last, _)) if order(last).is_ge() => fields.binary_search_by(|(key, _)| order(key)),
         _ => Err(fields.len()),
     }
 }
@@ -308,7 +321,9 @@ impl Default for Map {
 
 impl PartialEq for Map {
     fn eq(&self, other: &Map) -> bool {
-        self.is(other) || self.len() == other.len() && self.iter().eq(other)
+        self.is(other)
+            || self.len() == other.len()
+                && self.iter().zip(other).all(|(one, other)| same_name(one.0, other.0) && one.1 == other.1)
     }
 }
 

@@ -183,3 +183,14 @@ fn pointers() {
     *value.pointer_mut("/a~1b/0").unwrap() = Value::Null;
     assert_eq!(value, json!({"a/b": [null], "": 1}));
 }
+
+#[test]
+fn names_differ_in_any_place() {
+    for length in 0..40 {
+        let name = "a".repeat(length);
+        assert!(tree::same_name(&name, &name) && !tree::same_name(&name, &format!("{name}a")));
+        for at in 0..length {
+            assert!(!tree::same_name(&name, &format!("{}b{}", &name[..at], &name[at + 1..])));
+        }
+    }
+}

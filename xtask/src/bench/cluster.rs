@@ -43,6 +43,7 @@ fn in_one_process(bed: &mut Bed, workload: &str) -> Result<Taken> {
         bed.renew()?;
         let pid = bed.cluster_pid()?.to_string();
         let got = step(workload, || bed.load(&[workload, "--pid", &pid]))?;
+        println!("    {got}");
         runs.push(Taken { seconds: number(&got, "seconds")?, processor: number(&got, "processorSeconds")? });
     }
     bed.down()?;

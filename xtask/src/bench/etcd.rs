@@ -212,6 +212,7 @@ pub fn train(program: &Path) -> Result<()> {
     let work = |bench: &Bench| {
         for (name, run) in [
             ("puts", (|bench, side| bench.puts(side, 100, 20_000)) as fn(&Bench, &Side) -> Result<Vec<f64>>),
+            ("puts of one", |bench, side| bench.puts(side, 1, 10_000)),
             ("reads", Bench::reads),
             ("members", Bench::members),
             ("watchers", Bench::watchers),

@@ -472,7 +472,7 @@ impl FieldSet {
     }
 
     fn written(&self, by_text: bool) -> String {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(1024);
         self.write(false, by_text, &mut out);
         String::from_utf8(out).unwrap_or_default()
     }
@@ -484,20 +484,31 @@ impl FieldSet {
             out.extend_from_slice(b"\".\":{}");
             comma = true;
         }
-        let mut nodes: Vec<(String, &Node)> =
-            self.nodes.iter().map(|node| (node.element.text(), node)).collect();
-        if by_text && !nodes.is_sorted_by(|a, b| a.0 <= b.0) {
-            nodes.sort_by(|a, b| a.0.cmp(&b.0));
-        }
-        for (text, node) in nodes {
-            if comma {
+        let mut write = |node: &Node, name: &str| {
+            if std::mem::replace(&mut comma, true) {
                 out.push(b',');
             }
-            comma = true;
-            json::write_string(&text, out);
+            json::write_string(name, out);
             out.push(b':');
             node.children.write(node.member, by_text, out);
+        };
+        // Fields come first in either order, and are in the order of their texts already.
+        let (mut text, mut others) = (String::new(), Vec::new());
+        for node in &self.nodes {
+            match &node.element {
+                PathElement::Field(name) => {
+                    text.clear();
+                    text.reserve(64);
+                    text.extend(["f:", name.as_str()]);
+                    write(node, &text);
+                }
+                other => others.push((other.text(), node)),
+            }
         }
+        if by_text {
+            others.sort_by(|a, b| a.0.cmp(&b.0));
+        }
+        others.iter().for_each(|(text, node)| write(node, text));
         out.push(b'}');
     }
 

@@ -20,7 +20,10 @@ pub(super) struct Slot {
 
 impl Slot {
     pub fn new(mut value: Value) -> Slot {
-        super::fold_entry(&mut value);
+        // Asked first, so that an entry that is shared stays so.
+        if value["fieldsV1"].is_object() {
+            super::fold_entry(&mut value);
+        }
         Slot { value, fields: None, changed: false }
     }
 

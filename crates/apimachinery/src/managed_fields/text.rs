@@ -4,10 +4,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use memchr::memchr2;
-
 use crate::codec::MAX_DEPTH;
-use crate::codec::json::write_string;
+use crate::codec::json::{skim, write_string};
 
 /// Of a text as normal form has it: compact, with Go's escapes. So elements are the same if their texts are.
 pub(super) struct Tree<'t> {
@@ -60,14 +58,7 @@ impl<'t> Tree<'t> {
                 }
             }
             let begin = at + 1;
-            at = begin;
-            loop {
-                at += memchr2(b'"', b'\\', bytes.get(at..)?)?;
-                if bytes[at] == b'"' {
-                    break;
-                }
-                at += 2;
-            }
+            at = skim::string(bytes, at)? - 1;
             name = [begin as u32, at as u32];
             if *bytes.get(at + 1)? != b':' {
                 return None;

@@ -340,11 +340,14 @@ impl Type {
     /// Where in [`Type::fields`] the field of this JSON name is.
     pub fn position(&self, name: &str) -> Option<usize> {
         let wanted = sort_key(name);
-        let by_name = |(key, at): &(u32, u16)| {
-            key.cmp(&wanted).then_with(|| (*self.fields[*at as usize].name).cmp(name))
-        };
-        let found = self.by_name.binary_search_by(by_name).ok()?;
-        Some(self.by_name[found].1 as usize)
+        let name_of = |at: u16| &*self.fields[at as usize].name;
+        let alike = &self.by_name[self.by_name.partition_point(|(key, _)| *key < wanted)..];
+        let (_, first) = *alike.first().filter(|(key, _)| *key == wanted)?;
+        if tree::same_name(name_of(first), name) {
+            return Some(first as usize);
+        }
+        let found = alike.binary_search_by(|(key, at)| (*key, name_of(*at)).cmp(&(wanted, name))).ok()?;
+        Some(alike[found].1 as usize)
     }
 
     /// The last part of the name: `Container`.

@@ -122,7 +122,7 @@ pub struct Storage {
 #[derive(Debug, Default)]
 pub struct Resources {
     all: Vec<Resource>,
-    /// Positions in `all`, sorted by (plural, group, version).
+    /// Positions in `all`, sorted by [`name_key`].
     by_name: Vec<usize>,
     /// Positions in `all`, sorted by (kind, group, version).
     by_kind: Vec<usize>,
@@ -152,7 +152,7 @@ impl Resources {
 
     /// By group, version and plural name.
     pub fn get(&self, group: &str, version: &str, plural: &str) -> Option<&Resource> {
-        let wanted = (plural, group, version);
+        let wanted = (plural.len(), plural, group, version);
         let found = self.by_name.binary_search_by(|at| name_key(&self.all[*at]).cmp(&wanted)).ok()?;
         self.all.get(self.by_name[found])
     }
@@ -187,8 +187,9 @@ impl<'a> IntoIterator for &'a Resources {
     }
 }
 
-fn name_key(r: &Resource) -> (&str, &str, &str) {
-    (&r.plural, &r.group, &r.version)
+/// The length first, which is compared at once.
+fn name_key(r: &Resource) -> (usize, &str, &str, &str) {
+    (r.plural.len(), &r.plural, &r.group, &r.version)
 }
 
 fn kind_key(r: &Resource) -> (&str, &str, &str) {

@@ -1,7 +1,6 @@
 //! The id under which a request is known in logs: `Audit-Id`, as the client names it, else our own (upstream's
 //! `WithAuditInit`).
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use apimachinery::clock::Entropy;
@@ -45,17 +44,13 @@ impl AuditIds {
         let (a, b) = (spread(self.start.0.wrapping_add(count)), spread(self.start.1 ^ count));
         // The version and the variant of a random UUID.
         let (a, b) = (a & !0xf000 | 0x4000, b & !(3 << 62) | 2 << 62);
-        let mut text = String::with_capacity(36);
-        let _ = write!(
-            text,
-            "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
-            a >> 32,
-            a >> 16 & 0xffff,
-            a & 0xffff,
-            b >> 48,
-            b & 0xffff_ffff_ffff
-        );
-        HeaderValue::from_str(&text).unwrap_or_else(|_| HeaderValue::from_static("unknown"))
+        let (mut text, mut digits) =
+            (*b"00000000-0000-0000-0000-000000000000", u128::from(a) << 64 | u128::from(b));
+        for digit in text.iter_mut().rev().filter(|digit| **digit == b'0') {
+            *digit = b"0123456789abcdef"[digits as usize & 0xf];
+            digits >>= 4;
+        }
+        HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static("unknown"))
     }
 }
 

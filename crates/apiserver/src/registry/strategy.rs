@@ -245,9 +245,10 @@ pub fn selectable_fields(resource: &Resource, object: &Value) -> BTreeMap<String
     fields
 }
 
-/// A selectable field of a built-in kind whose values are texts, stored as they are.
-pub fn is_text(resource: &Resource, field: &str) -> bool {
-    of(resource).selectable.iter().any(|(name, _, absent)| *name == field && absent.is_empty())
+/// The JSON pointer of a built-in kind's selectable field, if it has just one and is empty when absent.
+pub fn text_pointer(resource: &Resource, field: &str) -> Option<&'static str> {
+    let (_, pointer, absent) = of(resource).selectable.iter().find(|(name, ..)| *name == field)?;
+    (absent.is_empty() && !pointer.contains('|')).then_some(pointer)
 }
 
 /// Where [`selectable_fields`] looks in an object of a built-in kind, as JSON pointers.

@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use etcd::http::{Begun, Pool, Turns, Wire};
+use etcd::http::{Begun, Turns, Wire};
+use futures::future::BoxFuture;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -18,7 +19,7 @@ use tokio_util::{
     task::{AbortOnDropHandle, TaskTracker},
 };
 
-use super::{ApiServer, Body, Peer};
+use super::{ApiServer, Peer};
 use crate::response;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
@@ -39,14 +40,23 @@ const DRAIN: Duration = Duration::from_secs(10);
 ///
 /// `tls` must offer ALPN `h2` and `http/1.1` and take client certificates without verifying them (see
 /// [`super::tls::server_config`]). The caller may swap certificates behind the config's resolver at any time.
-pub async fn serve(
+#[inline(never)]
+pub fn serve(
+    server: Arc<ApiServer>,
+    listener: TcpListener,
+    tls: Arc<rustls::ServerConfig>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept(server, listener, tls, shutdown))
+}
+
+async fn accept(
     server: Arc<ApiServer>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     shutdown: CancellationToken,
 ) {
     let acceptor = TlsAcceptor::from(tls);
-    let answers = Arc::new(Answers { begin: answer, pool: Pool::default() });
     let connections = TaskTracker::new();
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
     loop {
@@ -59,7 +69,6 @@ pub async fn serve(
             Ok((stream, address)) => {
                 connections.spawn(connection(
                     server.clone(),
-                    answers.clone(),
                     acceptor.clone(),
                     stream,
                     address,
@@ -82,19 +91,8 @@ pub async fn serve(
     }
 }
 
-/// How a request is answered, and where its future goes.
-struct Answers<F> {
-    begin: fn(Arc<ApiServer>, Peer, http::Request<Body>) -> F,
-    pool: Pool<F>,
-}
-
-async fn answer(server: Arc<ApiServer>, peer: Peer, request: http::Request<Body>) -> http::Response<Body> {
-    server.handle(peer, request).await
-}
-
-async fn connection<F: Future<Output = http::Response<Body>> + Send + 'static>(
+async fn connection(
     server: Arc<ApiServer>,
-    answers: Arc<Answers<F>>,
     acceptor: TlsAcceptor,
     stream: TcpStream,
     address: SocketAddr,
@@ -118,15 +116,14 @@ async fn connection<F: Future<Output = http::Response<Body>> + Send + 'static>(
         .map(|certificate| certificate.as_ref().to_vec())
         .collect();
     let peer = Peer::Tls { address, certificates };
-    let goaway = CancellationToken::new();
+    let goaway = shutdown.child_token();
     let asked = goaway.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (server, peer) = (server.clone(), peer.clone());
         if request.version() == http::Version::HTTP_2 && server.wants_goaway() {
             asked.cancel();
         }
         let long = takes_long(&request);
-        let answer = answers.pool.put((answers.begin)(server, peer, request.map(response::incoming)));
+        let answer = server.handle(peer.clone(), request.map(response::incoming));
         async move {
             let answered = if long {
                 // Not on the turn of the connection's other streams.
@@ -154,16 +151,10 @@ async fn connection<F: Future<Output = http::Response<Body>> + Send + 'static>(
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(30));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
-    let mut connection = Turns::new(connection, wire, begun);
-    let ended = tokio::select! {
-        biased;
-        ended = &mut connection => ended,
-        // What is in flight is still answered.
-        () = async { tokio::select! { biased; () = shutdown.cancelled() => {}, () = goaway.cancelled() => {} } } => {
-            connection.connection().graceful_shutdown();
-            connection.await
-        }
-    };
+    // What is in flight is still answered.
+    let ended = Turns::new(connection, wire, begun)
+        .until(goaway.cancelled(), |connection| connection.graceful_shutdown())
+        .await;
     if let Err(error) = ended {
         tracing::debug!(%address, error = %error, "connection ended");
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use apimachinery::{field, status::Status};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, Request, Response, header};
 use tokio::time::timeout;
 use tree::Value;
@@ -19,7 +19,19 @@ use crate::{
 
 impl ApiServer {
     /// Answers one request. Never fails: every fault is an answer.
-    pub async fn handle(self: &Arc<Self>, peer: Peer, request: Request<Body>) -> Response<Body> {
+    ///
+    /// In a box, so that all of it is compiled once, here, and for speed (docs/decisions/0009-size.md).
+    #[inline(never)]
+    pub fn handle(
+        self: &Arc<Self>,
+        peer: Peer,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        let server = self.clone();
+        Box::pin(async move { server.respond(peer, request).await })
+    }
+
+    async fn respond(self: &Arc<Self>, peer: Peer, request: Request<Body>) -> Response<Body> {
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
         if headers::Extra::is_preflight(origin.as_ref(), request.method()) {
@@ -104,7 +116,8 @@ impl ApiServer {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(flow::refused(&admitted)),
         };
-        let answer = self.dispatch(&user, info, query, request);
+        // Pinned where it is made: each move would copy it, and take its room once more.
+        let answer = std::pin::pin!(self.dispatch(&user, info, query, request));
         let answer = match patience {
             None => answer.await,
             Some(patience) => timeout(patience, answer).await.unwrap_or_else(|_| {
@@ -156,6 +169,7 @@ impl ApiServer {
             return handlers::resource(self, user, info, query, request).await;
         }
         let special = health::handle(self, info, query)
+            .boxed()
             .await
             .or_else(|| metrics::handle(self, info, query, &request))
             .or_else(|| discovery::handle(self, info, query, &request))

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use apimachinery::codec::json::skim::skip;
+
 /// Where the value of a key begins; `at` is where a key of the same object begins.
 fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
     loop {
@@ -9,7 +11,7 @@ fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
         if &json[key] == wanted {
             return Some(value);
         }
-        at = skip_comma(json, skip_value(json, value)?)?;
+        at = skip_comma(json, skip(json, value)?)?;
     }
 }
 
@@ -17,13 +19,13 @@ fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
 pub(super) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
     let metadata = find(json, from, b"metadata")?;
     let version = find(json, metadata + 1, b"resourceVersion")?;
-    let end = skip_value(json, version)?;
+    let end = skip(json, version)?;
     Some(version + 1..end - 1)
 }
 
 /// Where the value of `metadata` lies; empty if there is none.
 pub(super) fn metadata_in(json: &[u8], from: usize) -> Range<usize> {
-    let found = find(json, from, b"metadata").and_then(|start| Some(start..skip_value(json, start)?));
+    let found = find(json, from, b"metadata").and_then(|start| Some(start..skip(json, start)?));
     found.unwrap_or(0..0)
 }
 
@@ -32,52 +34,12 @@ fn key_at(json: &[u8], at: usize) -> Option<(Range<usize>, usize)> {
     if json.get(at) != Some(&b'"') {
         return None;
     }
-    let end = skip_value(json, at)?;
+    let end = skip(json, at)?;
     (json.get(end) == Some(&b':')).then_some((at + 1..end - 1, end + 1))
 }
 
 fn skip_comma(json: &[u8], at: usize) -> Option<usize> {
     (json.get(at) == Some(&b',')).then_some(at + 1)
-}
-
-/// The first byte after the value that begins at `at`. The text is compact JSON.
-fn skip_value(json: &[u8], at: usize) -> Option<usize> {
-    let mut depth = 0usize;
-    let mut at = at;
-    loop {
-        match *json.get(at)? {
-            b'"' => {
-                at += 1;
-                loop {
-                    match *json.get(at)? {
-                        b'\\' => at += 2,
-                        b'"' => break,
-                        _ => at += 1,
-                    }
-                }
-                at += 1;
-            }
-            b'{' | b'[' => {
-                depth += 1;
-                at += 1;
-            }
-            b'}' | b']' => {
-                depth = depth.checked_sub(1)?;
-                at += 1;
-            }
-            _ => {
-                at += 1;
-                if depth == 0 {
-                    while !matches!(json.get(at), None | Some(b',' | b'}' | b']')) {
-                        at += 1;
-                    }
-                }
-            }
-        }
-        if depth == 0 {
-            return Some(at);
-        }
-    }
 }
 
 /// The labels of an object that is stored as JSON, in stored order. Keys and values of labels need no escapes.
@@ -87,7 +49,7 @@ pub(super) fn labels(json: &[u8]) -> Vec<(&str, &str)> {
     let Some(start) = place().filter(|at| json.get(*at) == Some(&b'{')) else { return all };
     let mut at = start + 1;
     while let Some((key, value)) = key_at(json, at) {
-        let Some(end) = skip_value(json, value) else { break };
+        let Some(end) = skip(json, value) else { break };
         let text = |range: Range<usize>| std::str::from_utf8(json.get(range)?).ok();
         // Without the quotes.
         if let (Some(key), Some(value)) = (text(key), text(value + 1..end.saturating_sub(1))) {

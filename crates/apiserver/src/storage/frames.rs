@@ -216,7 +216,7 @@ fn usual_event(kv: &KeyValue) -> &'static str {
 }
 
 /// The stored message, if it is the object's in the resource's version as it stands.
-fn stored_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option<&'a [u8]> {
+pub(super) fn stored_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option<&'a [u8]> {
     let at = resource.storage.as_ref()?;
     let [api_version, kind, raw] = scan::open(&kv.value)?;
     let version = match &*resource.group {

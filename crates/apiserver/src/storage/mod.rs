@@ -19,6 +19,7 @@ mod writes;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use apimachinery::{
+    codec::protobuf,
     field, fields, gvk, labels,
     schema::{Resource, Storage as Location, TypeId},
     status::Status,
@@ -193,7 +194,7 @@ impl Storage {
         selector.is_everything() || selector.matches(|key| scan::label(&kv.value, key))
     }
 
-    /// The object's selectable fields match. What they are is worked out once per revision.
+    /// The object's selectable fields match.
     pub fn matches_fields(&self, resource: &Resource, kv: &KeyValue, selector: &fields::Selector) -> bool {
         if selector.is_empty() {
             return true;
@@ -207,8 +208,9 @@ impl Storage {
                 _ => None,
             });
         }
-        !lacks(resource, kv, selector)
-            && self.fields(resource, kv, |have| selector.matches(|f| have.get(f).map(String::as_str)))
+        matches_texts(resource, kv, selector).unwrap_or_else(|| {
+            self.fields(resource, kv, |have| selector.matches(|f| have.get(f).map(String::as_str)))
+        })
     }
 
     /// One selectable field of the newest version of an object; `None` if the object is not there, empty if it
@@ -283,16 +285,18 @@ fn pick(resource: &Resource, value: &[u8]) -> Option<Value> {
     codec::pick(at.object, scan::raw(value)?, &wanted)
 }
 
-/// Something that the selector asks for does not even occur in what is stored. So the pods of other nodes, say, need not be
-/// read for the watch of a kubelet.
-fn lacks(resource: &Resource, kv: &KeyValue, selector: &fields::Selector) -> bool {
-    let at = resource.storage.as_ref().filter(|at| is_plain(resource, at) && custom::of(resource).is_none());
-    let as_stored =
-        at.zip(scan::type_meta(&kv.value)).is_some_and(|(at, (version, _))| version == at_version(at));
-    let occurs = |text: &str| memchr::memmem::find(&kv.value, text.as_bytes()).is_some();
-    let mut wanted =
-        selector.terms().iter().filter(|term| !term.not && strategy::is_text(resource, &term.field));
-    as_stored && wanted.any(|term| !occurs(&term.value))
+/// Whether an object matches, if the texts in its stored bytes tell. So no pod is decoded for the watches of kubelets and
+/// schedulers.
+fn matches_texts(resource: &Resource, kv: &KeyValue, selector: &fields::Selector) -> Option<bool> {
+    let message = frames::stored_message(resource, kv)?;
+    for term in selector.terms() {
+        let pointer = strategy::text_pointer(resource, &term.field)?;
+        let text = protobuf::text_at(api::schema(), resource.object, message, pointer)?;
+        if (*text == *term.value) == term.not {
+            return Some(false);
+        }
+    }
+    Some(true)
 }
 
 /// Stored bytes as a value in the resource's version, without a resourceVersion.

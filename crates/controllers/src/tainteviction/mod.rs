@@ -18,7 +18,9 @@ use crate::observed::Pod;
 use crate::pods::BY_NODE;
 use crate::{Result, pods};
 
-const WORKERS: usize = 4;
+/// A node's pods go together, as upstream's do with a timer each: then their writes share the store's syncs, and their
+/// owners hear of many at once.
+const WORKERS: usize = 128;
 
 const DELETED: Metric =
     Metric::counter("taint_eviction_controller_pod_deletions_total", "Pods that were evicted.");
@@ -57,8 +59,7 @@ pub(crate) fn start(context: &Context) {
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| {
-        let place = |pod: &Pod| (pods::node_name(pod).to_owned(), tolerations(pod).to_vec());
-        let same = matches!(event, Event::Updated { old, new } if place(old) == place(new));
+        let same = matches!(event, Event::Updated { old, new } if old.node_name == new.node_name && tolerations(old) == tolerations(new));
         if !same && !pods::node_name(event.object()).is_empty() {
             this.queue.add(key_of(&**event.object()));
         }

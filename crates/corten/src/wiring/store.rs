@@ -69,7 +69,19 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
 /// Whether the store is a member's of a cluster.
 fn is_members(path: &Path) -> Result<bool> {
     let identity = Replica::identity(&RealDisk::new(path));
-    Ok(identity.with_context(|| format!("opening the store in {}", path.display()))?.is_some())
+    Ok(identity.map_err(|error| refused(error, path))?.is_some())
+}
+
+/// Why the store does not open, and what helps.
+fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
+    let error = match error {
+        etcd::OpenError::Damaged { .. } => anyhow::anyhow!(
+            "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and `corten snapshot \
+             restore FILE` puts it back to one"
+        ),
+        error => error.into(),
+    };
+    error.context(format!("opening the store in {}", directory.display()))
 }
 
 /// Opens the directory and starts the writer's thread.
@@ -77,8 +89,7 @@ pub fn open(directory: &Path, world: &World) -> Result<Opened> {
     std::fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
     let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
     let disk = Arc::new(RealDisk::new(directory));
-    let (store, writer) =
-        Store::open(config, disk).with_context(|| format!("opening the store in {}", directory.display()))?;
+    let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
     let begin = Instant::now();
     let writer = std::thread::Builder::new()
         .name("store".to_owned())

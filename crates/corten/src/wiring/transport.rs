@@ -6,6 +6,7 @@ use apiserver::request::UserInfo;
 use apiserver::server::{ApiServer, Peer, body};
 use bytes::Bytes;
 use client::{Body, Client, Transport, TransportError};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 /// Requests of one component. Authentication takes the identity as given; authorization, admission and
@@ -20,8 +21,7 @@ impl Transport for InProcess {
         &self,
         request: http::Request<Bytes>,
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
-        let (server, peer) = (self.server.clone(), Peer::Identity(self.user.clone()));
-        Box::pin(async move { Ok(server.handle(peer, request.map(body)).await) })
+        self.server.handle(Peer::Identity(self.user.clone()), request.map(body)).map(Ok).boxed()
     }
 }
 

@@ -60,6 +60,12 @@ fn lifecycle() {
     c.kubectl(&["run", "third", "-n", "shop", "--image=e2e.local/busybox:3", "--", "sleep", "100000"]).ok();
     c.kubectl(&["wait", "-n", "shop", "pod/third", "--for=condition=Ready", "--timeout=110s"]).ok();
 
+    step("why a pod is pending");
+    let picky = r#"--overrides={"spec": {"nodeSelector": {"disk": "ssd"}}}"#;
+    c.kubectl(&["run", "picky", "--image=e2e.local/busybox:3", picky]).ok();
+    c.until_field("default", "pod/picky", "{.status.conditions[0].reason}", "Unschedulable");
+    c.corten(&["explain-pod"], &["default/picky"]).ok().has(&["(NodeAffinity)", "label the node disk=ssd"]);
+
     let before = state(&c);
     let containers = ids(&c);
     assert_eq!(containers.len(), 4);
@@ -79,6 +85,9 @@ fn lifecycle() {
     }
     neighbours(&c);
     store(&c, &containers);
+    if etcd_servers().is_none() {
+        backups(&c);
+    }
     versions(&c);
     purge(c);
 }
@@ -182,6 +191,21 @@ fn envelopes(c: &Cluster) {
     assert!(range.kvs.iter().any(|entry| entry.key.as_ref() == b"/registry/deployments/shop/web"));
     assert!(range.kvs.iter().any(|entry| entry.key.as_ref() == b"/registry/services/specs/shop/web"));
     drop((store, writer));
+}
+
+fn backups(c: &Cluster) {
+    step("a damaged store says what helps, and a snapshot does");
+    let file = c.home.join("backup.db");
+    c.corten(&["snapshot", "save"], &[file.to_str().unwrap()]).ok();
+    c.kubectl(&["create", "configmap", "later"]).ok();
+    c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).fails().has(&["the cluster runs"]);
+    c.corten(&["down"], &[]).ok();
+    std::fs::write(c.dir.join("store/log-0000000000000001"), b"damage").unwrap();
+    c.up().fails().has(&["log-0000000000000001 is damaged", "corten snapshot restore FILE"]);
+    c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).ok();
+    c.up().ok();
+    c.kubectl(&["get", "configmap", "later"]).fails().has(&["NotFound"]);
+    eventually("the Service answers", || ask(c));
 }
 
 fn versions(c: &Cluster) {

@@ -17,6 +17,9 @@ use crate::proto::etcdserverpb::{AlarmMember, AuthStatusResponse};
 use crate::proto::mvccpb;
 use crate::settings;
 
+/// No store begins at a higher revision, so none overflows: the rest lasts a million writes a second for 140,000 years.
+const MAX_REVISION: i64 = i64::MAX / 2;
+
 /// A database that has been looked through and found sound. Its keys stay in the file until they are wanted.
 pub struct Contents {
     database: Database,
@@ -141,6 +144,9 @@ impl Contents {
     /// # Errors
     /// Then the directory is as empty as before.
     pub fn restore(&self, disk: &Arc<dyn Disk>, restore: Restore) -> Result<i64, Error> {
+        if self.rest.meta.revision.saturating_add(restore.skip_revisions.unwrap_or(0)) > MAX_REVISION {
+            return Err(content(schema::KEY, "too few revisions would be left"));
+        }
         let mut seen = self.database.seen();
         let mut changes = Changes::new(&self.database, &self.keys, &mut seen)?;
         let compacted = self.rest.meta.compact_revision;
@@ -162,8 +168,7 @@ impl Contents {
         }
         (view.revision, view.compact_revision) = match restore.skip_revisions {
             Some(skip) => {
-                let revision = self.rest.meta.revision.checked_add(skip);
-                let revision = revision.ok_or_else(|| content(schema::KEY, "there are no revisions left"))?;
+                let revision = self.rest.meta.revision + skip;
                 (revision, revision)
             }
             None if changes.next_is(compacted) => (before, before),

@@ -80,7 +80,7 @@ impl Bell {
     }
 
     fn answer(&self) -> bool {
-        self.rung.swap(false, SeqCst)
+        self.rings() && self.rung.swap(false, SeqCst)
     }
 
     fn rings(&self) -> bool {
@@ -120,10 +120,29 @@ where
         }
     }
 
-    /// Hands the connection out, to be told something; it takes its turn afterwards.
-    pub fn connection(&mut self) -> Pin<&mut C> {
-        self.connection_bell.rung.store(true, SeqCst);
-        self.connection.as_mut()
+    /// Takes turns until the connection ends. Once `ending` is ready, `end` tells the connection to end in order.
+    pub async fn until(
+        mut self,
+        ending: impl Future<Output = ()>,
+        end: impl FnOnce(Pin<&mut C>),
+    ) -> Result<(), BoxError> {
+        // With a bell of its own: asking it at every turn takes locks that all connections share.
+        let bell = Bell::new(&self.task);
+        let (waker, mut ending, mut end) = (Waker::from(bell.clone()), std::pin::pin!(ending), Some(end));
+        std::future::poll_fn(|cx| {
+            let ended = Pin::new(&mut self).poll(cx);
+            let is_time = |_: &mut _| {
+                bell.answer() && ending.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
+            };
+            if ended.is_pending()
+                && let Some(end) = end.take_if(is_time)
+            {
+                end(self.connection.as_mut());
+                self.connection_bell.wake_by_ref();
+            }
+            ended
+        })
+        .await
     }
 
     fn turn(&mut self, connection_waker: &Waker) {

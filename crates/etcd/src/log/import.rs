@@ -47,7 +47,7 @@ fn write<E: From<OpenError> + From<Error>>(
     let mut revision = base.revision;
     let content = Content { view: base, positions: Default::default(), end: START, raft: None };
     let snapshot = || {
-        let mut snapshot = SnapshotWriter::begin(&**disk, content, cluster_id)?;
+        let mut snapshot = SnapshotWriter::begin(&**disk, &super::Spares::default(), content, cluster_id)?;
         while !snapshot.step(&**disk)? {}
         Ok(())
     };

@@ -2,7 +2,8 @@
 //!
 //! `record` is the format, `codec` what is in a record, [`Log`] appends and syncs, [`Segments`] reads back,
 //! `recovery` reads everything at start. A segment is preallocated, filled with zeros a stretch ahead (so
-//! that a sync writes no file system metadata), and cut to its length when the next one begins.
+//! that a sync writes no file system metadata) unless it is one of the [`Spares`], and filled up or cut to its
+//! length when the next one begins.
 
 pub(crate) mod codec;
 pub(crate) mod import;
@@ -10,6 +11,7 @@ pub(crate) mod record;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod segments;
+mod spares;
 
 use std::io;
 use std::sync::Arc;
@@ -18,13 +20,15 @@ use crate::disk::{Disk, File};
 use crate::error::{Error, OpenError};
 use crate::mvcc::Entry;
 use crate::snapshot::LogEnd;
+use crate::store::Config;
 use record::{Chain, FILE_HEADER, FileHeader, FileKind, HEADER};
 use recovery::Recovered;
 pub(crate) use segments::{Position, Segment, Segments};
+pub(crate) use spares::Spares;
 
 /// The kind of a record that holds an entry.
 pub(crate) const ENTRY: u32 = 1;
-/// The kind of the record that a clean stop leaves; its payload is empty.
+/// The kind of the record that a clean stop leaves, or that fills a segment up; its payload means nothing.
 pub(crate) const CLOSE: u32 = 2;
 /// In the log of a member of a cluster: see [`replicated`].
 pub(crate) const MARK: u32 = 3;
@@ -68,6 +72,7 @@ impl From<Failed> for Error {
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
     segments: Arc<Segments>,
+    pub spares: Spares,
     cluster_id: u64,
     segment_bytes: u64,
     tail: Arc<Segment>,
@@ -95,13 +100,14 @@ impl Log {
         chain: Chain,
     ) -> io::Result<Log> {
         let (segment, allocated) =
-            create(&*disk, cluster_id, segment_bytes, number, chain.next_seq, chain.prev)?;
+            create(disk.create(TEMPORARY)?, cluster_id, segment_bytes, number, chain.next_seq, chain.prev)?;
         disk.rename(TEMPORARY, &segment_name(number))?;
         disk.sync_dir()?;
         let tail = segments.add(segment);
         Ok(Log {
             disk,
             segments,
+            spares: Spares::default(),
             cluster_id,
             segment_bytes,
             chain: Chain { salt: tail.salt, ..chain },
@@ -119,11 +125,12 @@ impl Log {
     pub(crate) fn after(
         recovered: &Recovered,
         disk: Arc<dyn Disk>,
-        segment_bytes: u64,
+        config: &Config,
     ) -> Result<Log, OpenError> {
         let (cluster_id, number) = (recovered.cluster_id, recovered.last_segment + 1);
         let segments = Arc::clone(&recovered.segments);
-        Log::begin(disk, segments, cluster_id, segment_bytes, number, recovered.chain)
+        Log::begin(disk, segments, cluster_id, config.segment_bytes, number, recovered.chain)
+            .map(|log| Log { spares: Spares::new(config.spare_files), ..log })
             .map_err(|source| OpenError::Io { doing: "making a log segment".into(), source })
     }
 
@@ -205,14 +212,38 @@ impl Log {
 
     /// After a write that found no room: makes sure that nothing of it counts.
     fn take_back(&mut self) -> Failed {
-        let cleared = self.tail.file.write_at(self.offset, &[0; HEADER]).and_then(|()| self.tail.file.sync());
-        match cleared {
+        self.spares.remove_all(&*self.disk);
+        let (file, mut there) = (&self.tail.file, [0; HEADER]);
+        let cleared = file.write_at(self.offset, &[0; HEADER]).or_else(|error| {
+            // Where not even this finds room, nothing may have been written.
+            file.read_at(self.offset, &mut there)?;
+            if no_space(&error) && there == [0; HEADER] { Ok(()) } else { Err(error) }
+        });
+        match cleared.and_then(|()| file.sync()) {
             Ok(()) => {
                 self.unclean = true;
                 Failed::NoSpace
             }
             Err(error) => Failed::Broken("taking back a write that found no room", error),
         }
+    }
+
+    /// Lets a record take the rest of the segment, which then need not be cut.
+    fn fill_up(&mut self) -> Result<(), Failed> {
+        let rest = (self.allocated - self.offset) as usize;
+        if self.unclean || rest < HEADER || !rest.is_multiple_of(8) {
+            return Ok(());
+        }
+        let (mut chain, mut record) = (self.chain, vec![0; rest]);
+        chain.seal(&mut record, 0, self.chain.next_seq - 1, CLOSE);
+        match self.tail.file.write_at(self.offset, &record) {
+            Ok(()) => {}
+            Err(error) if no_space(&error) => return Err(self.take_back()),
+            Err(error) => return Err(Failed::Broken("filling a log segment up", error)),
+        }
+        self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
+        (self.chain, self.offset) = (chain, self.allocated);
+        Ok(())
     }
 
     /// Begins the next segment.
@@ -223,22 +254,24 @@ impl Log {
             }
         };
         let number = self.tail.number + 1;
-        let created = create(
-            &*self.disk,
-            self.cluster_id,
-            self.segment_bytes,
-            number,
-            self.chain.next_seq,
-            self.chain.prev,
-        );
-        let (segment, allocated) = created.map_err(|error| {
+        if self.spares.are_kept() {
+            self.fill_up()?;
+        }
+        let Chain { next_seq, prev, .. } = self.chain;
+        let created = self.spares.take(&*self.disk, TEMPORARY).and_then(|file| {
+            Ok((file.size()?, create(file, self.cluster_id, self.segment_bytes, number, next_seq, prev)?))
+        });
+        let (written, (segment, allocated)) = created.map_err(|error| {
             // It may not be there; it is no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
+            self.spares.remove_all(&*self.disk);
             failed("making a log segment")(error)
         })?;
         // Only now, so that for want of room nothing has changed.
-        self.tail.file.truncate(self.offset).map_err(failed("cutting a log segment"))?;
-        self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
+        if self.unclean || self.offset < self.allocated {
+            self.tail.file.truncate(self.offset).map_err(failed("cutting a log segment"))?;
+            self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
+        }
         self.allocated = self.offset;
         self.zeros_to = self.offset;
         self.unclean = false;
@@ -248,14 +281,14 @@ impl Log {
         self.chain.salt = self.tail.salt;
         self.offset = FILE_HEADER as u64;
         self.allocated = allocated;
-        self.zeros_to = self.offset;
+        self.zeros_to = self.offset.max(written);
         Ok(())
     }
 }
 
-/// Makes a segment, durable but for its name.
+/// Makes a segment of a file that is no longer than `size`, durable but for its name.
 fn create(
-    disk: &dyn Disk,
+    file: Arc<dyn File>,
     cluster_id: u64,
     size: u64,
     number: u64,
@@ -263,7 +296,6 @@ fn create(
     prev: u32,
 ) -> io::Result<(Segment, u64)> {
     let header = FileHeader { kind: FileKind::Segment, cluster_id, number, first_seq, prev };
-    let file: Arc<dyn File> = disk.create(TEMPORARY)?;
     let size = size.max(FILE_HEADER as u64);
     file.allocate(size)?;
     file.write_at(0, &header.write())?;

@@ -156,7 +156,7 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
     for name in names {
         match name.as_str() {
             // The last are certificates that a member makes for itself, where etcd has them.
-            "LOCK" | "lost+found" | META_TEMPORARY | "fixtures" => {}
+            "LOCK" | "lost+found" | crate::raft::DAMAGED | META_TEMPORARY | "fixtures" => {}
             name if name.ends_with(".tmp") => {}
             // The first segment is made before `meta`; a crash between leaves it, without entries.
             name if segment_number(name) == Some(1) => {
@@ -178,7 +178,7 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
 /// on a log that is missing is noticed.
 fn begin(disk: &dyn Disk, cluster_id: u64) -> Result<(), OpenError> {
     let make = || {
-        create(disk, cluster_id, FILE_HEADER as u64, 1, 1, 0)?;
+        create(disk.create(super::TEMPORARY)?, cluster_id, FILE_HEADER as u64, 1, 1, 0)?;
         disk.rename(super::TEMPORARY, &segment_name(1))?;
         disk.sync_dir()?;
         write_meta(disk, cluster_id, 0)

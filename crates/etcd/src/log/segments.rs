@@ -44,6 +44,8 @@ pub(crate) struct Segment {
 pub(crate) struct Segments {
     open: Mutex<BTreeMap<u64, Arc<Segment>>>,
     positions: Mutex<Positions>,
+    /// What a reader has found wrong; empty while all is well.
+    damage: tokio::sync::watch::Sender<String>,
 }
 
 /// The position of each revision from `first` on.
@@ -75,11 +77,11 @@ impl Segments {
         segment
     }
 
-    /// Forgets the segments before `number`, and gives back their numbers.
-    pub(crate) fn drop_before(&self, number: u64) -> Vec<u64> {
+    /// Forgets the segments before `number`, and gives them back.
+    pub(crate) fn drop_before(&self, number: u64) -> Vec<Arc<Segment>> {
         let mut open = self.open.lock();
         let keep = open.split_off(&number);
-        std::mem::replace(&mut *open, keep).into_keys().collect()
+        std::mem::replace(&mut *open, keep).into_values().collect()
     }
 
     pub(crate) fn oldest(&self) -> Option<u64> {
@@ -103,7 +105,13 @@ impl Segments {
         // In this order: a segment goes only after the revisions in it.
         let open = self.open.lock().clone();
         let positions = self.positions.lock().clone();
-        Segments { open: Mutex::new(open), positions: Mutex::new(positions) }
+        Segments { open: Mutex::new(open), positions: Mutex::new(positions), damage: self.damage.clone() }
+    }
+
+    /// See [`crate::Store::damage`].
+    pub(crate) async fn damage(&self) -> String {
+        let mut told = self.damage.subscribe();
+        told.wait_for(|told| !told.is_empty()).await.map(|told| told.clone()).unwrap_or_default()
     }
 
     /// A reader for revisions in order, which reads ahead.
@@ -140,12 +148,19 @@ impl Cursor<'_> {
             self.chunk.clear();
         }
         let Some(segment) = self.segment.clone() else { return Ok(None) };
-        let damaged = || Error::History(format!("the log entry of revision {revision} is damaged").into());
+        let damage = &self.segments.damage;
+        let damaged = || {
+            let (file, offset) = (super::segment_name(segment.number), position.offset());
+            let text = format!("{file} is damaged at byte {offset}: the entry of revision {revision}");
+            damage.send_replace(text.clone());
+            Error::History(text.into())
+        };
         let need = match self.at(position.offset()).and_then(Header::read) {
             Some(header) => header.len.saturating_add(HEADER),
             None => self.ahead,
         };
-        if self.at(position.offset()).is_none_or(|bytes| bytes.len() < need) {
+        let fresh = self.at(position.offset()).is_none_or(|bytes| bytes.len() < need);
+        if fresh {
             self.fill(&segment, position.offset(), self.ahead)?;
             let need = self.at(position.offset()).and_then(Header::read).ok_or_else(damaged)?.len + HEADER;
             if need > self.ahead {
@@ -154,8 +169,16 @@ impl Cursor<'_> {
                 self.fill(&segment, position.offset(), need.min(usize::try_from(size).unwrap_or(0)))?;
             }
         }
-        let bytes = self.at(position.offset()).ok_or_else(damaged)?;
-        let (_, payload) = record::read(segment.salt, bytes).ok_or_else(damaged)?;
+        let Some((_, payload)) =
+            self.at(position.offset()).and_then(|bytes| record::read(segment.salt, bytes))
+        else {
+            if fresh {
+                return Err(damaged());
+            }
+            // It may have been written after it was read ahead.
+            self.chunk.clear();
+            return self.entry(revision);
+        };
         let entry = Reader(payload).entry().filter(|entry| entry.revision == revision).ok_or_else(damaged)?;
         Ok(Some(entry))
     }

@@ -284,12 +284,16 @@ impl Replica {
         let content =
             Content { view: view.clone(), positions: positions.clone(), end, raft: Some(standing.clone()) };
         let write = || {
-            let mut snapshot = SnapshotWriter::begin(&*self.disk, content, self.shared.cluster_id)?;
+            let mut snapshot =
+                SnapshotWriter::begin(&*self.disk, &self.log.spares, content, self.shared.cluster_id)?;
             while !snapshot.step(&*self.disk)? {}
             Ok(snapshot)
         };
         let snapshot = write().map_err(|error| match no_space(&error) {
-            true => Failed::NoSpace,
+            true => {
+                self.log.spares.remove_all(&*self.disk);
+                Failed::NoSpace
+            }
             false => Failed::Broken("writing a snapshot of another member", error),
         })?;
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();

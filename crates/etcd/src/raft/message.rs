@@ -53,7 +53,7 @@ const GONE: u8 = 6;
 
 impl Message {
     pub(super) fn write(&self) -> Vec<u8> {
-        let mut into = Vec::new();
+        let mut into = Vec::with_capacity(self.room());
         match self {
             Message::Raft(message) => {
                 into.push(RAFT);
@@ -79,6 +79,15 @@ impl Message {
             }
         }
         into
+    }
+
+    /// Bytes that are enough for most messages.
+    fn room(&self) -> usize {
+        128 + match self {
+            Message::Raft(message) => message.entries.iter().map(|entry| carried(entry).len() + 32).sum(),
+            Message::Forward { request, .. } => request.size(),
+            _ => 0,
+        }
     }
 
     pub(super) fn read(bytes: &[u8]) -> Option<Message> {

@@ -118,7 +118,7 @@ impl Replica {
     ) -> Result<(Store, Replica), OpenError> {
         let mut recovered = recovery::open(&*disk, config.cluster_id)?;
         let remembered = recovered.raft.take();
-        let log = Log::after(&recovered, Arc::clone(&disk), config.segment_bytes)?;
+        let log = Log::after(&recovered, Arc::clone(&disk), &config)?;
         let remembered = match remembered {
             Some(remembered) => remembered,
             None => begin(&mut recovered, &cluster.start, &*disk, &log)?,
@@ -535,7 +535,7 @@ fn begin(
         raft: Some(standing.clone()),
     };
     let write = || {
-        let mut snapshot = SnapshotWriter::begin(disk, content, recovered.cluster_id)?;
+        let mut snapshot = SnapshotWriter::begin(disk, &log.spares, content, recovered.cluster_id)?;
         while !snapshot.step(disk)? {}
         Ok(())
     };

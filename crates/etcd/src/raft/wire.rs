@@ -2,7 +2,7 @@
 //!
 //! Messages to a member go as the body of one request that does not end; each snapshot has a request of its own. What
 //! cannot be sent at once is lost: Raft sends it again, and whoever asked for something hears that it took too long.
-//! `GET /members` tells a new member who it is.
+//! `GET /members` tells a new member who it is, and one that has lost its data asks to be [`replace`]d.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
@@ -34,6 +35,7 @@ use crate::sync::Mutex;
 /// Another layout of messages needs other paths.
 const MESSAGES: &str = "/corten/raft/1/messages";
 const SNAPSHOT: &str = "/corten/raft/1/snapshot";
+const REPLACE: &str = "/corten/raft/1/replace";
 const MEMBERS: &str = "/members";
 /// As upstream's members call them.
 const CLUSTER: &str = "x-etcd-cluster-id";
@@ -75,7 +77,16 @@ impl Wire {
     }
 
     /// Sends what comes out of `outgoing`, until `shutdown`.
-    pub async fn send(self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>, shutdown: CancellationToken) {
+    #[inline(never)]
+    pub fn send(
+        self,
+        outgoing: mpsc::UnboundedReceiver<Outgoing>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.distribute(outgoing, shutdown))
+    }
+
+    async fn distribute(self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>, shutdown: CancellationToken) {
         let mut others: BTreeMap<u64, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
         loop {
             let next = tokio::select! {
@@ -134,7 +145,7 @@ impl Wire {
         });
         let answer = connection.send_request(self.request(MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
         tokio::pin!(answer);
-        let mut waiting = Vec::new();
+        let mut waiting: Vec<Vec<u8>> = Vec::new();
         loop {
             tokio::select! {
                 biased;
@@ -144,7 +155,7 @@ impl Wire {
                     if count == 0 {
                         return Ok(());
                     }
-                    let mut piece = BytesMut::new();
+                    let mut piece = BytesMut::with_capacity(waiting.iter().map(|message| message.len() + 4).sum());
                     waiting.drain(..).for_each(|message| put(&mut piece, &message));
                     if timeout(SILENCE, body.send(piece.freeze())).await.is_err() {
                         return Err("it takes nothing".into());
@@ -204,7 +215,17 @@ impl Wire {
     }
 
     /// Takes what other members send, until `shutdown`. `tls` is asked at each handshake.
-    pub async fn serve(self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
+    #[inline(never)]
+    pub fn serve(
+        self,
+        listener: TcpListener,
+        tls: Option<Tls>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept(listener, tls, shutdown))
+    }
+
+    async fn accept(self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -243,6 +264,8 @@ impl Wire {
         builder
             .http2()
             .timer(TokioTimer::new())
+            // Each frame is a system call for its sender.
+            .max_frame_size(1 << 20)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
             .keep_alive_interval(SILENCE)
@@ -273,9 +296,15 @@ impl Wire {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         match (method, path.as_str(), number(FROM)) {
             (Method::GET, MEMBERS, _) => answer(StatusCode::OK, members(&self.store)),
-            (Method::POST, MESSAGES | SNAPSHOT, Some(from)) => {
+            (Method::POST, MESSAGES | SNAPSHOT | REPLACE, Some(from)) => {
                 if number(CLUSTER) != Some(status.cluster_id) {
                     return answer(StatusCode::PRECONDITION_FAILED, "another cluster".into());
+                }
+                if path == REPLACE {
+                    return match self.store.member_replace(from).await {
+                        Ok(id) => answer(StatusCode::OK, format!("{id:x}")),
+                        Err(error) => answer(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+                    };
                 }
                 if let Some(Ok(urls)) = request.headers().get(PEER_URLS).map(|urls| urls.to_str()) {
                     self.meet(from, urls);
@@ -429,4 +458,16 @@ pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Re
     };
     let id = members.iter().find(is_own).and_then(|member| member["id"].as_u64());
     Ok((cluster, id.ok_or("the cluster has no member with these peer URLs: it has to be added first")?))
+}
+
+/// Asks the member at `url` for [`Store::member_replace`]; gives the new id.
+pub async fn replace(url: &str, tls: Option<&ClientTls>, cluster: u64, member: u64) -> Result<u64, Lost> {
+    let mut connection: SendRequest<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
+    let request = Request::post(format!("http://member{REPLACE}"))
+        .header(CLUSTER, format!("{cluster:x}"))
+        .header(FROM, format!("{member:x}"));
+    let (head, body) = connection.send_request(request.body(Empty::new())?).await?.into_parts();
+    let body = http_body_util::Limited::new(body, 1 << 10).collect().await?.to_bytes();
+    let said = String::from_utf8_lossy(&body);
+    if head.status.is_success() { Ok(u64::from_str_radix(&said, 16)?) } else { Err(said.into()) }
 }

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Peer;
 use super::grpc::{Answers, Body, Code, Messages, Status, encode};
-use super::{Caller, Server, errors, grpc};
+use super::{Caller, Config, Server, errors, grpc, operations};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op};
 
 /// Over the longest request, what a message may have around it; etcd's `grpcOverheadBytes`.
@@ -72,7 +72,7 @@ macro_rules! calls {
         }
     };
     (@often $self:ident $name:ident $caller:ident $messages:ident $request:ident) => {{
-        let request: $request = $messages.only($self.metrics()).await?;
+        let request: $request = $messages.only_if($self.metrics(), |bytes| $request::fits(bytes, $self.config())).await?;
         if request.takes_long() {
             let server = $self.clone();
             return aside(async move { Ok(encode(&server.$name(&$caller, request).await?)) }).await;
@@ -170,24 +170,34 @@ calls! {
     }
 }
 
-/// Whether a request is worth a task of its own: the streams of a connection share one.
-trait TakesLong {
+/// What a request costs.
+trait Cost {
+    /// Refuses what would take too much memory to be read.
+    fn fits(_: &[u8], _: &Config) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Whether it is worth a task of its own: the streams of a connection share one.
     fn takes_long(&self) -> bool;
 }
 
-impl TakesLong for PutRequest {
+impl Cost for PutRequest {
     fn takes_long(&self) -> bool {
         false
     }
 }
 
-impl TakesLong for RangeRequest {
+impl Cost for RangeRequest {
     fn takes_long(&self) -> bool {
         !self.range_end.is_empty() && !self.count_only && !(1..=FEW).contains(&self.limit)
     }
 }
 
-impl TakesLong for TxnRequest {
+impl Cost for TxnRequest {
+    fn fits(bytes: &[u8], config: &Config) -> Result<(), Status> {
+        operations::limit(bytes, config.max_txn_ops)
+    }
+
     fn takes_long(&self) -> bool {
         self.success.len().max(self.failure.len()) > FEW as usize
             || self.success.iter().chain(&self.failure).any(|op| match &op.request {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -93,7 +94,18 @@ struct Answers<F> {
 trait Answer: Future<Output = Response<Body>> + Send + 'static {}
 impl<F: Future<Output = Response<Body>> + Send + 'static> Answer for F {}
 
-pub async fn serve(server: Server, listener: Listener, tls: Option<Tls>, shutdown: CancellationToken) {
+/// In a box, so that it is compiled here and for speed (docs/decisions/0009-size.md).
+#[inline(never)]
+pub fn serve(
+    server: Server,
+    listener: Listener,
+    tls: Option<Tls>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept(server, listener, tls, shutdown))
+}
+
+async fn accept(server: Server, listener: Listener, tls: Option<Tls>, shutdown: CancellationToken) {
     let connections = TaskTracker::new();
     let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default() });
     loop {
@@ -186,15 +198,9 @@ async fn drive<F: Answer>(
         async { Ok::<_, std::convert::Infallible>(answer.await) }
     });
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
-    let mut connection = Turns::new(connection, wire, begun);
-    let ended = tokio::select! {
-        biased;
-        ended = &mut connection => ended,
-        () = shutdown.cancelled() => {
-            connection.connection().graceful_shutdown();
-            connection.await
-        }
-    };
+    let ended = Turns::new(connection, wire, begun)
+        .until(shutdown.cancelled(), |connection| connection.graceful_shutdown())
+        .await;
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection has ended");
     }

@@ -103,10 +103,20 @@ impl Messages {
 
     /// The only message of a call.
     pub async fn only<M: Message + Default>(&mut self, metrics: &Metrics) -> Result<M, Status> {
+        self.only_if(metrics, |_| Ok(())).await
+    }
+
+    /// The same, if its bytes pass a check.
+    pub async fn only_if<M: Message + Default>(
+        &mut self,
+        metrics: &Metrics,
+        check: impl FnOnce(&[u8]) -> Result<(), Status>,
+    ) -> Result<M, Status> {
         let bytes = self.bytes(metrics).await?;
         // No body says as much as an empty object.
         let bytes = bytes.or_else(|| self.json.as_ref().map(|_| Bytes::new()));
         let bytes = bytes.ok_or(Status::new(Code::Internal, "grpc: the request has no message"))?;
+        check(&bytes)?;
         decode(bytes, "grpc: error unmarshalling request")
     }
 

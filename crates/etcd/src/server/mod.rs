@@ -22,6 +22,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod metrics;
+mod operations;
 mod pings;
 mod queues;
 pub(crate) mod txn;

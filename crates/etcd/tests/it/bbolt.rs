@@ -59,6 +59,10 @@ fn revisions_can_be_skipped() {
         put(&store, &mut writer, &format!("/{}", n % 3), n.to_string()).expect("put");
     }
     let contents = contents(&snapshot(&store)).expect("sound");
+    for skip in [i64::MAX, i64::MAX - 22, i64::MAX / 2] {
+        let refused = restore(&contents, Restore { skip_revisions: Some(skip), ..Restore::default() });
+        assert!(refused.is_err_and(|error| error.to_string().contains("too few revisions")), "{skip}");
+    }
     let skipping = Restore { skip_revisions: Some(1000), ..Restore::default() };
     let disk = restore(&contents, skipping).expect("restores");
     let (restored, mut writer) = Store::open(small(), Arc::new(disk)).expect("opens");

@@ -34,8 +34,9 @@ fn dump(store: &Store) -> String {
 }
 
 /// Writes something of everything.
-fn make(path: &Path) -> String {
-    let (store, mut writer) = Store::open(small(), Arc::new(RealDisk::new(path))).expect("opens");
+fn make(path: &Path, spare_files: usize) -> String {
+    let (store, mut writer) =
+        Store::open(Config { spare_files, ..small() }, Arc::new(RealDisk::new(path))).expect("opens");
     let request = |writer: &mut Writer, request: Request| {
         let mut asked = ask(&store, &request);
         assert!(poll(&mut asked).is_none());
@@ -67,13 +68,20 @@ fn make(path: &Path) -> String {
     text
 }
 
+/// The directories, and how many spare files their stores kept: the files of the second were filled up and written over.
+const DIRECTORIES: [(&str, usize); 2] = [("v1", 0), ("v1-spares", 10)];
+
 #[test]
 fn golden_v1() {
-    let directory = golden().join("v1");
+    DIRECTORIES.into_iter().for_each(opens);
+}
+
+fn opens((name, spare_files): (&str, usize)) {
+    let directory = golden().join(name);
     if std::env::var_os("CORTEN_WRITE_GOLDEN").is_some() {
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).expect("a directory");
-        let text = make(&directory);
+        let text = make(&directory, spare_files);
         fs::write(golden().join("v1.txt"), text).expect("writes");
     }
     let expected = fs::read_to_string(golden().join("v1.txt")).expect("the dump");
@@ -91,12 +99,16 @@ fn golden_v1() {
 /// As long as the version is 1, what is written is what was written: another format needs another version.
 #[test]
 fn writes_format_1() {
+    DIRECTORIES.into_iter().for_each(writes);
+}
+
+fn writes((name, spare_files): (&str, usize)) {
+    let golden = golden().join(name);
     let directory = tempfile::tempdir().expect("a directory");
-    make(directory.path());
-    for entry in fs::read_dir(golden().join("v1")).expect("the golden directory") {
+    make(directory.path(), spare_files);
+    for entry in fs::read_dir(&golden).expect("the golden directory") {
         let name = entry.expect("an entry").file_name();
-        let (ours, theirs) =
-            (fs::read(directory.path().join(&name)), fs::read(golden().join("v1").join(&name)));
+        let (ours, theirs) = (fs::read(directory.path().join(&name)), fs::read(golden.join(&name)));
         assert!(ours.expect("the file") == theirs.expect("the golden file"), "{name:?} differs");
     }
 }

@@ -13,24 +13,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use apimachinery::schema::{Schema, Shape, TypeId};
-use tree::{Map, Value};
+use tree::{Map, Text, Value};
 
 /// Fills in what is missing in one object of a type.
 type Rule = fn(&mut Map);
 
+#[derive(Default)]
 struct Plan {
     rules: BTreeMap<TypeId, Rule>,
     /// Defaults that the schema gives: type → (field, whether it is a pointer, value).
     fields: BTreeMap<TypeId, Vec<(String, bool, Value)>>,
     /// Types in or below which anything is to do.
     reaches: BTreeSet<TypeId>,
+    /// Of each type the fields that lead to such types.
+    ways: BTreeMap<TypeId, Vec<(Text, TypeId)>>,
 }
 
 static PLAN: LazyLock<Plan> = LazyLock::new(|| Plan::new(api::schema()));
 
 impl Plan {
     fn new(schema: &Schema) -> Plan {
-        let mut plan = Plan { rules: BTreeMap::new(), fields: BTreeMap::new(), reaches: BTreeSet::new() };
+        let mut plan = Plan::default();
         for (name, rule) in core::RULES.iter().chain(groups::RULES).chain(cluster::RULES) {
             let id =
                 schema.find(&format!("io.k8s.api.{name}")).or_else(|| schema.find(&format!("io.k8s.{name}")));
@@ -63,12 +66,20 @@ impl Plan {
                 }
             }
             if plan.reaches.len() == before {
-                return plan;
+                break;
             }
         }
+        for id in &plan.reaches {
+            let ways = schema[*id]
+                .fields
+                .iter()
+                .filter_map(|field| Some((field.name.clone(), inner(&field.shape)?)));
+            plan.ways.insert(*id, ways.filter(|(_, inner)| plan.reaches.contains(inner)).collect());
+        }
+        plan
     }
 
-    fn walk(&self, schema: &Schema, id: TypeId, map: &mut Map) {
+    fn walk(&self, id: TypeId, map: &mut Map) {
         if let Some(rule) = self.rules.get(&id) {
             rule(map);
         }
@@ -77,20 +88,16 @@ impl Plan {
                 map.insert(name.clone().into(), value.clone());
             }
         }
-        for field in &schema[id].fields {
-            if let Some(inner) = inner(&field.shape)
-                && self.reaches.contains(&inner)
-            {
-                map.update(&field.name, |value| self.walk_value(schema, inner, value));
-            }
+        for (name, inner) in self.ways.get(&id).into_iter().flatten() {
+            map.update(name, |value| self.walk_value(*inner, value));
         }
     }
 
     /// A message, or lists and maps of it.
-    fn walk_value(&self, schema: &Schema, id: TypeId, value: &mut Value) {
+    fn walk_value(&self, id: TypeId, value: &mut Value) {
         match value {
-            Value::Array(items) => items.update(|item| self.walk_value(schema, id, item)),
-            Value::Object(map) => self.walk(schema, id, map),
+            Value::Array(items) => items.update(|item| self.walk_value(id, item)),
+            Value::Object(map) => self.walk(id, map),
             _ => {}
         }
     }
@@ -107,7 +114,7 @@ fn inner(shape: &Shape) -> Option<TypeId> {
 /// Fills in the defaults of an object of a built-in type. Idempotent.
 pub fn apply(object: TypeId, value: &mut Value) {
     if PLAN.reaches.contains(&object) {
-        PLAN.walk_value(api::schema(), object, value);
+        PLAN.walk_value(object, value);
     }
 }
 

@@ -184,7 +184,12 @@ impl Scheduler {
     }
 
     /// Schedules until `shutdown`, then waits for bindings that are under way.
-    pub async fn run(self, shutdown: CancellationToken) {
+    #[inline(never)]
+    pub fn run(self, shutdown: CancellationToken) -> futures::future::BoxFuture<'static, ()> {
+        Box::pin(self.schedule(shutdown))
+    }
+
+    async fn schedule(self, shutdown: CancellationToken) {
         let _recording = self.recording.drop_guard();
         let shared = self.shared;
         if !shared.follow(&shutdown).await {

@@ -9,6 +9,9 @@ use anyhow::{Result, anyhow};
 use clap::Parser;
 use testkit::simulation::{self, Report};
 
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Lines of the trace that are shown before a breach.
 const SHOWN: usize = 150;
 

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, bail};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use etcd::http::{Begun, Turns, Wire};
 use futures::{StreamExt as _, TryFutureExt as _};
-use http::{HeaderMap, Request, Uri, header};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Either, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -46,7 +47,7 @@ impl Method {
 #[derive(Clone)]
 pub struct Connection {
     sender: http2::SendRequest<Sent>,
-    server: SocketAddr,
+    server: Authority,
 }
 
 /// A message with its prefix.
@@ -79,14 +80,17 @@ impl Connection {
             // Its end shows in the calls that it carried.
             let _ = Turns::new(carrier.map_err(Into::into), wire, begun).await;
         });
-        Ok(Connection { sender, server })
+        Ok(Connection { sender, server: server.to_string().parse()? })
     }
 
-    async fn send(&mut self, path: &str, body: Sent) -> Result<Incoming> {
-        let uri = Uri::builder().scheme("http").authority(self.server.to_string()).path_and_query(path);
+    async fn send(&mut self, path: &'static str, body: Sent) -> Result<Incoming> {
+        let uri = Uri::builder()
+            .scheme(Scheme::HTTP)
+            .authority(self.server.clone())
+            .path_and_query(PathAndQuery::from_static(path));
         let request = Request::post(uri.build()?)
-            .header(header::CONTENT_TYPE, "application/grpc")
-            .header(header::TE, "trailers");
+            .header(header::CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") })
+            .header(header::TE, const { HeaderValue::from_static("trailers") });
         self.sender.ready().await?;
         let (parts, body) = self.sender.send_request(request.body(body)?).await?.into_parts();
         check(&parts.headers)?;

@@ -139,6 +139,18 @@ pub(in crate::codec) fn write_double(n: f64, out: &mut Vec<u8>) {
     out.extend_from_slice(text.as_bytes());
 }
 
+/// Appends a JSON string if these bytes are ASCII and need no escapes, as nearly all do.
+#[inline]
+pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
+    let plain = bytes.iter().fold(true, |plain, byte| plain & super::lex::SETTLED[*byte as usize]);
+    if plain {
+        out.push(b'"');
+        out.extend_from_slice(bytes);
+        out.push(b'"');
+    }
+    plain
+}
+
 /// Appends a JSON string with Go's escapes.
 pub fn write_string(text: &str, out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789abcdef";

@@ -250,7 +250,7 @@ impl<'a> Lexer<'a> {
         self.at += 1;
         let begin = self.at;
         let rest = &self.text.as_bytes()[begin..];
-        let plain = rest.iter().position(|b| matches!(b, b'"' | b'\\' | 0..0x20)).unwrap_or(rest.len());
+        let plain = super::skim::plain(rest);
         self.at = begin + plain;
         if self.peek() == Some(b'"') {
             let text = &self.text[begin..self.at];
@@ -273,8 +273,7 @@ impl<'a> Lexer<'a> {
                 Some(_) => {
                     let begin = self.at;
                     let rest = &self.text.as_bytes()[begin..];
-                    let plain =
-                        rest.iter().position(|b| matches!(b, b'"' | b'\\' | 0..0x20)).unwrap_or(rest.len());
+                    let plain = super::skim::plain(rest);
                     self.at += plain;
                     out.push_str(&self.text[begin..self.at]);
                 }
@@ -375,7 +374,7 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Bytes of a text that stand for themselves in what Go writes.
-static SETTLED: [bool; 256] = {
+pub(super) static SETTLED: [bool; 256] = {
     let mut plain = [false; 256];
     let mut at = 0x20;
     while at < 0x7f {

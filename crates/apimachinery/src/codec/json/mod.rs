@@ -11,9 +11,10 @@ use crate::schema::{Schema, TypeId};
 mod decode;
 mod encode;
 mod lex;
+pub mod skim;
 
 pub use encode::{to_vec, write, write_string, write_value};
-pub(super) use encode::{write_double, write_int};
+pub(super) use encode::{write_double, write_int, write_plain};
 use lex::{Lexer, Token};
 
 /// Reads one object of this type into normal form.

@@ -64,11 +64,16 @@ impl<'a> Fields<'a> {
         Fields { rest: bytes }
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<u64, Error> {
         if let [byte @ 0..0x80, rest @ ..] = self.rest {
             self.rest = rest;
             return Ok(u64::from(*byte));
         }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, Error> {
         let mut value = 0u64;
         for (at, byte) in self.rest.iter().take(10).enumerate() {
             value |= u64::from(byte & 0x7f) << (7 * at);
@@ -88,6 +93,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The next tag and value.
+    #[inline]
     pub(super) fn next(&mut self) -> Result<Option<(u32, Datum<'a>)>, Error> {
         loop {
             if self.rest.is_empty() {

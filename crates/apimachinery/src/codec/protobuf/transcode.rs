@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::Error;
 use super::read::{self, Datum, Found, IntOrText};
 use crate::codec::MAX_DEPTH;
-use crate::codec::json::{write_double, write_int, write_string};
+use crate::codec::json::{write_double, write_int, write_plain, write_string};
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
 
@@ -31,8 +31,9 @@ pub fn to_json(
     head: &Head,
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
+    out.reserve(bytes.len() + bytes.len() / 2 + 256);
     let room = read::room(bytes.len());
-    let mut writer = Writer { schema, out, stack: Vec::with_capacity(32), room, depth: 0 };
+    let mut writer = Writer { schema, out, stack: Vec::with_capacity(96), room, depth: 0 };
     writer.message(&schema[ty], bytes, Some(head), None)
 }
 
@@ -248,7 +249,9 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
     }
 
     fn text(&mut self, bytes: &[u8]) {
-        write_string(&read::text(bytes), self.out);
+        if !write_plain(bytes, self.out) {
+            write_string(&read::text(bytes), self.out);
+        }
     }
 
     /// JSON that is carried as text: checked, since it becomes part of the document.

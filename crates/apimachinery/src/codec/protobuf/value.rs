@@ -59,6 +59,7 @@ impl Out {
         &self.buffer[self.start..]
     }
 
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
         if self.start < bytes.len() {
             self.grow(bytes.len());
@@ -76,7 +77,16 @@ impl Out {
         (self.buffer, self.start) = (buffer, self.start + more);
     }
 
-    fn varint(&mut self, mut value: u64) {
+    #[inline]
+    fn varint(&mut self, value: u64) {
+        match value {
+            0..0x80 => self.put(&[value as u8]),
+            0x80..0x4000 => self.put(&[value as u8 | 0x80, (value >> 7) as u8]),
+            _ => self.long_varint(value),
+        }
+    }
+
+    fn long_varint(&mut self, mut value: u64) {
         let mut digits = [0; 10];
         let mut length = 0;
         loop {
@@ -116,8 +126,8 @@ impl Out {
 struct Writer<'a> {
     schema: &'a Schema,
     out: Out,
-    /// Of each message that is being written: positions and values of its fields.
-    fields: Vec<(u16, &'a Value)>,
+    /// Of each message that is being written: the values of its type's fields, by their positions.
+    fields: Vec<Option<&'a Value>>,
 }
 
 fn misfit(found: &str, shape: &Shape) -> Error {
@@ -126,7 +136,7 @@ fn misfit(found: &str, shape: &Shape) -> Error {
 
 impl<'a> Writer<'a> {
     fn new(schema: &'a Schema) -> Self {
-        Writer { schema, out: Out { buffer: vec![0; 1024], start: 1024 }, fields: Vec::with_capacity(32) }
+        Writer { schema, out: Out { buffer: vec![0; 4096], start: 4096 }, fields: Vec::with_capacity(160) }
     }
 
     fn root(&mut self, ty: TypeId, value: &'a Value) -> Result<(), Error> {
@@ -148,9 +158,10 @@ impl<'a> Writer<'a> {
         }
         let ty = &self.schema[id];
         let base = self.fields.len();
+        self.fields.resize(base + ty.fields.len(), None);
         for (name, value) in map {
             if let Some(at) = ty.position(name) {
-                self.fields.push((at as u16, value));
+                self.fields[base + at] = Some(value);
             }
         }
         self.entries(ty, ty.wire(), base, depth)?;
@@ -165,8 +176,7 @@ impl<'a> Writer<'a> {
                 Wire::Field { tag, at } => {
                     let field = &ty.fields[*at as usize];
                     let before = self.out.len();
-                    let given = self.fields[base..].iter().find(|(position, _)| position == at);
-                    if let Some((_, value)) = given {
+                    if let Some(Some(value)) = self.fields.get(base + *at as usize) {
                         self.field(field, value, depth + 1)?;
                     }
                     if self.out.len() == before && field.always_on_wire() {

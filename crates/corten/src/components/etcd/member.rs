@@ -2,19 +2,23 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use etcd::OpenError;
 use etcd::disk::Disk;
-use etcd::raft::{ClientTls, Replica, Wire, introduce};
+use etcd::raft::{ClientTls, DAMAGED, Replica, Start, Wire, introduce};
 use etcd::server::Tls;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::options::{Cluster, Listen, Options};
+use super::repair::{self, Damage};
 use super::sources::Given;
 use super::tls;
 use crate::components::kube_apiserver_reload::Watched;
 use crate::wiring::World;
+use crate::wiring::store::new_id;
 
 pub struct Peers {
     listeners: Vec<(TcpListener, Option<Tls>)>,
@@ -55,41 +59,72 @@ impl Peers {
         Ok(Peers { listeners, client })
     }
 
-    /// Opens the store, and begins to talk with the others, until `shutdown`: that is to come after the store has
-    /// ended, which says goodbye.
+    /// Opens the store, repaired if need be, and begins to talk with the others, until `shutdown`: that is to come after
+    /// the store has ended, which says goodbye. Once the tasks have ended, the ports are free.
     pub async fn open(
         self,
-        cluster: &Cluster,
+        Options { cluster, data, .. }: &Options,
         mut config: etcd::Config,
         disk: Arc<dyn Disk>,
+        damage: Option<Damage>,
         shutdown: &CancellationToken,
-    ) -> Result<(etcd::Store, Replica)> {
-        if cluster.join && Replica::identity(&*disk)?.is_none() {
+    ) -> Result<(etcd::Store, Replica, JoinSet<()>)> {
+        // Whatever the flags say, who was repaired once must never begin a cluster.
+        let was_repaired = || data.join(DAMAGED).exists();
+        let identity = Replica::identity(&*disk);
+        if (cluster.join || was_repaired()) && matches!(identity, Ok(None)) {
             (config.cluster_id, config.member.id) = self.ask(cluster).await?;
         }
-        let mut seed = [0; 8];
-        World::real().entropy.fill(&mut seed);
-        let raft = etcd::raft::Config { seed: u64::from_le_bytes(seed), ..cluster.raft.clone() };
         let (outbox, outgoing) = mpsc::unbounded_channel();
-        let (store, replica) = Replica::open(config, raft, disk, move |message| {
+        let open = |config| {
+            let start = if was_repaired() { Start::Join } else { cluster.raft.start.clone() };
+            let raft = etcd::raft::Config { seed: new_id(&World::real()), start, ..cluster.raft.clone() };
+            let outbox = outbox.clone();
             // Nobody listens any more when the process ends.
-            let _ = outbox.send(message);
-        })?;
+            Replica::open(config, raft, Arc::clone(&disk), move |message| drop(outbox.send(message)))
+        };
+        let opened = match damage {
+            Some(damage) => Err(damage),
+            None => match open(config.clone()) {
+                Err(what @ OpenError::Damaged { .. }) => {
+                    Err(Damage { what: what.to_string(), others: others(cluster) })
+                }
+                opened => Ok(opened?),
+            },
+        };
+        let (store, replica) = match opened {
+            Ok(opened) => opened,
+            Err(Damage { what, others }) => {
+                ensure!(disk.lock()?, OpenError::Locked);
+                tracing::error!("{what}; asking the other members to repair this one");
+                let known = identity.ok().flatten().map(|(cluster, _)| cluster);
+                let asked =
+                    repair::ask_others(&others, &cluster.member.peer_urls, known, self.client.as_ref());
+                (config.cluster_id, config.member.id) =
+                    asked.await.map_err(|why| repair::advice(&what, &why, data))?;
+                repair::put_aside(data)?;
+                let (id, aside) = (config.member.id, data.join(DAMAGED));
+                tracing::warn!(
+                    "joining anew as {id:x}; {} can be removed once that is done",
+                    aside.display()
+                );
+                open(config)?
+            }
+        };
         let wire = Wire::new(store.clone(), replica.mailbox(), self.client);
-        tokio::spawn(wire.clone().send(outgoing, shutdown.clone()));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(wire.clone().send(outgoing, shutdown.clone()));
         for (listener, tls) in self.listeners {
-            tokio::spawn(wire.clone().serve(listener, tls, shutdown.clone()));
+            tasks.spawn(wire.clone().serve(listener, tls, shutdown.clone()));
         }
-        Ok((store, replica))
+        Ok((store, replica, tasks))
     }
 
     /// The ids of the running cluster and of this member in it.
     async fn ask(&self, cluster: &Cluster) -> Result<(u64, u64)> {
         let own = &cluster.member.peer_urls;
-        let others =
-            cluster.members.iter().flat_map(|member| &member.peer_urls).filter(|url| !own.contains(url));
         let mut told = Vec::new();
-        for url in others {
+        for url in &others(cluster) {
             match introduce(url, self.client.as_ref(), own).await {
                 Ok(ids) => return Ok(ids),
                 Err(error) => told.push(format!("{url}: {error}")),
@@ -100,4 +135,10 @@ impl Peers {
         }
         bail!("no member of the cluster knows this one: {}", told.join("; "))
     }
+}
+
+/// Peer URLs of the other members that the flags name.
+fn others(cluster: &Cluster) -> Vec<String> {
+    let all = cluster.members.iter().flat_map(|member| &member.peer_urls);
+    all.filter(|url| !cluster.member.peer_urls.contains(url)).cloned().collect()
 }

@@ -1,10 +1,12 @@
 //! Tests of several members with TLS between them.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use etcd::client::{Client, Config, Tls, within};
 use etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
 use etcd::raft::{ClientTls, introduce};
@@ -58,6 +60,35 @@ impl Members {
         let shutdown = CancellationToken::new();
         let guard = shutdown.clone().drop_guard();
         self.running.push((tokio::spawn(async move { super::serve(&given, shutdown).await }), guard));
+    }
+
+    /// Stops the member that was started last.
+    async fn stop(&mut self) -> anyhow::Result<()> {
+        let (running, guard) = self.running.pop().unwrap();
+        drop(guard);
+        running.await.unwrap()
+    }
+
+    /// Changes a byte of a value in a member's log.
+    fn damage(&self, at: usize, value: &str) {
+        let files = std::fs::read_dir(self.directory.path().join(format!("m{at}"))).unwrap();
+        let mut found = files.map(|file| file.unwrap().path()).filter_map(|path| {
+            let bytes = std::fs::read(&path).ok()?;
+            Some((
+                path,
+                bytes.windows(value.len()).take(1 << 20).position(|there| there == value.as_bytes())?,
+            ))
+        });
+        let (path, offset) = found.next().expect("the value is in the log");
+        std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"?", offset as u64).unwrap();
+    }
+
+    /// What a member says the value was at a revision, and the member's id.
+    async fn read(&self, at: usize, tls: &Tls, revision: i64) -> Result<(Bytes, u64), String> {
+        let read = RangeRequest { key: "a".into(), revision, ..RangeRequest::default() };
+        let answer = within(PATIENCE, self.client(at, tls.clone()).kv().range(read)).await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        Ok((answer.kvs[0].value.clone(), answer.header.unwrap().member_id))
     }
 
     async fn end(self) {
@@ -160,9 +191,7 @@ async fn members_check_each_other() {
     eventually(async || ask(tls("new-ca.crt")).await.map_err(|error| error.to_string())).await;
     trust(&[&new]);
     // Connections that are made only now.
-    let (running, guard) = members.running.remove(2);
-    drop(guard);
-    running.await.unwrap().unwrap();
+    members.stop().await.unwrap();
     members.start(2, &FLAGS);
     members.agree(&tls("new-ca.crt"), "2").await;
     members.end().await;
@@ -179,5 +208,38 @@ async fn members_make_their_certificates() {
     within(PATIENCE, checked.kv().range(RangeRequest { key: "a".into(), ..RangeRequest::default() }))
         .await
         .unwrap();
+    members.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_repaired_by_the_others() {
+    const AUTO: [&str; 2] = ["--auto-tls", "--peer-auto-tls"];
+    const FIRST: &str = "the first value";
+    let (mut members, tls) = (Members::new(), Tls { skip_verify: true, ..Tls::default() });
+    (0..3).for_each(|at| members.start(at, &AUTO));
+    members.agree(&tls, FIRST).await;
+    members.agree(&tls, "2").await;
+    let (_, before) = members.read(2, &tls, 2).await.unwrap();
+
+    // Found at a start. With nobody to ask, it says what to do and leaves everything alone.
+    members.stop().await.unwrap();
+    members.damage(2, FIRST);
+    let alone = format!("--initial-cluster=m2={}", members.peer(2));
+    members.start(2, &[AUTO[0], AUTO[1], &alone]);
+    let said = format!("{:#}", members.stop().await.unwrap_err());
+    assert!(said.contains("is damaged at byte") && said.contains("etcdutl snapshot restore"), "{said}");
+    assert!(!members.directory.path().join("m2/damaged").exists());
+    members.start(2, &AUTO);
+    let (value, repaired) = eventually(async || members.read(2, &tls, 2).await).await;
+    assert!(value == FIRST && repaired != before);
+    assert!(members.directory.path().join("m2/damaged/meta").exists());
+
+    // Found by a reader: what came with a snapshot is in the log only.
+    members.damage(2, FIRST);
+    let said = members.read(2, &tls, 2).await.unwrap_err();
+    assert!(said.contains("is damaged at byte"), "{said}");
+    let (value, again) = eventually(async || members.read(2, &tls, 2).await).await;
+    assert!(value == FIRST && again != repaired);
+    members.agree(&tls, "3").await;
     members.end().await;
 }

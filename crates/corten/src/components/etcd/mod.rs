@@ -6,6 +6,7 @@ mod member;
 #[cfg(test)]
 mod members;
 mod options;
+mod repair;
 mod sources;
 mod tls;
 
@@ -26,6 +27,7 @@ use crate::commands::up::cancel_on_signal;
 use crate::logging;
 use crate::wiring::World;
 use options::{Listen, Options};
+use repair::Damage;
 use sources::{Asked, Given};
 
 /// They are read as Go reads flags: see [`sources`].
@@ -71,6 +73,21 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
     if !given.strange.is_empty() {
         tracing::warn!(variables = given.strange.join(", "), "these say nothing to etcd");
     }
+    let mut damage = None;
+    loop {
+        damage = be_member(given, damage, shutdown.child_token()).await?;
+        if damage.is_none() || shutdown.is_cancelled() {
+            return Ok(());
+        }
+    }
+}
+
+/// Serves until `shutdown`, or until the member has ended; gives the damage that it has to be repaired of then.
+async fn be_member(
+    given: &Given,
+    damage: Option<Damage>,
+    shutdown: CancellationToken,
+) -> Result<Option<Damage>> {
     let options = Options::new(given)?;
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
@@ -108,8 +125,8 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
     };
     let peers = member::Peers::bind(given, &options, &mut watched, &shutdown).await?;
     let silence = CancellationToken::new();
-    let (store, replica) = peers
-        .open(&options.cluster, config, Arc::new(disk), &silence)
+    let (store, replica, talking) = peers
+        .open(&options, config, Arc::new(disk), damage, &silence)
         .await
         .with_context(|| format!("opening the store in {}", options.data.display()))?;
     let begin = Instant::now();
@@ -140,14 +157,20 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
         clients.join(", ")
     );
     tokio::spawn(follow(watched, shutdown.clone()));
-    server.upkeep(shutdown).await;
+    let mut found = None;
+    tokio::select! {
+        biased;
+        () = server.upkeep(shutdown.clone()) => {}
+        () = repair::leave_if_damaged(&store, &mut found) => shutdown.cancel(),
+    }
     for one in serving {
         one.await.context("serving clients")?;
     }
     store.stop();
     let joined = tokio::task::spawn_blocking(move || writer.join()).await?;
     silence.cancel();
-    joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))
+    talking.join_all().await;
+    joined.map(|()| found).map_err(|_| anyhow::anyhow!("the store's thread has panicked"))
 }
 
 /// A directory of upstream's etcd is left as it is, and who gives it is told how to take it over.

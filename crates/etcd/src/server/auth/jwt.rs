@@ -117,7 +117,8 @@ impl Jwt {
 
     pub(super) fn make(&self, user: &str, revision: u64, now: u64) -> Option<String> {
         let header = serde_json::json!({"alg": self.method.name, "typ": "JWT"});
-        let claims = serde_json::json!({"username": user, "revision": revision, "exp": now + self.ttl});
+        let claims =
+            serde_json::json!({"username": user, "revision": revision, "exp": now.saturating_add(self.ttl)});
         let text = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
         let signature = self.sign(text.as_bytes())?;
         Some(format!("{text}.{}", BASE64.encode(signature)))
@@ -228,4 +229,40 @@ fn two_numbers(der: &[u8], length: usize) -> Option<Vec<u8>> {
         numbers.extend_from_slice(number);
     }
     Some(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn signer(method: &str, key: &str) -> Jwt {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, key).unwrap();
+        let options = [("sign-method", method), ("priv-key", file.path().to_str().unwrap()), ("ttl", "1m")];
+        Jwt::new(&options.into()).unwrap()
+    }
+
+    #[test]
+    fn tokens_end_and_cannot_be_forged() {
+        for (method, algorithm) in [
+            ("HS256", &rcgen::PKCS_ED25519),
+            ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
+            ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
+            ("EdDSA", &rcgen::PKCS_ED25519),
+        ] {
+            let [key, other] =
+                [(); 2].map(|()| rcgen::KeyPair::generate_for(algorithm).unwrap().serialize_pem());
+            let jwt = signer(method, &key);
+            let make = |jwt: &Jwt| jwt.make("ann", 7, 1000).unwrap();
+            let check = |token: &str, now| jwt.check(token, now).map(|who| (who.user, who.revision));
+            let token = make(&jwt);
+            assert_eq!(check(&token, 1059), Some(("ann".to_owned(), 7)), "{method}");
+            assert_eq!(check(&token, 1060), None, "{method}");
+            let unsigned =
+                format!("{}.{}.", BASE64.encode(r#"{"alg":"none"}"#), token.split('.').nth(1).unwrap());
+            for wrong in [make(&signer(method, &other)), make(&signer("HS384", &key)), unsigned] {
+                assert_eq!(check(&wrong, 1000), None, "{method}: {wrong}");
+            }
+        }
+    }
 }

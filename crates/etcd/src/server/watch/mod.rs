@@ -107,7 +107,7 @@ impl Watches {
                 self.tell_progress();
             }
             if !self.answers.is_empty() {
-                return Ok(self.answers.split().freeze());
+                return Ok(std::mem::take(&mut self.answers).freeze());
             }
             if let Some(status) = self.ended.take() {
                 return Err(status);
@@ -149,6 +149,9 @@ impl Watches {
     /// An answer with events.
     fn tell(&mut self, revision: i64, response: WatchResponse, events: &[Bytes]) {
         let header = self.server.header_at(revision);
+        if !events.is_empty() && self.answers.is_empty() && self.bells.rings() {
+            self.answers.reserve(TOGETHER + TOGETHER / 4);
+        }
         append(&mut self.answers, &WatchResponse { header, ..response }, events);
     }
 

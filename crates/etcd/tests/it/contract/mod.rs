@@ -132,6 +132,7 @@ async fn pages(world: &World) {
         put(client, &format!("p/{:03}x", seen + 5), "new").await.expect("puts");
     }
     assert_eq!(seen, 100);
+    world.store.linearizable().await.expect("catches up");
     assert_eq!(world.store.range(&Range::prefix(key("p/"))).expect("reads").count, 103);
 }
 

@@ -247,7 +247,7 @@ fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<Str
     let resources = path.child("resources");
     for name in ["memory", "ephemeral-storage"] {
         for list in ["limits", "requests"] {
-            let amount = &container["resources"][list][name];
+            let Some(amount) = container["resources"][list].get(name) else { continue };
             let one = tree::json!({name: amount});
             fractions(&one, &resources.child(list), warnings);
         }

@@ -1,0 +1,70 @@
+//! Counts what a transaction has before it is read: an empty operation is two bytes, and takes more than a hundred.
+
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use super::grpc::Status;
+use crate::error::Error;
+
+/// Compares and operations, those of inner transactions included, for each one that a branch may have.
+const NESTED: usize = 256;
+/// The field of an operation that is a transaction.
+const TXN: u32 = 4;
+
+/// Refuses a `TxnRequest` with far too many. What makes no sense is left to its reader.
+pub fn limit(txn: &[u8], max_txn_ops: usize) -> Result<(), Status> {
+    let mut left = max_txn_ops.saturating_mul(NESTED);
+    if txn.len() / 2 <= left {
+        return Ok(());
+    }
+    let mut open = vec![txn];
+    while let Some(txn) = open.pop() {
+        for (tag, part) in messages(txn) {
+            left = left.checked_sub(1).ok_or(Error::TooManyOps)?;
+            // The first field has the compares.
+            if tag != 1 {
+                let inner = messages(part).filter(|(tag, inner)| *tag == TXN && !inner.is_empty());
+                open.extend(inner.map(|(_, inner)| inner));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The fields of a message that have a length, with their tags.
+fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        while !bytes.is_empty() {
+            let (tag, wire_type) = decode_key(&mut bytes).ok()?;
+            if wire_type == WireType::LengthDelimited {
+                let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
+                return Some((tag, bytes.split_off(..length)?));
+            }
+            skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).ok()?;
+        }
+        None
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
+
+    #[test]
+    fn inner_transactions_count() {
+        let txn =
+            |count, request| TxnRequest { success: vec![RequestOp { request }; count], ..Default::default() };
+        let nested = |count, inner| txn(count, Some(Request::RequestTxn(inner)));
+        let put =
+            Some(Request::RequestPut(PutRequest { value: vec![0x12; 100].into(), ..Default::default() }));
+        for (request, fits) in [
+            (nested(64, txn(64, put)), true),
+            (txn(100_000, None), false),
+            (nested(40, nested(40, txn(40, None))), false),
+        ] {
+            assert_eq!(limit(&request.encode_to_vec(), 128).is_ok(), fits);
+        }
+    }
+}
