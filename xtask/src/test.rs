@@ -54,6 +54,8 @@ pub fn run(args: &[String]) -> Result<()> {
             tests
                 .args(["--workspace", "-E", "binary(e2e) or package(apiserver) and kind(test)"])
                 .args(&filters);
+            // They share the store's revisions, which some of them compare.
+            tests.arg("--test-threads=1");
             execute(tests.env("CORTEN_TEST_ETCD_SERVERS", stores.urls()))
         })?;
     }

@@ -383,7 +383,7 @@ impl SnapshotWriter {
         cluster_id: u64,
     ) -> io::Result<SnapshotWriter> {
         let end = content.end;
-        let file = spares.take(disk, TEMPORARY)?;
+        let file = spares.take_long(disk, TEMPORARY)?;
         let (header, encoder) = Encoder::new(content, cluster_id);
         file.write_at(0, &header.write())?;
         Ok(SnapshotWriter { file, offset: FILE_HEADER as u64, encoder, buffer: Vec::new(), end })

@@ -41,7 +41,8 @@ pub struct Config {
     /// A snapshot is written when the log after the last one has so many bytes (or as many as that snapshot,
     /// if it is larger).
     pub snapshot_bytes: u64,
-    /// So many files that are no longer needed, of a segment's size at most, are kept to be written over.
+    /// So many files that are no longer needed, of a segment's size at most, are kept to be written over;
+    /// unless it is none, a longer one for snapshots, too.
     pub spare_files: usize,
     /// Recent events are kept in memory up to so many bytes, for watchers.
     pub window_bytes: usize,

@@ -31,7 +31,9 @@ pub(crate) struct Point {
 /// After a snapshot or a trimming that failed, the next try is so much later.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// A file that is longer than a segment loses so many bytes in one step.
+/// The spare file for snapshots is as long as so many segments at most.
+const LONG: u64 = 3;
+/// A file that is too long to be kept loses so many bytes in one step.
 const SHRINK: u64 = 4 << 20;
 
 enum Useless {
@@ -239,8 +241,11 @@ impl Upkeep {
         let done = match &useless {
             Useless::Open(name) => disk.remove(name).map(|()| true),
             Useless::Closed(name) => disk.open(name).and_then(|file| match file.size()? {
-                size if size > most => file.truncate(size.saturating_sub(SHRINK).max(most)).map(|()| false),
-                _ => log.spares.keep(disk, name).map(|()| true),
+                size if size <= most => log.spares.keep(disk, name).map(|()| true),
+                size if size <= LONG * most && log.spares.lacks_long() => {
+                    log.spares.keep_long(disk, name).map(|()| true)
+                }
+                size => file.truncate(size.saturating_sub(SHRINK).max(most)).map(|()| false),
             }),
             Useless::Spares => Ok(!log.spares.remove_one(disk)),
         };

@@ -173,6 +173,16 @@ impl Log {
 
     /// Writes the records that were added, and syncs. Gives back where the first one lies.
     fn write(&mut self) -> Result<LogEnd, Failed> {
+        loop {
+            match self.try_write() {
+                // Nobody is refused while spare files take the room.
+                Err(Failed::NoSpace) if self.spares.remove_one(&*self.disk) => {}
+                written => return written,
+            }
+        }
+    }
+
+    fn try_write(&mut self) -> Result<LogEnd, Failed> {
         let len = self.buffer.len() as u64;
         let full = self.offset + len > self.segment_bytes && self.offset > FILE_HEADER as u64;
         if full || self.unclean {
@@ -212,7 +222,6 @@ impl Log {
 
     /// After a write that found no room: makes sure that nothing of it counts.
     fn take_back(&mut self) -> Failed {
-        self.spares.remove_all(&*self.disk);
         let (file, mut there) = (&self.tail.file, [0; HEADER]);
         let cleared = file.write_at(self.offset, &[0; HEADER]).or_else(|error| {
             // Where not even this finds room, nothing may have been written.
@@ -264,7 +273,6 @@ impl Log {
         let (written, (segment, allocated)) = created.map_err(|error| {
             // It may not be there; it is no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
-            self.spares.remove_all(&*self.disk);
             failed("making a log segment")(error)
         })?;
         // Only now, so that for want of room nothing has changed.

@@ -215,13 +215,13 @@ fn decode<M: Message + Default>(bytes: Bytes, doing: &str) -> Result<M, Status> 
 
 /// A message with its prefix.
 pub fn encode(message: &impl Message) -> Bytes {
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     append(&mut bytes, message, &[]);
-    bytes.freeze()
+    bytes.into()
 }
 
 /// Puts a message, with its prefix, behind others. Its last fields may have been encoded before.
-pub fn append(bytes: &mut BytesMut, message: &impl Message, last: &[Bytes]) {
+pub fn append(bytes: &mut Vec<u8>, message: &impl Message, last: &[Bytes]) {
     let length = message.encoded_len() + last.iter().map(Bytes::len).sum::<usize>();
     bytes.reserve(PREFIX + length);
     bytes.put_u8(0);

@@ -155,8 +155,9 @@ impl Answers {
             if let Some(length) = self.there.get(1..PREFIX).and_then(|length| length.first_chunk()) {
                 let length = u32::from_be_bytes(*length) as usize;
                 if self.there.len() >= PREFIX + length {
-                    self.there.advance(PREFIX);
-                    return T::decode(self.there.split_to(length)).context("reading an answer");
+                    let answer = T::decode(&self.there[PREFIX..PREFIX + length]);
+                    self.there.advance(PREFIX + length);
+                    return answer.context("reading an answer");
                 }
             }
             match self.body.frame().await.context("the stream has ended")??.into_data() {

@@ -27,10 +27,10 @@ pub struct Plan {
     /// On one stream, which has a connection of its own
     #[arg(long, default_value_t = 100)]
     pub per_stream: usize,
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = 1000)]
     pub events: usize,
     /// Milliseconds from one write to the next
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 20)]
     pub every: u64,
 }
 
@@ -81,6 +81,26 @@ pub async fn run(server: SocketAddr, plan: &Plan) -> Result<Value> {
     }))
 }
 
+/// Of a [`WatchResponse`] only the keys. One thread reads for all watchers, and reading everything takes it longer than a
+/// server takes to write it.
+#[derive(prost::Message)]
+struct Keys {
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
+}
+
+#[derive(prost::Message)]
+struct Event {
+    #[prost(message, optional, tag = "2")]
+    kv: Option<KeyValue>,
+}
+
+#[derive(prost::Message)]
+struct KeyValue {
+    #[prost(string, tag = "1")]
+    key: String,
+}
+
 /// Reads a stream until each of its watches has had all events.
 ///
 /// # Returns
@@ -94,13 +114,13 @@ async fn follow(
     let mut last = vec![0; events];
     let mut missing = events * watches;
     while missing > 0 {
-        let answer: WatchResponse = answers.next().await?;
+        let answer: Keys = answers.next().await?;
         let now = Instant::now();
         let sent = sent.lock().unwrap_or_else(PoisonError::into_inner);
         for event in answer.events {
             let key = event.kv.context("an event without its key")?.key;
             // Each key is written once, in the order of their numbers.
-            let number: usize = std::str::from_utf8(&key)?.trim_start_matches("bench/").parse()?;
+            let number: usize = key.strip_prefix("bench/").context("an event of another key")?.parse()?;
             let begin = sent.get(number).context("an event came before its write")?;
             let delay = last.get_mut(number).context("an event of another key")?;
             *delay = micros(now.duration_since(*begin)).max(*delay);

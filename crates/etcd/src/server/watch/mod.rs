@@ -9,7 +9,7 @@ mod watcher;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::stream;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -41,7 +41,7 @@ struct Watches {
     bells: Bells,
     next_id: i64,
     /// To be sent, each with its prefix.
-    answers: BytesMut,
+    answers: Vec<u8>,
     last: Last,
     /// How the stream ends, once the answers have gone.
     ended: Option<Status>,
@@ -74,7 +74,7 @@ impl Server {
             watchers: BTreeMap::new(),
             bells: Bells::default(),
             next_id: 0,
-            answers: BytesMut::new(),
+            answers: Vec::new(),
             last: Last::default(),
             ended: None,
             progress_wanted: false,
@@ -107,7 +107,7 @@ impl Watches {
                 self.tell_progress();
             }
             if !self.answers.is_empty() {
-                return Ok(std::mem::take(&mut self.answers).freeze());
+                return Ok(std::mem::take(&mut self.answers).into());
             }
             if let Some(status) = self.ended.take() {
                 return Err(status);
