@@ -309,3 +309,18 @@ async fn watches_end_with_what_the_definition_says() {
     until(&world, "/apis/example.com/v1/widgets", |code| code == 200).await;
     assert_eq!(events.next().await, None);
 }
+
+#[tokio::test]
+async fn a_status_changes_no_metadata() {
+    let world = world().await;
+    world.post(WIDGETS, widget("a", json!({"size": 5}))).await.ok();
+    let patch =
+        json!({"metadata": {"labels": {"a": "b"}, "finalizers": ["a.b/c"]}, "status": {"replicas": 1}});
+    let patched = world.patch("merge", &format!("{WIDGETS}/a/status"), patch).await.ok();
+    assert_eq!(patched["status"]["replicas"], 1);
+    let metadata = &patched["metadata"];
+    assert!(metadata["labels"].is_null() && metadata["finalizers"].is_null(), "{metadata}");
+    assert!(
+        metadata["managedFields"].as_array().unwrap().iter().any(|entry| entry["subresource"] == "status")
+    );
+}

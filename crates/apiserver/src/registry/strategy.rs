@@ -12,12 +12,27 @@ use crate::{conversion, custom};
 
 /// The rules of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
-    const CUSTOM: Strategy =
-        Strategy { generation: true, allow_unconditional_update: false, ..kinds::strategy::GENERIC };
+    const CUSTOM: Strategy = Strategy {
+        generation: true,
+        allow_unconditional_update: false,
+        prepare_for_update: |new, old, subresource| {
+            if subresource == "status" {
+                keep_metadata(new, old);
+            }
+        },
+        ..kinds::strategy::GENERIC
+    };
     if custom::of(resource).is_some() {
         return &CUSTOM;
     }
     kinds::strategy(&resource.group, &resource.kind)
+}
+
+/// All of the metadata stays as it was, but for who owns which field.
+fn keep_metadata(new: &mut Value, old: &Value) {
+    let owners = meta::of(new).remove("managedFields");
+    copy(new, old, "metadata");
+    meta::set(new, "managedFields", owners);
 }
 
 /// The same with the features of a server.
