@@ -324,3 +324,15 @@ async fn a_status_changes_no_metadata() {
         metadata["managedFields"].as_array().unwrap().iter().any(|entry| entry["subresource"] == "status")
     );
 }
+
+#[tokio::test]
+async fn a_status_without_a_subresource_counts_as_a_generation() {
+    let world = world().await;
+    let path = format!("{WIDGETS}/a");
+    world.post(WIDGETS, widget("a", json!({"size": 5}))).await.ok();
+    let remove = json!([{"op": "remove", "path": "/spec/versions/1/subresources"}]);
+    world.patch("json", &format!("{DEFINITIONS}/widgets.example.com"), remove).await.ok();
+    until(&world, &format!("{path}/status"), |code| code == 404).await;
+    let patched = world.patch("merge", &path, json!({"status": {"replicas": 1}})).await.ok();
+    assert_eq!(patched["metadata"]["generation"], 2);
+}

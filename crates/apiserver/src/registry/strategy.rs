@@ -128,7 +128,8 @@ pub fn prepare_for_update(
         (strategy.prepare_for_update)(new, &before, subresource);
         (strategy.stamp)(new, &before, subresource, now);
     });
-    if strategy.generation && changed(new, old) {
+    // Without a subresource for it, a status is a field like others.
+    if strategy.generation && (changed(new, old) || !has_status && new["status"] != old["status"]) {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
         meta::set(new, "generation", Some(json!(generation + 1)));
     }
