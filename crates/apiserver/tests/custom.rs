@@ -336,3 +336,15 @@ async fn a_status_without_a_subresource_counts_as_a_generation() {
     let patched = world.patch("merge", &path, json!({"status": {"replicas": 1}})).await.ok();
     assert_eq!(patched["metadata"]["generation"], 2);
 }
+
+#[tokio::test]
+async fn scaled_without_having_named_replicas() {
+    let world = world().await;
+    let path = format!("{WIDGETS}/a/scale");
+    world.post(WIDGETS, widget("a", json!({"size": 5}))).await.ok();
+    assert_eq!(world.get(&path).await.code, 500);
+    let (code, _, message) = world.patch("merge", &path, json!({})).await.fault();
+    assert_eq!((code, &*message), (400, r#"the spec replicas field ".spec.replicas" cannot be empty"#));
+    let scaled = world.patch("merge", &path, json!({"spec": {"replicas": 2}})).await.ok();
+    assert_eq!(scaled["spec"]["replicas"], 2);
+}

@@ -25,7 +25,7 @@ pub async fn shown<'v>(
         return Ok(Cow::Borrowed(object));
     }
     if is_scale(scope) {
-        return scale::of(scope.resource, object).map(Cow::Owned);
+        return Ok(Cow::Owned(scale::of(scope.resource, object)));
     }
     if !has_other_version(scope, kind) {
         return Ok(managed_fields::unfolded(object));

@@ -1,9 +1,6 @@
 //! The scale subresource of a custom resource: where it keeps its replicas (upstream's `scaleFromCustomResource`).
 
-use apimachinery::{
-    field::{Error, ErrorList, Path},
-    status::Status,
-};
+use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Map, Value};
 
 /// `subresources.scale`, each path as the names on it.
@@ -24,18 +21,17 @@ impl Paths {
         })
     }
 
+    /// The path of the replicas wanted, if the object has nothing there.
+    pub fn missing(&self, object: &Value) -> Option<&str> {
+        find(object, &self.spec).and_then(Value::as_i64).is_none().then_some(&*self.spec)
+    }
+
     /// Replicas wanted, replicas there, and the selector of what is counted.
-    ///
-    /// # Errors
-    /// 500 when the object does not say how many are wanted.
-    pub fn read(&self, object: &Value) -> Result<(i64, i64, String), Status> {
-        let wanted = find(object, &self.spec).and_then(Value::as_i64);
-        let wanted = wanted.ok_or_else(|| {
-            Status::internal(format_args!("the spec replicas field {:?} does not exist", self.spec))
-        })?;
+    pub fn read(&self, object: &Value) -> (i64, i64, String) {
+        let wanted = find(object, &self.spec).and_then(Value::as_i64).unwrap_or(0);
         let there = find(object, &self.status).and_then(Value::as_i64).unwrap_or(0);
         let selector = self.selector.as_deref().and_then(|path| find(object, path)?.as_str());
-        Ok((wanted, there, selector.unwrap_or_default().to_owned()))
+        (wanted, there, selector.unwrap_or_default().to_owned())
     }
 
     /// Sets the replicas wanted.

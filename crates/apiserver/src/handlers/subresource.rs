@@ -27,7 +27,7 @@ pub(super) async fn get_scale(call: &Call<'_>) -> Result<Response<Body>, Status>
     let kv = call.server.storage.get(call.resource, call.namespace(), &call.info.name)?;
     let kv = call.server.in_version(call.resource, kv.ok_or_else(|| call.not_found())?).await?;
     let object = call.server.storage.decode(call.resource, &kv)?;
-    call.respond_value(200, scale::of(call.resource, &object)?, output)
+    call.respond_value(200, scale::to_read(call.resource, &object)?, output)
 }
 
 pub(super) async fn update_scale(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
@@ -73,7 +73,7 @@ async fn write_scale(
     let (scope, ty) = (call.scope(), call.expected()?.object);
     let change = |old: Option<&Value>| {
         let old = old.ok_or_else(|| call.not_found())?;
-        scope.update_by_scale(old, ty, wanted(&scale::of(call.resource, old)?)?, options)
+        scope.update_by_scale(old, ty, wanted(&scale::to_change(call.resource, old))?, options)
     };
     let (outcome, _) = scope.apply(options, &change).await?;
     respond_scale(call, outcome, output)
@@ -85,5 +85,5 @@ fn respond_scale(call: &Call<'_>, outcome: Outcome, output: Output) -> Result<Re
         Outcome::Object(object) => object,
         Outcome::Done(_) => return Err(call.not_found()),
     };
-    call.respond_value(200, scale::of(call.resource, &object)?, output)
+    call.respond_value(200, scale::to_read(call.resource, &object)?, output)
 }

@@ -173,7 +173,7 @@ impl Scope<'_> {
     fn owned_scale(&self, workload: &Value) -> Result<Value, Status> {
         let known = |version: &str| is_served(self.resource, version);
         let owners = workload["metadata"].get("managedFields");
-        let mut live = scale::of(self.resource, workload)?;
+        let mut live = scale::to_change(self.resource, workload);
         let shown = owners_of_scale::to_scale(owners, &known).map_err(broken_owners)?;
         if shown.is_some() {
             meta::set(&mut live, "managedFields", shown);

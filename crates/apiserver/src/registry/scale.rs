@@ -7,17 +7,41 @@ use tree::{Value, json};
 use super::meta;
 use crate::custom;
 
+/// In place of replicas that a custom object does not name, so that a patch which names none either is noticed.
+const UNSAID: i64 = i32::MIN as i64;
+
 /// The Scale of a workload, or of a custom object that says where it keeps its replicas.
+pub fn of(resource: &Resource, object: &Value) -> Value {
+    if let Some(paths) = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
+        let (wanted, there, selector) = paths.read(object);
+        return build(object, wanted, there, &selector);
+    }
+    let replicas = |part: &str| object[part]["replicas"].as_i64().unwrap_or(0);
+    build(object, replicas("spec"), replicas("status"), &selector(object))
+}
+
+/// The Scale for a reader.
 ///
 /// # Errors
 /// 500 when a custom object does not say how many are wanted.
-pub fn of(resource: &Resource, object: &Value) -> Result<Value, Status> {
-    if let Some(paths) = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
-        let (wanted, there, selector) = paths.read(object)?;
-        return Ok(build(object, wanted, there, &selector));
+pub fn to_read(resource: &Resource, object: &Value) -> Result<Value, Status> {
+    match missing(resource, object) {
+        Some(path) => Err(Status::internal(format_args!("the spec replicas field {path:?} does not exist"))),
+        None => Ok(of(resource, object)),
     }
-    let replicas = |part: &str| object[part]["replicas"].as_i64().unwrap_or(0);
-    Ok(build(object, replicas("spec"), replicas("status"), &selector(object)))
+}
+
+/// The Scale from which a write starts.
+pub fn to_change(resource: &Resource, object: &Value) -> Value {
+    let mut scale = of(resource, object);
+    if missing(resource, object).is_some() {
+        scale["spec"]["replicas"] = UNSAID.into();
+    }
+    scale
+}
+
+fn missing<'a>(resource: &'a Resource, object: &Value) -> Option<&'a str> {
+    custom::of(resource)?.compiled().scale.as_ref()?.missing(object)
 }
 
 fn selector(object: &Value) -> String {
@@ -61,6 +85,9 @@ fn build(object: &Value, wanted: i64, there: i64, selector: &str) -> Value {
 pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value, Status> {
     use apimachinery::field::{Error, Path};
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+    if let Some(path) = missing(resource, object).filter(|_| replicas == UNSAID) {
+        return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
+    }
     if replicas < 0 {
         let path = Path::new("spec");
         let error = Error::invalid(&path.child("replicas"), replicas, "must be greater than or equal to 0");
@@ -99,7 +126,7 @@ mod tests {
             "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "d"}}},
             "status": {"replicas": 2},
         });
-        let of = |object: &Value| super::of(deployments(), object).unwrap();
+        let of = |object: &Value| super::of(deployments(), object);
         let mut scale = of(&deployment);
         assert_eq!(scale["spec"], json!({"replicas": 3}));
         assert_eq!(scale["status"], json!({"replicas": 2, "selector": "app=d"}));

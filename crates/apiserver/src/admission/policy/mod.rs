@@ -465,8 +465,8 @@ impl<'a> Request<'a> {
             _ if object.is_null() => Cow::Borrowed(object),
             // The object of a request for a scale is the workload here.
             _ if self.is_scale() => match self.around.resource.map(|resource| scale::of(resource, object)) {
-                Some(Ok(scale)) => Cow::Owned(scale),
-                _ => Cow::Borrowed(object),
+                Some(scale) => Cow::Owned(scale),
+                None => Cow::Borrowed(object),
             },
             Match::Itself if told => Cow::Borrowed(object),
             Match::Itself => {
