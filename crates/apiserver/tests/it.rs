@@ -3,6 +3,7 @@
 mod access;
 mod admission;
 mod aggregator;
+mod alike;
 mod apply;
 mod audit;
 mod bad_input;

@@ -43,6 +43,8 @@ pub struct Strategy {
     /// After `prepare_for_update`, for what takes down the time of a change: `(new, old, subresource, now)`, `now`
     /// in RFC 3339.
     pub stamp: fn(&mut Value, &Value, &str, &str),
+    /// Adds to an object what is shown of it and need not be stored. Idempotent.
+    pub complete: Option<fn(&mut Value)>,
     /// Warnings for the client: `(new, old, subresource)`.
     pub warnings: fn(&Value, Option<&Value>, &str) -> Vec<String>,
     pub name: NameRule,
@@ -79,6 +81,7 @@ pub const GENERIC: Strategy = Strategy {
     validate_update: |_, _, _, _| {},
     stamp_new: |_, _| {},
     stamp: |_, _, _, _| {},
+    complete: None,
     warnings: |_, _, _| Vec::new(),
     name: subdomain,
     generation: false,

@@ -144,12 +144,6 @@ fn is_servers_own(name: &str) -> bool {
         .any(|own| name.starts_with(own))
 }
 
-/// Upstream's conversion says at every reading of what type a template is, and stores it nowhere.
-fn is_made_up(path: &str) -> bool {
-    path.starts_with(".spec.volumeClaimTemplates[")
-        && (path.ends_with(".apiVersion") || path.ends_with(".kind"))
-}
-
 impl Report {
     pub fn say(&mut self, line: &str) -> Result<()> {
         println!("{line}");
@@ -166,10 +160,8 @@ impl Report {
             };
             let after = after.get(name).unwrap_or(&Value::Null);
             differences(String::new(), before, after, &mut |path, before, after| {
-                if !is_made_up(path) {
-                    let show = |value: &Value| value.to_string().chars().take(200).collect::<String>();
-                    all.push(format!("- {name} `{path}`: {} → {}", show(before), show(after)));
-                }
+                let show = |value: &Value| value.to_string().chars().take(200).collect::<String>();
+                all.push(format!("- {name} `{path}`: {} → {}", show(before), show(after)));
             });
         }
         self.faults += all.len();

@@ -16,6 +16,10 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
         ("", "PodTemplate") => service_account(object.pointer_mut("/template/spec")),
         ("", "ReplicationController") | ("apps", _) | ("batch", "Job") => {
             service_account(object.pointer_mut("/spec/template/spec"));
+            // Or the writer would seem to take away what every reader is shown, and come to own it.
+            if let Some(complete) = kinds::strategy(group, kind).complete {
+                complete(object);
+            }
         }
         ("batch", "CronJob") => service_account(object.pointer_mut("/spec/jobTemplate/spec/template/spec")),
         _ => {}

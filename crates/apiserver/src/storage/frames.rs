@@ -15,7 +15,7 @@ use super::{
     splice::{self, Message},
     unreadable,
 };
-use crate::custom;
+use crate::{custom, registry::strategy};
 
 impl Storage {
     /// The JSON of a stored object, in the resource's version. Kept for the next reader.
@@ -63,7 +63,9 @@ impl Storage {
         let head = format!("\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",", resource.kind);
         Frame::build(event, &head, |out| {
             let at = resource.storage.as_ref().ok_or(encoding::Error::Head)?;
-            if let Some(raw) = stored_message(resource, kv) {
+            if let Some(raw) = stored_message(resource, kv)
+                && strategy::of(resource).complete.is_none()
+            {
                 codec::transcode(at.object, &resource.kind, &api_version, raw, kv.mod_revision, out)
                     .map_err(encoding::Error::Decode)
             } else {

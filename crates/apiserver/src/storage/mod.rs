@@ -326,6 +326,9 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     };
     let raw = scan::raw(value).unwrap_or_default();
     let mut object = codec::decode(stored_type, raw).map_err(broken)?;
+    if let Some(complete) = strategy::of(resource).complete {
+        complete(&mut object);
+    }
     conversion::convert(&mut object, kind, (group, version), (&resource.group, &resource.version));
     codec::set_type_meta(&mut object, &resource.api_version(), &resource.kind);
     Ok(object)

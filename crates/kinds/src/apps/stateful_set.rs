@@ -17,6 +17,7 @@ pub const STRATEGY: Strategy = Strategy { gated: &[("MaxUnavailableStatefulSet",
 const ONE: Strategy = Strategy {
     name: label,
     generation: true,
+    complete: Some(complete),
     prepare_for_create: |object| prepare(object, &Value::Null, false),
     prepare_for_update: |new, old, _| prepare(new, old, false),
     validate: |object, errors| validate(&object["spec"], &Value::Null, Rules::NEW, &SPEC, errors),
@@ -44,11 +45,15 @@ fn prepare(new: &mut Value, old: &Value, several: bool) {
     {
         rolling.remove("maxUnavailable");
     }
-    // Protobuf, and so the store, has no place for what a claim within a set is: said again, it would be a change.
-    let claims = new.pointer_mut("/spec/volumeClaimTemplates").and_then(Value::as_array_mut);
+    complete(new);
+}
+
+/// Claims within a set say what they are, for which protobuf, and so the store, has no place.
+fn complete(set: &mut Value) {
+    let claims = set.pointer_mut("/spec/volumeClaimTemplates").and_then(Value::as_array_mut);
     for claim in claims.into_iter().flatten().filter_map(Value::as_object_mut) {
-        claim.remove("apiVersion");
-        claim.remove("kind");
+        claim.insert("apiVersion".into(), "v1".into());
+        claim.insert("kind".into(), "PersistentVolumeClaim".into());
     }
 }
 

@@ -1,0 +1,32 @@
+//! Small things by which a client could tell this server from upstream's (docs/ORACLE.md).
+
+use tree::{Value, json};
+
+use crate::world::World;
+
+const CORE: &str = "/api/v1/namespaces/default";
+
+fn template() -> Value {
+    json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}})
+}
+
+fn claim() -> Value {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    json!({"metadata": {"name": "data"}, "spec": spec})
+}
+
+#[tokio::test]
+async fn claim_templates_say_what_they_are() {
+    let w = World::new().await;
+    let sets = "/apis/apps/v1/namespaces/default/statefulsets";
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template(), "volumeClaimTemplates": [claim()]});
+    let set = json!({"metadata": {"name": "s"}, "spec": spec});
+    let made = w.post(sets, set.clone()).await.ok();
+    let claim = &made["spec"]["volumeClaimTemplates"][0];
+    assert_eq!((&claim["apiVersion"], &claim["kind"]), (&json!("v1"), &json!("PersistentVolumeClaim")));
+    assert_eq!(w.get(sets).await.ok()["items"][0]["spec"], made["spec"]);
+    // Said or not, it is no change, and nobody else comes to own them.
+    for again in [set, made.clone()] {
+        assert_eq!(w.put(&format!("{sets}/s?fieldManager=other"), again).await.ok(), made);
+    }
+}
