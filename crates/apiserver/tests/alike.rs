@@ -30,3 +30,10 @@ async fn claim_templates_say_what_they_are() {
         assert_eq!(w.put(&format!("{sets}/s?fieldManager=other"), again).await.ok(), made);
     }
 }
+
+#[test]
+fn a_claim_that_was_stored_without_a_phase_is_pending() {
+    let claims = api::resource("", "v1", "persistentvolumeclaims").unwrap();
+    let stored = apiserver::storage::encode(claims, &mut claim()).unwrap();
+    assert_eq!(apiserver::storage::decode(claims, &stored).unwrap()["status"]["phase"], "Pending");
+}
