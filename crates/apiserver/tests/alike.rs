@@ -37,3 +37,21 @@ fn a_claim_that_was_stored_without_a_phase_is_pending() {
     let stored = apiserver::storage::encode(claims, &mut claim()).unwrap();
     assert_eq!(apiserver::storage::decode(claims, &stored).unwrap()["status"]["phase"], "Pending");
 }
+
+const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+
+fn job(metadata: Value) -> Value {
+    let mut template = template();
+    template["spec"]["restartPolicy"] = json!("Never");
+    json!({"metadata": metadata, "spec": {"template": template}})
+}
+
+#[tokio::test]
+async fn a_job_without_labels_has_those_of_its_pods() {
+    let w = World::new().await;
+    let bare = w.post(JOBS, job(json!({"name": "bare"}))).await.ok();
+    assert_eq!(bare["metadata"]["labels"], bare["spec"]["template"]["metadata"]["labels"]);
+    assert_eq!(bare["metadata"]["labels"]["job-name"], "bare");
+    let own = w.post(JOBS, job(json!({"name": "own", "labels": {"a": "b"}}))).await.ok();
+    assert_eq!(own["metadata"]["labels"], json!({"a": "b"}));
+}

@@ -45,6 +45,8 @@ fn prepare_for_create(job: &mut Value) {
     if flag(&job["spec"], "manualSelector") || uid.as_str().is_none_or(str::is_empty) {
         return;
     }
+    // Not merely equal: defaults have given it the very labels of its pods.
+    let borrowed = job["metadata"]["labels"].is(&job["spec"]["template"]["metadata"]["labels"]);
     for (label, value) in [(LEGACY_NAME, &name), (NAME, &name), (LEGACY_UID, &uid), (UID, &uid)] {
         let labels = &mut job["spec"]["template"]["metadata"]["labels"];
         if labels.get(label).is_none() {
@@ -55,8 +57,8 @@ fn prepare_for_create(job: &mut Value) {
     if selected.get(UID).is_none() {
         selected[UID] = uid;
     }
-    // Defaults are applied again when upstream reads what it stored: a Job without labels has its pods'.
-    if job["metadata"]["labels"].as_object().is_none_or(Map::is_empty) {
+    // A Job without labels of its own has all of its pods'.
+    if borrowed || job["metadata"]["labels"].as_object().is_none_or(Map::is_empty) {
         job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }
 }
