@@ -55,3 +55,14 @@ async fn a_job_without_labels_has_those_of_its_pods() {
     let own = w.post(JOBS, job(json!({"name": "own", "labels": {"a": "b"}}))).await.ok();
     assert_eq!(own["metadata"]["labels"], json!({"a": "b"}));
 }
+
+#[tokio::test]
+async fn without_a_name() {
+    let w = World::new().await;
+    assert_eq!(
+        w.post(JOBS, job(json!({}))).await.fault().2,
+        r#"Job.batch "" is invalid: metadata.name: Required value: name or generateName is required"#
+    );
+    let range = w.post(&format!("{CORE}/limitranges"), json!({})).await.ok();
+    assert_eq!(range["metadata"]["name"].as_str().unwrap().len(), 36);
+}

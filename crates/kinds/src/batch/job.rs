@@ -40,7 +40,7 @@ pub const STRATEGY: Strategy = Strategy {
 /// Unless the client does so itself, a Job selects its pods by its uid, and labels them with uid and name.
 fn prepare_for_create(job: &mut Value) {
     workload::drop_disabled(job, &Value::Null, TEMPLATE);
-    let (uid, name) = (job["metadata"]["uid"].clone(), job["metadata"]["name"].clone());
+    let (uid, name) = (job["metadata"]["uid"].clone(), Value::from(text(&job["metadata"], "name")));
     // Before the object has a uid there is nothing to select by: this is asked again when it has.
     if flag(&job["spec"], "manualSelector") || uid.as_str().is_none_or(str::is_empty) {
         return;

@@ -12,6 +12,13 @@ use crate::strategy::{GENERIC, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {
     allow_create_on_update: true,
+    // One that comes without a name gets a random one.
+    prepare_for_create: |range| {
+        let metadata = &range["metadata"];
+        if text(metadata, "name").is_empty() && !text(metadata, "uid").is_empty() {
+            range["metadata"]["name"] = metadata["uid"].clone();
+        }
+    },
     validate,
     validate_update: |new, _, _, errors| validate(new, errors),
     ..GENERIC
