@@ -618,3 +618,21 @@ async fn parameters_that_the_author_may_not_read() {
         format!("Forbidden: {user} does not have \"list\" permission on the object referenced by paramRef");
     assert_eq!(write(bindings, "all", bind(json!({"selector": {}}))).await, (422, refused));
 }
+
+/// The kind's strategy comes after them: no generation is counted yet, no status taken away.
+#[tokio::test]
+async fn mutations_see_what_was_sent() {
+    let w = World::new().await;
+    let expression = "[JSONPatch{op: 'add', path: '/metadata/labels', value: {'seen': \
+        string(has(object.metadata.generation) ? object.metadata.generation : 0) + '-' + \
+        string(has(object.status.replicas))}}]";
+    let spec = json!({"matchConstraints": rules("apps", "v1", &["deployments"]), "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    policy(&w, "mutating", "p", spec, json!({})).await;
+    let made = w.post(DEPLOYMENTS, deployment("d", 1)).await.ok();
+    assert_eq!(made["metadata"]["labels"]["seen"], "0-false");
+    let patch = json!({"spec": {"replicas": 2}, "status": {"replicas": 7}});
+    let patched = w.patch("merge", &format!("{DEPLOYMENTS}/d"), patch).await.ok();
+    assert_eq!(patched["metadata"]["labels"]["seen"], "1-true");
+    assert_eq!((&patched["metadata"]["generation"], &patched["status"]), (&json!(2), &json!({})));
+}

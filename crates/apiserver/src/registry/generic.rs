@@ -326,8 +326,8 @@ impl Scope<'_> {
         if owners == Owners::Recorded {
             self.manage_fields(None, &mut object, options);
         }
-        strategy::prepare_for_create(self.resource, &self.server.gates, &mut object, &self.now())?;
         self.admit(Operation::Create, &mut object, None, options.into()).await?;
+        strategy::prepare_for_create(self.resource, &self.server.gates, &mut object, &self.now())?;
         self.deduplicate_owners(&mut object, true);
         let generates = meta::name(&object).is_empty() && !meta::text(&object, "generateName").is_empty();
         let mut attempts = if generates { NAME_ATTEMPTS } else { 1 };
@@ -541,8 +541,8 @@ impl Scope<'_> {
         if owners == Owners::Recorded {
             self.manage_fields(Some(&old), &mut new, options);
         }
-        self.prepare_update(&mut new, &old);
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;
+        self.prepare_update(&mut new, &old);
         self.deduplicate_owners(&mut new, true);
         conversion::agree(&self.resource.group, &self.resource.kind, &mut new);
         let hooks = hooks(self.resource);
