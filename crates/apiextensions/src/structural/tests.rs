@@ -1,6 +1,10 @@
 //! Tables; facts from upstream's tests in `apiextensions-apiserver/pkg/apiserver/{schema,validation}`.
 
 use apimachinery::field::{Error, ErrorList, Path};
+use proptest::{
+    collection::btree_map,
+    prelude::{Just, Strategy, prop_oneof, proptest},
+};
 use tree::{Value, json};
 
 use super::*;
@@ -513,4 +517,45 @@ fn formats_of_strings() {
     );
     check("k8s-short-name", &["a", "a-b1"], &["a-", "A", "", "a.b"]);
     check("k8s-long-name", &["a.b", "a"], &["a.-", "a..b"]);
+}
+
+/// A schema, a value with all that it declares, and the same value with fields that it does not.
+fn declared() -> impl Strategy<Value = [Value; 3]> {
+    let leaf = |schema: Value, value: Value| Just([schema, value.clone(), value]);
+    let leaves = prop_oneof![
+        leaf(json!({"type": "string"}), json!("")),
+        leaf(json!({"type": "integer", "nullable": true}), Value::Null),
+        leaf(json!({"x-kubernetes-int-or-string": true}), json!(0)),
+        leaf(json!({"x-kubernetes-preserve-unknown-fields": true}), json!({"any": [{"thing": 1}]})),
+    ];
+    leaves.prop_recursive(5, 64, 4, |inner| {
+        let list = inner.clone().prop_map(|[schema, clean, more]| {
+            [json!({"type": "array", "items": schema}), json!([clean, clean]), json!([clean, more])]
+        });
+        let map = inner.clone().prop_map(|[schema, clean, more]| {
+            [
+                json!({"type": "object", "additionalProperties": schema}),
+                json!({"k": clean}),
+                json!({"k": more}),
+            ]
+        });
+        let object = btree_map("[a-c]|kind|metadata", inner, 0..4).prop_map(|fields| {
+            let [properties, clean, mut more] = [0, 1, 2].map(|at| {
+                Value::Object(fields.iter().map(|(name, parts)| (name.clone(), parts[at].clone())).collect())
+            });
+            more["unknown"] = json!(1);
+            [json!({"type": "object", "properties": properties}), clean, more]
+        });
+        prop_oneof![list, map, object]
+    })
+}
+
+proptest! {
+    #[test]
+    fn pruning_never_removes_a_declared_field(parts in declared()) {
+        let [schema, clean, more] = parts;
+        let mut object = json!({"f": more});
+        prune::prune(&mut object, &built(&one(schema)));
+        assert_eq!(object, json!({"f": clean}));
+    }
 }
