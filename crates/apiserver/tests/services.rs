@@ -126,3 +126,24 @@ async fn addresses_are_objects() {
     w.delete(&format!("{SERVICES}/a")).await.ok();
     assert_eq!(w.get(&format!("{ADDRESSES}/{address}")).await.fault().0, 404);
 }
+
+#[tokio::test]
+async fn an_update_need_not_repeat_what_was_given() {
+    let w = World::new().await;
+    let path = format!("{SERVICES}/a");
+    let ports = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]);
+    let mut sent =
+        service("a", json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports}));
+    let made = w.post(SERVICES, sent.clone()).await.ok();
+    assert_eq!(w.put(&path, sent.clone()).await.ok()["spec"], made["spec"]);
+    // One port takes the other's.
+    let taken = &made["spec"]["ports"][0]["nodePort"];
+    sent["spec"]["ports"][1]["nodePort"] = taken.clone();
+    let moved = w.put(&path, sent).await.ok();
+    assert_ne!(&moved["spec"]["ports"][0]["nodePort"], taken);
+    assert_eq!(&moved["spec"]["ports"][1]["nodePort"], taken);
+    // Who knows only `clusterIP` gives up both fields with it.
+    let outside = json!({"spec": {"type": "ExternalName", "externalName": "example.com", "clusterIP": ""}});
+    let outside = w.patch("merge", &path, outside).await.ok();
+    assert!(outside["spec"]["clusterIPs"].is_null() && outside["spec"]["internalTrafficPolicy"].is_null());
+}

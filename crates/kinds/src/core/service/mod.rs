@@ -61,7 +61,7 @@ fn drop_what_its_type_has_not(new: &mut Value, old: &Value) {
         if same(spec, "clusterIP") && same(spec, "clusterIPs") {
             remove(spec, &["clusterIP", "clusterIPs"]);
         }
-        for field in ["ipFamilies", "ipFamilyPolicy"] {
+        for field in ["ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
             if same(spec, field) {
                 remove(spec, &[field]);
             }

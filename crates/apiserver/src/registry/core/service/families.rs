@@ -8,7 +8,6 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
         return Ok(());
     }
     let Some(default) = families.first().copied() else { return Ok(()) };
-    normalize(service, old);
     let headless = is_headless(service);
     let selectorless = service["spec"]["selector"].as_object().is_none_or(|s| s.is_empty());
     if service["spec"]["ipFamilyPolicy"].is_null() {
@@ -118,28 +117,6 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
         service["spec"]["clusterIPs"] = json!(addresses);
     }
     Ok(())
-}
-
-/// `clusterIP` and `clusterIPs` say the same: the older field fills the newer where only it was given, and
-/// an update by a client that knows only the older keeps what stands.
-fn normalize(service: &mut Value, old: Option<&Value>) {
-    let spec = &mut service["spec"];
-    let given = spec["clusterIP"].as_str().unwrap_or_default().to_owned();
-    let list_empty = spec["clusterIPs"].as_array().is_none_or(|l| l.is_empty());
-    match old {
-        None if list_empty && !given.is_empty() => spec["clusterIPs"] = json!([given]),
-        None => {}
-        Some(old) => {
-            let before = &old["spec"]["clusterIP"];
-            let kept = old["spec"]["type"] != "ExternalName" && !before.is_null();
-            if given.is_empty() && list_empty && kept {
-                spec["clusterIP"] = before.clone();
-                spec["clusterIPs"] = old["spec"]["clusterIPs"].clone();
-            } else if list_empty && !given.is_empty() {
-                spec["clusterIPs"] = json!([given]);
-            }
-        }
-    }
 }
 
 fn fail(service: &Value, errors: &[field::Error]) -> Result<(), Status> {

@@ -11,6 +11,7 @@
 
 pub mod addresses;
 mod families;
+mod kept;
 mod range;
 pub mod repair;
 
@@ -190,6 +191,10 @@ impl Allocators {
             obsolete_addresses: Vec::new(),
             obsolete_ports: Vec::new(),
         };
+        kept::addresses(service, old.unwrap_or(&Value::Null));
+        if let Some(old) = old {
+            kept::ports(service, old);
+        }
         let mut state = self.lock();
         families::fill(&self.families, service, old)?;
         self.addresses(&mut state, service, old, &mut reservation, known)?;

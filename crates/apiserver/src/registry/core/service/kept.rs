@@ -1,0 +1,56 @@
+//! What a Service was given stays with it, though an update does not repeat it.
+
+use super::{Value, json, needs_health_check, node_port, strings};
+
+/// `clusterIP` and `clusterIPs` say the same, also for a client that knows only the former. `old` is null for a new
+/// Service.
+pub(super) fn addresses(service: &mut Value, old: &Value) {
+    let (spec, before) = (&mut service["spec"], &old["spec"]);
+    let first = |spec: &Value| spec["clusterIP"].as_str().unwrap_or_default().to_owned();
+    let addressed = |spec: &Value| spec["type"] != "ExternalName";
+    if first(spec).is_empty() && !first(before).is_empty() && addressed(spec) && addressed(before) {
+        spec["clusterIP"] = before["clusterIP"].clone();
+    }
+    let (given, all, had) = (first(spec), strings(&spec["clusterIPs"]), strings(&before["clusterIPs"]));
+    if !all.is_empty() && all != had {
+        return;
+    }
+    if had.first() == Some(&given) {
+        spec["clusterIPs"] = json!(had);
+    } else if !given.is_empty() {
+        spec["clusterIPs"] = json!([given]);
+    } else if let Some(spec) = spec.as_object_mut() {
+        spec.remove("clusterIPs");
+    }
+}
+
+/// A port keeps the node port that it had under its name, unless another asks for that.
+pub(super) fn ports(service: &mut Value, old: &Value) {
+    if needs_health_check(service)
+        && service["spec"]["healthCheckNodePort"].is_null()
+        && let Some(had) = old["spec"].get("healthCheckNodePort")
+    {
+        service["spec"]["healthCheckNodePort"] = had.clone();
+    }
+    if !allocates(&service["spec"]) || !allocates(&old["spec"]) {
+        return;
+    }
+    let Some(ports) = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return };
+    let asked: Vec<u16> = ports.iter().map(node_port).collect();
+    for port in ports.iter_mut().filter(|port| port["nodePort"].is_null()) {
+        let before = old["spec"]["ports"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|before| before["name"] == port["name"]);
+        if let Some(had) = before.map(node_port).filter(|had| *had != 0 && !asked.contains(had)) {
+            port["nodePort"] = json!(had);
+        }
+    }
+}
+
+/// Ports get a node port without asking for one.
+fn allocates(spec: &Value) -> bool {
+    spec["type"] == "NodePort"
+        || spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false
+}
