@@ -147,3 +147,29 @@ async fn an_update_need_not_repeat_what_was_given() {
     let outside = w.patch("merge", &path, outside).await.ok();
     assert!(outside["spec"]["clusterIPs"].is_null() && outside["spec"]["internalTrafficPolicy"].is_null());
 }
+
+#[tokio::test]
+async fn what_cannot_be_is_neither_allocated_nor_passed_over() {
+    let w = World::new().await;
+    let ports = json!([{"port": 80}]);
+    for (spec, said) in [
+        (json!({"clusterIP": "x", "ports": ports}), "must be a valid IP address"),
+        (json!({"ipFamilies": ["x"], "ports": ports}), "spec.ipFamilies[0]: Unsupported value"),
+        (
+            json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 70000}]}),
+            "nodePort: Invalid value: 70000",
+        ),
+        (
+            json!({"type": "ExternalName", "externalName": "a.b", "clusterIP": "None"}),
+            "spec.clusterIPs: Forbidden",
+        ),
+    ] {
+        let (code, _, message) = w.post(SERVICES, service("a", spec)).await.fault();
+        assert!(code == 422 && message.contains(said), "{code} {message}");
+    }
+    w.post(SERVICES, service("a", json!({"clusterIP": "10.96.0.5", "ports": ports}))).await.ok();
+    for other in ["10.96.0.6", "192.0.2.1", "None"] {
+        let answer = w.patch("merge", &format!("{SERVICES}/a"), json!({"spec": {"clusterIP": other}})).await;
+        assert!(answer.fault().2.ends_with("may not change once set"), "{}", answer.text);
+    }
+}

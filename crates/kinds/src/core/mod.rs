@@ -11,7 +11,7 @@ pub mod node;
 pub mod pod;
 mod resource_quota;
 pub mod resources;
-mod service;
+pub mod service;
 mod service_account;
 pub mod volume;
 

@@ -1,6 +1,6 @@
 //! Service.
 
-mod addresses;
+pub mod addresses;
 
 use std::collections::BTreeSet;
 

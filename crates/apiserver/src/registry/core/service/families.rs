@@ -24,6 +24,9 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
     let spec = Path::new("spec");
     let policy_path = spec.child("ipFamilyPolicy");
     let mut errors = field::ErrorList::new();
+    let before = old.map_or(&Value::Null, |old| &old["spec"]);
+    kinds::core::service::addresses::cluster(&service["spec"], before, &spec, &mut errors);
+    fail(service, &errors)?;
     if let Some(old) = old {
         let old_addresses = strings(&old["spec"]["clusterIPs"]);
         let old_families = strings(&old["spec"]["ipFamilies"]);

@@ -239,7 +239,8 @@ impl Allocators {
                 let address: IpAddr = wanted.parse().map_err(|_| {
                     Status::internal(format_args!("failed to parse service IP {}", field::quote(&wanted)))
                 })?;
-                if kept.contains(&address) {
+                // Another in the place of one that it has is for validation to refuse.
+                if index < kept.len() {
                     continue;
                 }
                 let taken = match known.ranges.iter().find(|cidr| cidr.contains(&address)) {
@@ -319,6 +320,16 @@ impl Allocators {
             let mut by_port: Vec<(i64, u16)> = Vec::new();
             for index in 0..ports.len() {
                 let own = node_port(&ports[index]);
+                let refuse = |wanted: i64, why: String| {
+                    let path = Path::new("spec.ports");
+                    let error = field::Error::invalid(&path.index(index).child("nodePort"), wanted, why);
+                    Status::invalid("", "Service", &name, &[error])
+                };
+                if let Some(wanted) =
+                    ports[index]["nodePort"].as_i64().filter(|wanted| *wanted != i64::from(own))
+                {
+                    return Err(refuse(wanted, self.out_of_range()));
+                }
                 if own == 0 && !allocate {
                     continue;
                 }
@@ -339,13 +350,8 @@ impl Allocators {
                 let given = match requested {
                     Some(wanted) if held.contains(&wanted) || reservation.ports.contains(&wanted) => wanted,
                     Some(wanted) => {
-                        self.take_port(state, wanted, reservation).map_err(|why| {
-                            let path = Path::new("spec");
-                            let path = path.child("ports");
-                            let path = path.index(index);
-                            let error = field::Error::invalid(&path.child("nodePort"), wanted, why);
-                            Status::invalid("", "Service", &name, &[error])
-                        })?;
+                        self.take_port(state, wanted, reservation)
+                            .map_err(|why| refuse(wanted.into(), why))?;
                         wanted
                     }
                     None => self.next_port(state, reservation).map_err(|why| {
@@ -386,10 +392,7 @@ impl Allocators {
             (false, _) => state.ports.take(port.into()),
         };
         taken.map_err(|why| match why {
-            Unavailable::OutOfRange => format!(
-                "provided port is not in the valid range. The range of valid ports is {}-{}",
-                self.port_range.0, self.port_range.1
-            ),
+            Unavailable::OutOfRange => self.out_of_range(),
             Unavailable::Allocated => "provided port is already allocated".into(),
             Unavailable::Full => "range is full".into(),
         })?;
@@ -397,6 +400,11 @@ impl Allocators {
             reservation.ports.push(port);
         }
         Ok(())
+    }
+
+    fn out_of_range(&self) -> String {
+        let (first, last) = self.port_range;
+        format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
     }
 
     fn next_port(&self, state: &mut State, reservation: &mut Reservation) -> Result<u16, Unavailable> {
