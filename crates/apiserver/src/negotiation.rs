@@ -105,16 +105,26 @@ pub fn route(headers: &HeaderMap, route: Route) -> Result<(), Status> {
 
 /// The form of an answer that is not a stream. 406 if the client takes nothing that we have.
 pub fn output(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
-    chosen(headers, query, |_| true)
+    chosen(headers, query, |_, _| true)
 }
 
 /// The form of an answer that is neither a row nor metadata: reviews, tokens, bindings. Clauses that ask for
 /// such a form do not fit (upstream: the storage has no table convertor).
 pub fn plain(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
-    chosen(headers, query, |transform| transform == Transform::None)
+    chosen(headers, query, |_, transform| transform == Transform::None)
 }
 
-fn chosen(headers: &HeaderMap, query: &Query, fits: fn(Transform) -> bool) -> Result<Output, Status> {
+/// As [`output`], for custom objects.
+pub fn custom(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
+    chosen(headers, query, fits_custom)
+}
+
+/// Of a custom object only the metadata has a form in protobuf.
+fn fits_custom(format: Format, transform: Transform) -> bool {
+    format != Format::Protobuf || transform != Transform::None
+}
+
+fn chosen(headers: &HeaderMap, query: &Query, fits: fn(Format, Transform) -> bool) -> Result<Output, Status> {
     match negotiate_among(&accept_header(headers), fits) {
         Some((format, transform, by_parameter)) => {
             Ok(Output { format, transform, pretty: by_parameter || pretty(headers, query) })
@@ -125,7 +135,16 @@ fn chosen(headers: &HeaderMap, query: &Query, fits: fn(Transform) -> bool) -> Re
 
 /// The form of a watch's frames. YAML has none, and the best clause decides, even if a worse one would do.
 pub fn stream(headers: &HeaderMap) -> Result<Output, Status> {
-    match negotiate(&accept_header(headers)) {
+    stream_among(headers, |_, _| true)
+}
+
+/// As [`stream`], for custom objects.
+pub fn custom_stream(headers: &HeaderMap) -> Result<Output, Status> {
+    stream_among(headers, fits_custom)
+}
+
+fn stream_among(headers: &HeaderMap, fits: fn(Format, Transform) -> bool) -> Result<Output, Status> {
+    match negotiate_among(&accept_header(headers), fits) {
         Some((format, transform, _)) if format != Format::Yaml => {
             Ok(Output { format, transform, pretty: false })
         }
@@ -170,9 +189,6 @@ pub fn unsupported_media_type(accepted: &[&str]) -> Status {
     )
 }
 
-/// The forms of custom objects.
-pub const UNSTRUCTURED: &str = "application/json, application/yaml";
-
 pub fn not_acceptable(accepted: &str) -> Status {
     Status::failure(406, "NotAcceptable", format!("only the following media types are accepted: {accepted}"))
 }
@@ -199,10 +215,10 @@ fn pretty(headers: &HeaderMap, query: &Query) -> bool {
 
 /// The best clause of an `Accept` header, and whether it asks for indentation itself.
 fn negotiate(accept: &str) -> Option<(Format, Transform, bool)> {
-    negotiate_among(accept, |_| true)
+    negotiate_among(accept, |_, _| true)
 }
 
-fn negotiate_among(accept: &str, fits: fn(Transform) -> bool) -> Option<(Format, Transform, bool)> {
+fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<(Format, Transform, bool)> {
     if accept.is_empty() {
         return Some((Format::Json, Transform::None, false));
     }
@@ -219,7 +235,10 @@ fn negotiate_among(accept: &str, fits: fn(Transform) -> bool) -> Option<(Format,
         _ => 0,
     };
     clauses.sort_by(|(qa, a), (qb, b)| qb.total_cmp(qa).then(rank(a).cmp(&rank(b))));
-    clauses.into_iter().filter_map(|(_, clause)| clause_output(clause)).find(|(_, form, _)| fits(*form))
+    clauses
+        .into_iter()
+        .filter_map(|(_, clause)| clause_output(clause))
+        .find(|(format, form, _)| fits(*format, *form))
 }
 
 fn quality(clause: &str) -> f32 {
@@ -283,7 +302,7 @@ mod tests {
             ("application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io", false),
             ("*/*", true),
         ] {
-            let found = negotiate_among(accept, |form| form == Transform::None);
+            let found = negotiate_among(accept, |_, form| form == Transform::None);
             assert_eq!(found.is_some(), fits, "{accept}");
         }
     }

@@ -348,3 +348,21 @@ async fn scaled_without_having_named_replicas() {
     let scaled = world.patch("merge", &path, json!({"spec": {"replicas": 2}})).await.ok();
     assert_eq!(scaled["spec"]["replicas"], 2);
 }
+
+#[tokio::test]
+async fn who_would_rather_have_protobuf_gets_json() {
+    let world = world().await;
+    let both = "application/vnd.kubernetes.protobuf, application/json";
+    let body = widget("a", json!({"size": 1})).to_string().into_bytes();
+    // Refused before anything is written.
+    let only = [("accept", "application/vnd.kubernetes.protobuf")];
+    assert_eq!(world.send("POST", WIDGETS, &only, body.clone()).await.code, 406);
+    assert_eq!(world.send("POST", WIDGETS, &[("accept", both)], body).await.ok()["kind"], "Widget");
+    for accept in [both, "application/*"] {
+        assert_eq!(
+            world.send("GET", WIDGETS, &[("accept", accept)], vec![]).await.ok()["kind"],
+            "WidgetList"
+        );
+    }
+    assert_eq!(world.watch_as(&format!("{WIDGETS}?watch=1"), both).await.brief().await.1, "a");
+}

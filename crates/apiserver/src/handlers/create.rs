@@ -7,8 +7,10 @@ use super::{Call, body, options::WriteOptions};
 use crate::{negotiation, registry, registry::meta, server::Body};
 
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let output = if call.resource.storage.is_some() { negotiation::output } else { negotiation::plain };
-    let output = output(&call.headers, call.query)?;
+    let output = match call.resource.storage {
+        Some(_) => call.output()?,
+        None => negotiation::plain(&call.headers, call.query)?,
+    };
     negotiation::input(&call.headers)?;
     let bytes = body::read(call, body).await?;
     let options = WriteOptions::parse(call.query, "CreateOptions")?;

@@ -23,7 +23,7 @@ use crate::{
 const AT_ONCE: usize = 64;
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     let options = options(call, body).await?;
     warn_of_orphans(call, &options);
     let (outcome, gone) = call.scope().delete(&options).await?;
@@ -32,7 +32,7 @@ pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>
 }
 
 pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     let wanted = ListOptions::parse(call.query, false)?;
     strategy::check_fields(call.resource, &wanted.fields)?;
     let shape = list::Shape::new(call, output)?;

@@ -43,10 +43,7 @@ impl View {
         fields: fields::Selector,
     ) -> Result<Self, Status> {
         let shape = match (output.transform, output.format) {
-            (Transform::None, Format::Protobuf) => {
-                super::list::refuse_protobuf(call.resource)?;
-                Shape::Other(Form::Protobuf)
-            }
+            (Transform::None, Format::Protobuf) => Shape::Other(Form::Protobuf),
             (Transform::None, _) => Shape::Json,
             (Transform::Table(version), _) => Shape::Table(version, table::Options::parse(call.query)?),
             (Transform::Metadata(version) | Transform::MetadataList(version), Format::Protobuf) => {

@@ -4,10 +4,10 @@ use apimachinery::status::Status;
 use http::Response;
 
 use super::Call;
-use crate::{negotiation, server::Body};
+use crate::server::Body;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     if let Some(version) = call.query.get("resourceVersion").filter(|v| !matches!(*v, "" | "0")) {
         let newest = call.server.storage.store().revision().unsigned_abs();
         let wanted: u64 = version.parse().map_err(|_| {

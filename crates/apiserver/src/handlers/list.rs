@@ -8,11 +8,7 @@ use std::{
     vec,
 };
 
-use apimachinery::{
-    codec::protobuf::envelope,
-    schema::{Resource, ResourceRef},
-    status::Status,
-};
+use apimachinery::{codec::protobuf::envelope, schema::ResourceRef, status::Status};
 use bytes::{Bytes, BytesMut};
 use etcd::KeyValue;
 use http::Response;
@@ -28,7 +24,7 @@ use super::{
 };
 use crate::{
     custom,
-    negotiation::{self, Format, Output, Transform},
+    negotiation::{Format, Output, Transform},
     registry::strategy,
     response::{self, Gzip},
     server::{Body, BoxError},
@@ -39,7 +35,7 @@ use crate::{
 const CHUNK: usize = 128 * 1024;
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     let mut options = ListOptions::parse(call.query, false)?;
     strategy::check_fields(call.resource, &options.fields)?;
     options.select_name(&call.info.name)?;
@@ -143,10 +139,7 @@ pub(super) enum Shape {
 impl Shape {
     pub(super) fn new(call: &Call<'_>, output: Output) -> Result<Self, Status> {
         Ok(match (output.transform, output.format) {
-            (Transform::None, Format::Protobuf) => {
-                refuse_protobuf(call.resource)?;
-                Self::Protobuf
-            }
+            (Transform::None, Format::Protobuf) => Self::Protobuf,
             (Transform::None, _) => Self::Json,
             (Transform::MetadataList(version), Format::Protobuf) => Self::ProtobufMetadata(version),
             (Transform::MetadataList(version), _) => Self::Metadata(version),
@@ -167,14 +160,6 @@ impl Shape {
                 ));
             }
         })
-    }
-}
-
-/// Custom objects have no form in protobuf.
-pub(super) fn refuse_protobuf(resource: &Resource) -> Result<(), Status> {
-    match custom::of(resource) {
-        Some(_) => Err(negotiation::not_acceptable(negotiation::UNSTRUCTURED)),
-        None => Ok(()),
     }
 }
 

@@ -59,6 +59,14 @@ impl Call<'_> {
         self.headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
+    /// The form of an answer with the resource's objects.
+    fn output(&self) -> Result<negotiation::Output, Status> {
+        match custom::of(self.resource) {
+            Some(_) => negotiation::custom(&self.headers, self.query),
+            None => negotiation::output(&self.headers, self.query),
+        }
+    }
+
     /// The request's scope for the engine.
     fn scope(&self) -> Scope<'_> {
         self.scope_of(&self.info.name)
@@ -135,7 +143,7 @@ pub(crate) async fn resource(
     if !proxied && (misplaced || !verbs.iter().any(|verb| *verb == info.verb)) {
         return Err(response::wrong_method());
     }
-    if info.subresource != "proxy" {
+    if info.subresource != "proxy" && custom::of(resource).is_none() {
         negotiation::route(request.headers(), streams(info))?;
     }
     let (mut parts, body) = request.into_parts();

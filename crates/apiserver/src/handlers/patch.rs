@@ -34,7 +34,7 @@ const MEDIA_TYPES: [&str; 4] = [
 
 pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let patch_type = patch_type(call)?;
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     let bytes = body::read(call, body).await?;
     let options = options(call, patch_type)?;
     let expected = call.expected()?;

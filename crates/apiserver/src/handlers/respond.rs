@@ -7,7 +7,7 @@ use etcd::KeyValue;
 use http::Response;
 use tree::Value;
 
-use super::{Call, list, table, transform};
+use super::{Call, table, transform};
 use crate::{
     custom,
     negotiation::{Format, Output, Transform},
@@ -45,7 +45,6 @@ impl Call<'_> {
         output: Output,
     ) -> Result<Response<Body>, Status> {
         if output.transform == Transform::None && output.format == Format::Protobuf {
-            list::refuse_protobuf(self.resource)?;
             let packed = self.server.storage.protobuf(self.resource, kv)?;
             let mut response = response::bytes(code, output.format.media_type(), packed);
             response::compress(&self.headers, &mut response);

@@ -4,10 +4,10 @@ use apimachinery::status::Status;
 use http::Response;
 
 use super::{Call, body, options::WriteOptions};
-use crate::{negotiation, registry::meta, server::Body};
+use crate::{registry::meta, server::Body};
 
 pub(super) async fn update(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let output = negotiation::output(&call.headers, call.query)?;
+    let output = call.output()?;
     let bytes = body::read(call, body).await?;
     let options = WriteOptions::parse(call.query, "UpdateOptions")?;
     let mut object = call.decode(&bytes, call.expected()?, options.field_validation)?;

@@ -44,7 +44,10 @@ const UNBROKEN: u32 = 64;
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
-    let output = negotiation::stream(&call.headers)?;
+    let output = match custom::of(call.resource) {
+        Some(_) => negotiation::custom_stream(&call.headers)?,
+        None => negotiation::stream(&call.headers)?,
+    };
     let mut options = ListOptions::parse(call.query, true)?;
     strategy::check_fields(call.resource, &options.fields)?;
     options.select_name(&call.info.name)?;
