@@ -66,3 +66,18 @@ async fn without_a_name() {
     let range = w.post(&format!("{CORE}/limitranges"), json!({})).await.ok();
     assert_eq!(range["metadata"]["name"].as_str().unwrap().len(), 36);
 }
+
+#[tokio::test]
+async fn some_kinds_take_any_finalizer() {
+    let w = World::new().await;
+    for (path, code) in [
+        ("/apis/coordination.k8s.io/v1/namespaces/default/leases", 201),
+        ("/apis/policy/v1/namespaces/default/poddisruptionbudgets", 201),
+        ("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", 201),
+        ("/api/v1/namespaces/default/configmaps", 422),
+    ] {
+        let answer =
+            w.post(path, json!({"metadata": {"name": "a", "finalizers": ["mine.example.com"]}})).await;
+        assert_eq!(answer.code, code, "{}", answer.text);
+    }
+}

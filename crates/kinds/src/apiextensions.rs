@@ -28,6 +28,7 @@ use schemas::Schemas;
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const DEFINITION: Strategy = Strategy {
+        qualified_finalizers: false,
         generation: true,
         allow_unconditional_update: false,
         prepare_for_create: note_storage_version,

@@ -10,6 +10,7 @@ use crate::strategy::{GENERIC, Strategy, path_segment};
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const API_SERVICE: Strategy = Strategy {
+        qualified_finalizers: false,
         name: path_segment,
         allow_unconditional_update: false,
         stamp_new,

@@ -11,6 +11,7 @@ use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 
 const LEASE: Strategy = Strategy {
+    qualified_finalizers: false,
     allow_create_on_update: true,
     allow_unconditional_update: false,
     prepare_for_create: |lease| drop_coordination(lease, &Value::Null),
@@ -21,6 +22,7 @@ const LEASE: Strategy = Strategy {
 };
 
 const CANDIDATE: Strategy = Strategy {
+    qualified_finalizers: false,
     name: |name, _| names::is_config_map_key(name),
     allow_create_on_update: true,
     allow_unconditional_update: false,

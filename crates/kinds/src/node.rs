@@ -13,6 +13,7 @@ use crate::strategy::{GENERIC, Strategy};
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const RUNTIME_CLASS: Strategy = Strategy {
+        qualified_finalizers: false,
         allow_create_on_update: true,
         allow_unconditional_update: false,
         validate: class,

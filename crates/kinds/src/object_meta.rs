@@ -126,8 +126,7 @@ fn finalizers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Finalizers name whose they are: a rule for the kinds of upstream's own groups, not for definitions, APIServices and
-/// custom resources (`validateKubeFinalizerName` of `pkg/apis/core/validation`).
+/// Finalizers name whose they are, where the kind's strategy asks for it (`validateKubeFinalizerName` of upstream).
 pub fn qualified_finalizers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let all = metadata["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
     for (i, finalizer) in all.enumerate() {

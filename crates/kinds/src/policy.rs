@@ -9,6 +9,7 @@ use crate::strategy::{GENERIC, Strategy, path_segment};
 use crate::workload::{self, SPEC, STATUS, at_most_all, int_or_percent};
 
 const BUDGET: Strategy = Strategy {
+    qualified_finalizers: false,
     // Upstream asks nothing more of the name.
     name: path_segment,
     generation: true,

@@ -48,6 +48,8 @@ pub struct Strategy {
     /// Warnings for the client: `(new, old, subresource)`.
     pub warnings: fn(&Value, Option<&Value>, &str) -> Vec<String>,
     pub name: NameRule,
+    /// Finalizers other than the standard ones have to say whose they are.
+    pub qualified_finalizers: bool,
     /// `metadata.generation` counts changes of everything outside metadata and status.
     pub generation: bool,
     pub allow_create_on_update: bool,
@@ -84,6 +86,7 @@ pub const GENERIC: Strategy = Strategy {
     complete: None,
     warnings: |_, _, _| Vec::new(),
     name: subdomain,
+    qualified_finalizers: true,
     generation: false,
     allow_create_on_update: false,
     allow_unconditional_update: true,

@@ -13,6 +13,7 @@ use crate::{conversion, custom};
 /// The rules of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
     const CUSTOM: Strategy = Strategy {
+        qualified_finalizers: false,
         generation: true,
         allow_unconditional_update: false,
         prepare_for_update: |new, old, subresource| {

@@ -8,15 +8,13 @@ use apimachinery::{
 use kinds::{object_meta, strategy::NameRule};
 use tree::Value;
 
-use super::meta;
-use crate::custom;
+use super::{meta, strategy};
 
 /// Metadata of a new object, or of any object on update.
 pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mut ErrorList) {
     let (metadata, path) = (&object["metadata"], Path::new("metadata"));
     object_meta::validate(metadata, resource.namespaced, rule, &path, errors);
-    let elsewhere = matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io");
-    if !elsewhere && custom::of(resource).is_none() {
+    if strategy::of(resource).qualified_finalizers {
         object_meta::qualified_finalizers(metadata, &path.child("finalizers"), errors);
     }
 }

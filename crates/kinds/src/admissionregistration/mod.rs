@@ -17,6 +17,7 @@ use crate::strategy::{GENERIC, Strategy};
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const COMMON: Strategy = Strategy {
+        qualified_finalizers: false,
         generation: true,
         allow_unconditional_update: false,
         warnings: |new, _, _| warnings(new),

@@ -10,6 +10,7 @@ use crate::meta;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {
+    qualified_finalizers: false,
     allow_create_on_update: true,
     garbage_collection: GarbageCollection::Unsupported,
     validate: |event, errors| validate(event, "", errors),
