@@ -81,3 +81,12 @@ async fn some_kinds_take_any_finalizer() {
         assert_eq!(answer.code, code, "{}", answer.text);
     }
 }
+
+#[tokio::test]
+async fn events_about_objects_with_any_name() {
+    let w = World::new().await;
+    let about = json!({"kind": "ClusterRole", "name": "system:a"});
+    w.post(&format!("{CORE}/events"), json!({"metadata": {"name": "system:a.17f"}, "involvedObject": about}))
+        .await
+        .ok();
+}

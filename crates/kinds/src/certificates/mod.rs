@@ -12,7 +12,7 @@ use crate::strategy::{GENERIC, Strategy};
 /// Who asked for a certificate is written by the server, who knows it.
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const REQUEST: Strategy = Strategy {
-        name: |_, _| Vec::new(),
+        name: crate::strategy::path_segment,
         prepare_for_update: request::prepare_for_update,
         stamp: request::stamp,
         validate: request::request,

@@ -7,9 +7,11 @@ use tree::Value;
 
 use crate::check::{int, messages, present, qualified, text};
 use crate::meta;
-use crate::strategy::{GENERIC, GarbageCollection, Strategy};
+use crate::strategy::{GENERIC, GarbageCollection, Strategy, path_segment};
 
 pub const STRATEGY: Strategy = Strategy {
+    // It is named after what it tells of, whatever names that kind has.
+    name: path_segment,
     qualified_finalizers: false,
     allow_create_on_update: true,
     garbage_collection: GarbageCollection::Unsupported,
