@@ -90,3 +90,13 @@ async fn events_about_objects_with_any_name() {
         .await
         .ok();
 }
+
+#[tokio::test]
+async fn deletions_that_are_refused_or_warned_of() {
+    let w = World::new().await;
+    let (code, _, message) =
+        w.delete("/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical").await.fault();
+    assert!(code == 403 && message.ends_with("cannot be deleted"), "{message}");
+    w.post(JOBS, job(json!({"name": "j"}))).await.ok();
+    assert!(w.delete(&format!("{JOBS}/j")).await.headers.contains_key("warning"));
+}

@@ -18,6 +18,10 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         prepare_for_create: |class| class["metadata"]["generation"] = json!(1),
         validate: class,
         validate_update: class_update,
+        permanent: |name| {
+            let own = SYSTEM.iter().any(|(known, _)| *known == name);
+            own.then_some("this is a system priority class and cannot be deleted")
+        },
         ..GENERIC
     };
     (kind == "PriorityClass").then_some(&PRIORITY_CLASS)

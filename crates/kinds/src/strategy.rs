@@ -61,6 +61,10 @@ pub struct Strategy {
     /// What is said of another field, with the field for `{}` or, quoted, for `{:?}`.
     pub unknown_field: &'static str,
     pub garbage_collection: GarbageCollection,
+    /// What a deletion is warned of that does not say what becomes of dependents.
+    pub deletion_warning: Option<&'static str>,
+    /// Why the object of this name may not be deleted.
+    pub permanent: fn(&str) -> Option<&'static str>,
     /// A deletion that is done answers with the object instead of a Status.
     pub returns_deleted: bool,
     /// Features that are off by default, each with the rules that hold instead where it is on.
@@ -93,6 +97,8 @@ pub const GENERIC: Strategy = Strategy {
     selectable: &[],
     unknown_field: "field label not supported: {}",
     garbage_collection: GarbageCollection::Background,
+    deletion_warning: None,
+    permanent: |_| None,
     returns_deleted: false,
     gated: &[],
 };

@@ -26,6 +26,9 @@ pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>
     let output = call.output()?;
     let options = options(call, body).await?;
     warn_of_orphans(call, &options);
+    if let Some(why) = (strategy::of(call.resource).permanent)(&call.info.name) {
+        return Err(Status::forbidden(&call.resource.group, &call.resource.plural, &call.info.name, why));
+    }
     let (outcome, gone) = call.scope().delete(&options).await?;
     let accepted = !gone && options.orphan_dependents == Some(false);
     call.respond(if accepted { 202 } else { 200 }, outcome, output)
@@ -95,13 +98,10 @@ fn decode_options(bytes: &[u8], format: negotiation::Format, call: &Call<'_>) ->
     Ok(decoded.value)
 }
 
-/// Jobs keep their pods unless told otherwise, which surprises people.
+/// Some kinds leave what they own unless told otherwise, which surprises people.
 fn warn_of_orphans(call: &Call<'_>, options: &DeleteOptions) {
     let silent = options.orphan_dependents.is_some() || options.propagation_policy.is_some();
-    if !silent && call.resource.kind == "Job" && call.resource.group == "batch" {
-        call.warnings.add(
-            "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove \
-             them or set propagationPolicy=Orphan to suppress this warning",
-        );
+    if !silent && let Some(warning) = strategy::of(call.resource).deletion_warning {
+        call.warnings.add(warning);
     }
 }

@@ -26,6 +26,10 @@ const MAX_MANAGED_BY: usize = 63;
 pub const STRATEGY: Strategy = Strategy {
     // As `batch/v1` always did.
     garbage_collection: GarbageCollection::Orphan,
+    deletion_warning: Some(
+        "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove \
+         them or set propagationPolicy=Orphan to suppress this warning",
+    ),
     generation: true,
     prepare_for_create,
     prepare_for_update: |new, old, _| workload::drop_disabled(new, old, TEMPLATE),
