@@ -100,3 +100,15 @@ async fn deletions_that_are_refused_or_warned_of() {
     w.post(JOBS, job(json!({"name": "j"}))).await.ok();
     assert!(w.delete(&format!("{JOBS}/j")).await.headers.contains_key("warning"));
 }
+
+#[tokio::test]
+async fn empty_fields_are_shown_as_the_version_has_it() {
+    let w = World::new().await;
+    let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
+    let autoscalers = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    let made = w.post(autoscalers, json!({"metadata": {"name": "a"}, "spec": spec})).await.ok();
+    assert_eq!(made["status"], json!({"currentReplicas": 0, "desiredReplicas": 0}));
+    w.post(&format!("{CORE}/events"), json!({"metadata": {"name": "e"}})).await.ok();
+    let event = w.get("/apis/events.k8s.io/v1/namespaces/default/events/e").await.ok();
+    assert!(event.get("reportingController").is_none(), "{event}");
+}

@@ -330,6 +330,10 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
         complete(&mut object);
     }
     conversion::convert(&mut object, kind, (group, version), (&resource.group, &resource.version));
+    if stored_type != resource.object {
+        // Versions differ in which empty fields they show.
+        codec::normalize(resource.object, &mut object).map_err(broken)?;
+    }
     codec::set_type_meta(&mut object, &resource.api_version(), &resource.kind);
     Ok(object)
 }
