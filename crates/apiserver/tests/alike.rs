@@ -112,3 +112,13 @@ async fn empty_fields_are_shown_as_the_version_has_it() {
     let event = w.get("/apis/events.k8s.io/v1/namespaces/default/events/e").await.ok();
     assert!(event.get("reportingController").is_none(), "{event}");
 }
+
+#[tokio::test]
+async fn dry_runs_take_a_version_and_make_up_no_nulls() {
+    let w = World::new().await;
+    let spec = json!({"driver": "a.b", "nodeName": "n", "pool": {"name": "n", "generation": 1, "resourceSliceCount": 1}});
+    let slice = json!({"metadata": {"name": "s", "resourceVersion": "5"}, "spec": spec});
+    assert_eq!(w.post("/apis/resource.k8s.io/v1/resourceslices?dryRun=All", slice).await.ok()["spec"], spec);
+    let made = w.post(&format!("{CORE}/configmaps"), json!({"metadata": {"name": "a"}})).await.ok();
+    assert_eq!(w.put(&format!("{CORE}/configmaps/a?dryRun=All"), made.clone()).await.ok(), made);
+}

@@ -386,7 +386,9 @@ impl Scope<'_> {
         }
         strategy::warnings(self.resource, self.subresource, &object, None, self.warnings);
         self.check(Operation::Create, &object, None, options.into()).await?;
-        if meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0) {
+        if !options.dry_run
+            && meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0)
+        {
             // Upstream's store refuses it with a plain error.
             let why = "resourceVersion should not be set on objects to be created";
             return Err(Status::failure(500, "", why));
@@ -560,7 +562,7 @@ impl Scope<'_> {
         }
         strategy::warnings(self.resource, self.subresource, &new, Some(&old), self.warnings);
         if managed_fields::equal_but_for_times(&new, &old) {
-            new["metadata"]["managedFields"] = old["metadata"]["managedFields"].clone();
+            meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
         }
         self.check(Operation::Update, &new, Some(&old), options.into()).await?;
         if meta::deletes_itself(&new, &old) && (hooks.may_delete_on_update)(&new) {

@@ -67,7 +67,11 @@ pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
 /// Conditions of one type are as they were, unless some have come or gone: then validation has to say so.
 fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
     let before = of_type(old, kind);
-    let now = new["status"]["conditions"].as_array_mut().map(tree::List::as_mut_slice).unwrap_or_default();
+    let now = new
+        .pointer_mut("/status/conditions")
+        .and_then(Value::as_array_mut)
+        .map(tree::List::as_mut_slice)
+        .unwrap_or_default();
     let now: Vec<&mut Value> = now.iter_mut().filter(|condition| text(condition, "type") == kind).collect();
     if now.len() == before.len() {
         for (now, before) in now.into_iter().zip(before) {
@@ -81,7 +85,8 @@ pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     if !["status", "approval"].contains(&subresource) {
         return;
     }
-    for condition in new["status"]["conditions"].as_array_mut().into_iter().flatten() {
+    for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
+    {
         if text(condition, "lastUpdateTime").is_empty() {
             condition["lastUpdateTime"] = json!(now);
         }

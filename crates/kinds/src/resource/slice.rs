@@ -42,7 +42,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
     let lists = has_lists(old);
     let mapped = "nodeAllocatableResourceMappings";
     let mappings = devices(old).iter().any(|device| entries(device, mapped).next().is_some());
-    for device in new["spec"]["devices"].as_array_mut().into_iter().flatten() {
+    for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
         if !mappings && let Some(device) = device.as_object_mut() {
             device.remove(mapped);
         }
@@ -57,7 +57,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
 
 /// A taint that does not say when it was added was so now.
 pub fn stamp(new: &mut Value, _old: &Value, _subresource: &str, now: &str) {
-    for device in new["spec"]["devices"].as_array_mut().into_iter().flatten() {
+    for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
         let taints = device.get_mut("taints").and_then(Value::as_array_mut);
         for taint in taints.into_iter().flatten().filter(|taint| text(taint, "timeAdded").is_empty()) {
             taint["timeAdded"] = json!(now);

@@ -40,7 +40,7 @@ pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     let now = allocated(&new["status"]);
     let gone: BTreeSet<String> =
         allocated(&old["status"]).into_iter().filter(|id| !now.contains(id)).collect();
-    if let Some(devices) = new["status"]["devices"].as_array_mut() {
+    if let Some(devices) = new.pointer_mut("/status/devices").and_then(Value::as_array_mut) {
         devices.retain(|device| !gone.contains(&device_id(device)));
         if devices.is_empty() {
             new["status"].as_object_mut().map(|status| status.remove("devices"));
