@@ -122,3 +122,17 @@ async fn dry_runs_take_a_version_and_make_up_no_nulls() {
     let made = w.post(&format!("{CORE}/configmaps"), json!({"metadata": {"name": "a"}})).await.ok();
     assert_eq!(w.put(&format!("{CORE}/configmaps/a?dryRun=All"), made.clone()).await.ok(), made);
 }
+
+const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+
+#[tokio::test]
+async fn every_form_of_a_long_list_is_compressed() {
+    let w = World::new().await;
+    let maps = format!("{CORE}/configmaps");
+    w.post(&maps, json!({"metadata": {"name": "a", "annotations": {"a": "x".repeat(200_000)}}})).await.ok();
+    for (query, accept) in [("", TABLE), ("?pretty=true", TABLE), ("", "application/yaml")] {
+        let headers = [("accept", accept), ("accept-encoding", "gzip")];
+        let answer = w.send("GET", &format!("{maps}{query}"), &headers, vec![]).await;
+        assert_eq!(answer.headers["content-encoding"], "gzip", "{query} {accept}");
+    }
+}

@@ -99,7 +99,9 @@ pub(super) fn respond(
         while let Some(chunk) = body.chunk()? {
             all.extend_from_slice(&chunk);
         }
-        return Ok(response::json_text(200, all.freeze(), output));
+        let mut response = response::json_text(200, all.freeze(), output);
+        response::compress(&call.headers, &mut response);
+        return Ok(response);
     }
     let first = body.chunk()?.unwrap_or_default();
     if body.is_done() {
