@@ -136,3 +136,15 @@ async fn every_form_of_a_long_list_is_compressed() {
         assert_eq!(answer.headers["content-encoding"], "gzip", "{query} {accept}");
     }
 }
+
+#[tokio::test]
+async fn the_scale_of_a_replication_controller() {
+    let w = World::new().await;
+    let controller = json!({"metadata": {"name": "r"}, "spec": {"template": template()}});
+    w.post(&format!("{CORE}/replicationcontrollers"), controller).await.ok();
+    let scale = format!("{CORE}/replicationcontrollers/r/scale");
+    let table = w.send("GET", &format!("{scale}?noHeaders=true"), &[("accept", TABLE)], vec![]).await.ok();
+    assert_eq!(table["rows"][0]["cells"], json!(["r", 1, 0, "0s"]));
+    assert_eq!(table["columnDefinitions"][1]["name"], "Desired");
+    assert_eq!(w.patch("merge", &scale, json!({"metadata": {"name": "other"}})).await.code, 400);
+}

@@ -59,7 +59,10 @@ pub(super) async fn patch_scale(call: &Call<'_>, body: Body) -> Result<Response<
         return respond_scale(call, outcome, output);
     }
     write_scale(call, &options, output, &|old| {
-        patch::apply(patch_type, &bytes, old, expected, None, options.field_validation, &call.warnings)
+        let scale =
+            patch::apply(patch_type, &bytes, old, expected, None, options.field_validation, &call.warnings)?;
+        meta::match_name(&scale, &call.info.name)?;
+        Ok(scale)
     })
     .await
 }

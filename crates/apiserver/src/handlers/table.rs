@@ -36,12 +36,12 @@ impl Options {
             "None" => Include::Nothing,
             "Object" => Include::Object,
             other => {
-                let allowed = ["Metadata", "None", "Object", ""];
-                let error = field::Error::not_supported(&Path::new("includeObject"), other, allowed);
+                let why = "must be 'Metadata', 'Object', 'None', or empty";
+                let error = field::Error::invalid(&Path::new("includeObject"), other, why);
                 return Err(Status::bad_request(format!("Unable to convert to Table as requested: {error}")));
             }
         };
-        Ok(Self { include, headers: !query.flag("noHeaders") })
+        Ok(Self { include, headers: true })
     }
 }
 

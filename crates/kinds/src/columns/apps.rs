@@ -108,7 +108,6 @@ pub(super) static KINDS: Kinds = &[
             },
         ),
     ),
-    ("Scale", super::meta::SCALE),
 ];
 
 /// Of a ReplicaSet and a ReplicationController.

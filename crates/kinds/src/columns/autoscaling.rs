@@ -5,38 +5,35 @@ use tree::Value;
 use super::cell::{created, list, name, number, string, text_or};
 use super::{AGE, Column, Columns, Kinds, NAME};
 
-pub(super) static KINDS: Kinds = &[
-    (
-        "HorizontalPodAutoscaler",
-        Columns::new(
-            &[
-                NAME,
-                Column::text("Reference", "What is scaled."),
-                Column::text("Targets", "Metrics as they are and as they should be."),
-                Column::text("MinPods", "Fewest replicas."),
-                Column::text("MaxPods", "Most replicas."),
-                Column::text("Replicas", "Replicas there are."),
-                AGE,
-            ],
-            |o, now| {
-                let (spec, status) = (&o["spec"], &o["status"]);
-                let target = &spec["scaleTargetRef"];
-                let reference = format!("{}/{}", string(&target["kind"]), string(&target["name"]));
-                let least = spec["minReplicas"].as_i64().map_or("<unset>".to_string(), |n| n.to_string());
-                vec![
-                    name(o),
-                    reference.into(),
-                    metrics(spec, status).into(),
-                    least.into(),
-                    number(&spec["maxReplicas"]).into(),
-                    number(&status["currentReplicas"]).into(),
-                    created(o, now),
-                ]
-            },
-        ),
+pub(super) static KINDS: Kinds = &[(
+    "HorizontalPodAutoscaler",
+    Columns::new(
+        &[
+            NAME,
+            Column::text("Reference", "What is scaled."),
+            Column::text("Targets", "Metrics as they are and as they should be."),
+            Column::text("MinPods", "Fewest replicas."),
+            Column::text("MaxPods", "Most replicas."),
+            Column::text("Replicas", "Replicas there are."),
+            AGE,
+        ],
+        |o, now| {
+            let (spec, status) = (&o["spec"], &o["status"]);
+            let target = &spec["scaleTargetRef"];
+            let reference = format!("{}/{}", string(&target["kind"]), string(&target["name"]));
+            let least = spec["minReplicas"].as_i64().map_or("<unset>".to_string(), |n| n.to_string());
+            vec![
+                name(o),
+                reference.into(),
+                metrics(spec, status).into(),
+                least.into(),
+                number(&spec["maxReplicas"]).into(),
+                number(&status["currentReplicas"]).into(),
+                created(o, now),
+            ]
+        },
     ),
-    ("Scale", super::meta::SCALE),
-];
+)];
 
 fn metrics(spec: &Value, status: &Value) -> String {
     let current = list(&status["currentMetrics"]);

@@ -13,20 +13,23 @@ pub(super) static GENERIC: Columns = Columns::new(
 );
 
 /// Kinds that turn up under several groups.
-pub(super) static KINDS: Kinds = &[(
-    "Status",
-    Columns::new(
-        &[
-            Column::text("Status", "Success or Failure."),
-            Column::text("Reason", "Why the operation failed, in one word."),
-            Column::text("Message", "What happened, for humans."),
-        ],
-        |o, _| vec![text(&o["status"]), text(&o["reason"]), text(&o["message"])],
+pub(super) static KINDS: Kinds = &[
+    ("Scale", SCALE),
+    (
+        "Status",
+        Columns::new(
+            &[
+                Column::text("Status", "Success or Failure."),
+                Column::text("Reason", "Why the operation failed, in one word."),
+                Column::text("Message", "What happened, for humans."),
+            ],
+            |o, _| vec![text(&o["status"]), text(&o["reason"]), text(&o["message"])],
+        ),
     ),
-)];
+];
 
 /// A Scale, whichever group it is read through.
-pub(super) const SCALE: Columns = Columns::new(
+const SCALE: Columns = Columns::new(
     &[
         Column::text("Name", "Name of the scaled object."),
         Column::number("Desired", "Replicas asked for."),
