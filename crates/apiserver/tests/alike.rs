@@ -148,3 +148,18 @@ async fn the_scale_of_a_replication_controller() {
     assert_eq!(table["columnDefinitions"][1]["name"], "Desired");
     assert_eq!(w.patch("merge", &scale, json!({"metadata": {"name": "other"}})).await.code, 400);
 }
+
+#[tokio::test]
+async fn a_get_waits_for_its_version() {
+    let w = World::new().await;
+    let maps = format!("{CORE}/configmaps");
+    let next = format!("{maps}/a?resourceVersion={}", w.store.revision() + 1);
+    // Elsewhere the next version may be anybody's.
+    if !World::is_elsewhere() {
+        let (got, made) =
+            futures::future::join(w.get(&next), w.post(&maps, json!({"metadata": {"name": "a"}}))).await;
+        assert_eq!(got.ok(), made.ok());
+    }
+    assert_eq!(w.get(&format!("{maps}/a?resourceVersion=x")).await.code, 500);
+    assert_eq!(w.get(&format!("{maps}/a?export=true")).await.code, 400);
+}

@@ -1,6 +1,6 @@
 //! GET of one object, or of a subresource that shows the object.
 
-use apimachinery::status::Status;
+use apimachinery::{field, status::Status};
 use http::Response;
 
 use super::Call;
@@ -8,14 +8,21 @@ use crate::server::Body;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let output = call.output()?;
+    if call.query.flag("export") {
+        return Err(Status::bad_request(
+            "the export parameter, deprecated since v1.14, is no longer supported",
+        ));
+    }
     if let Some(version) = call.query.get("resourceVersion").filter(|v| !matches!(*v, "" | "0")) {
-        let newest = call.server.storage.store().revision().unsigned_abs();
         let wanted: u64 = version.parse().map_err(|_| {
-            Status::bad_request(format!("strconv.ParseUint: parsing {version:?}: invalid syntax"))
+            let why = format!("strconv.ParseUint: parsing {version:?}: invalid syntax");
+            Status::failure(
+                500,
+                "",
+                field::Error::invalid(&field::Path::new("resourceVersion"), version, why).to_string(),
+            )
         })?;
-        if wanted > newest {
-            return Err(Status::too_large_resource_version(wanted, newest, 1));
-        }
+        Box::pin(call.server.storage.wait_for(wanted)).await?;
     }
     let (storage, began) = (&call.server.storage, tokio::time::Instant::now());
     let kv = storage.get(call.resource, call.namespace(), &call.info.name)?;
