@@ -163,3 +163,18 @@ async fn a_get_waits_for_its_version() {
     assert_eq!(w.get(&format!("{maps}/a?resourceVersion=x")).await.code, 500);
     assert_eq!(w.get(&format!("{maps}/a?export=true")).await.code, 400);
 }
+
+#[tokio::test]
+async fn wrong_types_name_their_field() {
+    let w = World::new().await;
+    let time = "into Go struct field ObjectMeta.metadata.creationTimestamp of type string";
+    let port = "into Go struct field ServicePort.spec.ports.targetPort of type int32";
+    for (object, said) in [
+        (json!({"metadata": {"creationTimestamp": 3}}), format!("number {time}")),
+        (json!({"metadata": {"creationTimestamp": {}}}), format!("object {time}")),
+        (json!({"spec": {"ports": [{"targetPort": true}]}}), format!("bool {port}")),
+    ] {
+        let message = w.post(&format!("{CORE}/services"), object).await.fault().2;
+        assert!(message.ends_with(&said), "{message}");
+    }
+}

@@ -167,7 +167,7 @@ fn go_type(schema: &Schema, shape: &Shape, field: Option<&Field>) -> String {
             .and_then(|id| schema.named(id))
             .map_or_else(|| "string".into(), |named| named.go_name().to_owned()),
         Shape::Bool => "bool".into(),
-        Shape::Int32 => "int32".into(),
+        Shape::Int32 | Shape::IntOrString => "int32".into(),
         Shape::Int64 => "int64".into(),
         Shape::Double => "float64".into(),
         Shape::Bytes => "[]uint8".into(),
@@ -208,10 +208,6 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         Scalar::String(_) => "string".to_owned(),
     };
     let literal = |text: &str| Misfit::Kind(format!("number {text}"));
-    // types with an `UnmarshalJSON` of their own decode into a plain Go value and lose the field's name
-    let own = |found: &Scalar, target: &str| {
-        Misfit::Text(format!("json: cannot unmarshal {} into Go value of type {target}", kind(found)))
-    };
     match (shape, found) {
         (Shape::String, Scalar::String(text)) => Ok(Value::String(text.into())),
         (Shape::Bool, Scalar::Bool(flag)) => Ok(Value::Bool(flag)),
@@ -231,13 +227,8 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::Quantity, Scalar::Bool(flag)) => quantity(&flag.to_string()).map(Value::from),
         (Shape::IntOrString, Scalar::String(text)) => Ok(Value::String(text.into())),
         (Shape::IntOrString, Scalar::Int(n)) if i32::try_from(n).is_ok() => Ok(n.into()),
-        (Shape::IntOrString, Scalar::Int(n)) => {
-            Err(Misfit::Text(format!("json: cannot unmarshal number {n} into Go value of type int32")))
-        }
-        (Shape::IntOrString, Scalar::Number(n)) => {
-            Err(Misfit::Text(format!("json: cannot unmarshal number {n} into Go value of type int32")))
-        }
-        (Shape::IntOrString, found) => Err(own(&found, "int32")),
+        (Shape::IntOrString, Scalar::Int(n)) => Err(literal(&n.to_string())),
+        (Shape::IntOrString, Scalar::Number(text)) => Err(literal(text)),
         (Shape::Time, Scalar::String(text)) => {
             let at = time::parse(&text).map_err(|e| Misfit::Text(e.to_string()))?;
             Ok(time_value(at.seconds))
@@ -250,7 +241,6 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
             let nanos = time::parse_duration(&text).map_err(|e| Misfit::Text(e.to_string()))?;
             Ok(Value::String(time::format_duration(nanos).into()))
         }
-        (Shape::Time | Shape::MicroTime | Shape::Duration, found) => Err(own(&found, "string")),
         (Shape::SchemaOrBool(_), Scalar::Bool(flag)) => Ok(Value::Bool(flag)),
         (Shape::SchemaOrBool(_), _) => Err(Misfit::Text("boolean or JSON schema expected".into())),
         // Go leaves these two empty whatever the scalar is
@@ -603,12 +593,6 @@ impl<'s> Walk<'s> {
 /// What Go says of an object or list where a scalar belongs, or the other way round.
 pub(super) fn compound_misfit(shape: &Shape, found: &str) -> Misfit {
     match shape {
-        Shape::Time | Shape::MicroTime | Shape::Duration => {
-            Misfit::Text(format!("json: cannot unmarshal {found} into Go value of type string"))
-        }
-        Shape::IntOrString => {
-            Misfit::Text(format!("json: cannot unmarshal {found} into Go value of type int32"))
-        }
         Shape::Quantity => match quantity("{}") {
             Err(misfit) => misfit,
             Ok(_) => Misfit::Kind(found.to_owned()),

@@ -110,7 +110,7 @@ fn what_is_wrong_is_said_as_go_says_it() {
     check(r#"{"spec": {"data": {"a": "?"}}}"#, "illegal base64 data at input byte 0");
     check(
         r#"{"spec": {"ports": [{"target": 1.5}]}}"#,
-        "json: cannot unmarshal number 1.5 into Go value of type int32",
+        "json: cannot unmarshal number 1.5 into Go struct field Port.spec.ports.target of type int32",
     );
     check("[]", "json: cannot unmarshal array into Go value of type v1.Deployment");
     // syntax goes first
