@@ -34,6 +34,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     if let Some(value) = everyday::read(text) {
         return Ok((value, None));
     }
+    let text = first_document(text);
     match read(text, DuplicateKeyPolicy::Error) {
         Ok(value) => Ok((value, None)),
         Err(error) => {
@@ -47,6 +48,23 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
             Ok((value, Some(said)))
         }
     }
+}
+
+/// What follows the first document is not looked at.
+fn first_document(text: &str) -> &str {
+    let (mut length, mut begun) = (0, false);
+    for line in text.split_inclusive('\n') {
+        let marker = line
+            .strip_prefix("---")
+            .is_some_and(|rest| rest.bytes().next().is_none_or(|next| next.is_ascii_whitespace()));
+        if marker && begun {
+            break;
+        }
+        let content = line.trim_start_matches('\u{feff}').trim_start();
+        begun |= !content.is_empty() && !content.starts_with(['#', '%']);
+        length += line.len();
+    }
+    &text[..length]
 }
 
 fn read(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Value, serde_saphyr::Error> {

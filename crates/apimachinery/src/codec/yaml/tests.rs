@@ -16,6 +16,7 @@ fn yaml_is_read_as_json() {
     check("a: yes\nb: \"yes\"\n", json!({"a": true, "b": "yes"}));
     check("a: |\n  x\n  y\nb: >-\n  x\n  y\n", json!({"a": "x\ny\n", "b": "x y"}));
     check("x: &x {a: 1}\ny: *x\n", json!({"x": {"a": 1}, "y": {"a": 1}}));
+    check("# c\n---\na: 1\n---\nb: [\n", json!({"a": 1}));
     check("d: 2026-11-21\n", json!({"d": "2026-11-21"}));
 }
 
