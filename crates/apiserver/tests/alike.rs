@@ -178,3 +178,21 @@ async fn wrong_types_name_their_field() {
         assert!(message.ends_with(&said), "{message}");
     }
 }
+
+#[tokio::test]
+async fn bodies_of_no_kind() {
+    let w = World::new().await;
+    let (yaml, protobuf) = ("application/yaml", "application/vnd.kubernetes.protobuf");
+    for (media, body, said) in [
+        (yaml, "a: b\n c: d", "yaml: line 2: mapping values are not allowed in this context (613a"),
+        (yaml, "kind: 3", "couldn't get version/kind; json parse error: json: cannot unmarshal number"),
+        (protobuf, "", "empty data (<empty>)"),
+        (protobuf, "k8s\0", "empty body (6b387300)"),
+        (protobuf, "abc", "provided data does not appear to be a protobuf message"),
+    ] {
+        let answer =
+            w.send("POST", &format!("{CORE}/configmaps"), &[("content-type", media)], body.into()).await;
+        let said = format!("the object provided is unrecognized (must be of type ConfigMap): {said}");
+        assert!(answer.fault().2.starts_with(&said), "{}", answer.text);
+    }
+}

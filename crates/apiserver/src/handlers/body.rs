@@ -110,28 +110,24 @@ fn decode_custom(
             quote(version)
         ))
     };
+    let unknown = |why: String| unrecognized(expected, bytes, own_kind(bytes, format).err().unwrap_or(why));
     let (mut value, strict) = match format {
-        Format::Json => codec::json::parse(bytes).map_err(|e| refuse(&e.to_string()))?,
+        Format::Json => codec::json::parse(bytes).map_err(|e| unknown(e.to_string()))?,
         Format::Yaml => {
-            let (value, duplicate) = codec::yaml::parse(bytes).map_err(|e| refuse(&e.to_string()))?;
+            let (value, duplicate) = codec::yaml::parse(bytes).map_err(|e| unknown(e.to_string()))?;
             (value, duplicate.into_iter().collect())
         }
         Format::Protobuf => {
             return Err(negotiation::unsupported_media_type(&["application/json", "application/yaml"]));
         }
     };
-    if !value.is_object() {
-        return Err(refuse("json: cannot unmarshal the body into Go value of type map[string]interface {}"));
-    }
     let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
     let (given_version, given_kind) = (text("apiVersion"), text("kind"));
-    for (name, given) in [("Kind", &given_kind), ("apiVersion", &given_version)] {
-        if given.is_empty() {
-            return Err(Status::bad_request(format!("Object '{name}' is missing in '{value}'")));
-        }
+    if given_kind.is_empty() {
+        return Err(unknown(format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(bytes))));
     }
     let ours = gvk::api_version(group, version);
-    let given_group = gvk::split(&given_version).map_err(|e| Status::bad_request(e.to_string()))?.0;
+    let given_group = gvk::split(&given_version).map_err(|e| unrecognized(expected, bytes, e))?.0;
     if given_group != group || given_version != ours {
         return Err(Status::bad_request(format!(
             "the API version in the data ({given_version}) does not match the expected API version ({ours})"
@@ -169,19 +165,11 @@ pub(super) fn decode(
 ) -> Result<Value, Status> {
     let schema = api::schema();
     // What the body calls itself decides the words of any complaint.
-    let own = own_kind(bytes, format).map_err(|why| {
-        Status::bad_request(format!(
-            "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: \
-             {why} ({})",
-            expected.kind,
-            summary(bytes)
-        ))
-    })?;
-    let (api_version, kind) = own;
+    let (api_version, kind) = own_kind(bytes, format).map_err(|why| unrecognized(expected, bytes, why))?;
     let ours = gvk::api_version(expected.group, expected.version);
     let api_version = if api_version.is_empty() { ours.clone() } else { api_version };
     let kind = if kind.is_empty() { expected.kind.to_owned() } else { kind };
-    let (group, version) = gvk::split(&api_version).map_err(|e| Status::bad_request(e.to_string()))?;
+    let (group, version) = gvk::split(&api_version).map_err(|e| unrecognized(expected, bytes, e))?;
     let refuse = |why: &str| {
         Status::bad_request(format!(
             "{kind} in version {} cannot be handled as a {}: {why}",
@@ -244,7 +232,11 @@ pub(super) fn strict(
 ) -> Result<Value, Status> {
     match validation {
         FieldValidation::Ignore => {}
-        FieldValidation::Warn => decoded.strict.iter().for_each(|text| warnings.add(text.as_str())),
+        FieldValidation::Warn => {
+            for text in &decoded.strict {
+                warnings.add(text.strip_prefix("yaml: unmarshal errors:\n  ").unwrap_or(text));
+            }
+        }
         FieldValidation::Strict => {
             if let Some(why) = decoded.strict_error() {
                 return Err(refuse(why));
@@ -255,20 +247,35 @@ pub(super) fn strict(
 }
 
 /// `(apiVersion, kind)` as the body says, empty where it does not.
-fn own_kind(bytes: &[u8], format: Format) -> Result<(String, String), codec::Error> {
+fn own_kind(bytes: &[u8], format: Format) -> Result<(String, String), String> {
+    let of_json = |json: &[u8]| {
+        codec::json::type_meta(json)
+            .map_err(|why| format!("couldn't get version/kind; json parse error: {why}"))
+    };
     match format {
-        Format::Json => codec::json::type_meta(bytes),
+        Format::Json => of_json(bytes),
+        Format::Protobuf if bytes.is_empty() => Err("empty data".into()),
+        Format::Protobuf if bytes == codec::protobuf::envelope::MAGIC => Err("empty body".into()),
         Format::Protobuf => {
-            let envelope = codec::protobuf::envelope::unwrap(bytes);
-            let envelope = envelope.map_err(|e| codec::Error::Type(e.to_string()))?;
+            let envelope = codec::protobuf::envelope::unwrap(bytes).map_err(|e| e.to_string())?;
             Ok((envelope.api_version.to_owned(), envelope.kind.to_owned()))
         }
         Format::Yaml => {
-            let (value, _) = codec::yaml::parse(bytes)?;
-            let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
-            Ok((text("apiVersion"), text("kind")))
+            let (value, _) = codec::yaml::parse(bytes).map_err(|e| e.to_string())?;
+            match (value["apiVersion"].as_str(), value["kind"].as_str()) {
+                (Some(api_version), Some(kind)) => Ok((api_version.to_owned(), kind.to_owned())),
+                _ => of_json(value.to_string().as_bytes()),
+            }
         }
     }
+}
+
+/// The answer to a body of which not even the kind can be made out.
+fn unrecognized(expected: Expected<'_>, bytes: &[u8], why: impl std::fmt::Display) -> Status {
+    let (kind, shown) = (expected.kind, summary(bytes));
+    Status::bad_request(format!(
+        "the object provided is unrecognized (must be of type {kind}): {why} ({shown})"
+    ))
 }
 
 /// The first bytes of a body, for a complaint.

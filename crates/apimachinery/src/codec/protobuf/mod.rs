@@ -23,7 +23,7 @@ pub use transcode::{Head, to_json};
 /// Bytes that are no such message, or a value that has no place in one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("unexpected end of protobuf data")]
+    #[error("unexpected EOF")]
     Truncated,
     #[error("integer overflow in protobuf data")]
     Overflow,
@@ -33,7 +33,7 @@ pub enum Error {
     Depth,
     #[error("protobuf data takes too much memory")]
     Memory,
-    #[error("not a protobuf envelope")]
+    #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     Envelope,
     /// JSON inside the message (RawExtension, FieldsV1) cannot be read.
     #[error("embedded JSON: {0}")]

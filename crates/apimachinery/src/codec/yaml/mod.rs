@@ -89,7 +89,9 @@ fn read(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Value, serde_saphy
 fn syntax(error: &serde_saphyr::Error) -> Error {
     let line = error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
     let text = error.without_snippet().to_string();
-    Error::Syntax(format!("yaml: {line}{}", text.lines().next().unwrap_or_default()))
+    let text = text.lines().next().unwrap_or_default();
+    let what = text.rsplit_once(" at line ").map_or(text, |(what, _)| what);
+    Error::Syntax(format!("yaml: {line}{what}"))
 }
 
 #[cfg(test)]
