@@ -366,3 +366,8 @@ async fn who_would_rather_have_protobuf_gets_json() {
     }
     assert_eq!(world.watch_as(&format!("{WIDGETS}?watch=1"), both).await.brief().await.1, "a");
 }
+
+#[tokio::test]
+async fn the_last_page_has_an_empty_token() {
+    assert_eq!(world().await.get(WIDGETS).await.ok()["metadata"]["continue"], "");
+}

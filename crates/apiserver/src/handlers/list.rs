@@ -208,9 +208,17 @@ impl ListBody {
     /// Everything before the first item. A protobuf envelope says first how long it is.
     fn make_head(&mut self, meta: &ListMeta) -> Result<Vec<u8>, Status> {
         let kind = &self.resource.kind;
+        let mut metadata = meta.to_json();
+        // A list of custom objects also says that nothing follows.
+        if matches!(self.shape, Shape::Json)
+            && meta.continue_token.is_empty()
+            && custom::of(&self.resource).is_some()
+        {
+            metadata.insert_str(1, "\"continue\":\"\",");
+        }
         let json = |kind: &str, api_version: &str, more: &str| {
             let head = format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\"");
-            format!("{head},\"metadata\":{},{more}:[", meta.to_json()).into_bytes()
+            format!("{head},\"metadata\":{metadata},{more}:[").into_bytes()
         };
         let of_meta = |version: &str| format!("meta.k8s.io/{version}");
         let (kind, api_version, metadata_only) = match &self.shape {
