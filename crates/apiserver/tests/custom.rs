@@ -371,3 +371,11 @@ async fn who_would_rather_have_protobuf_gets_json() {
 async fn the_last_page_has_an_empty_token() {
     assert_eq!(world().await.get(WIDGETS).await.ok()["metadata"]["continue"], "");
 }
+
+#[tokio::test]
+async fn a_definition_waits_for_its_objects_only() {
+    let path = format!("{DEFINITIONS}/widgets.example.com?propagationPolicy=Foreground");
+    let going = world().await.delete(&path).await.ok();
+    assert_eq!(going["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
+    assert_eq!(going["metadata"]["generation"], 1);
+}
