@@ -173,3 +173,12 @@ async fn what_cannot_be_is_neither_allocated_nor_passed_over() {
         assert!(answer.fault().2.ends_with("may not change once set"), "{}", answer.text);
     }
 }
+
+#[tokio::test]
+async fn a_quota_does_not_mind_a_condition_without_a_time() {
+    let w = World::new().await;
+    w.post(SERVICES, service("a", json!({"ports": [{"port": 80}]}))).await.ok();
+    w.post("/api/v1/namespaces/default/resourcequotas", json!({"metadata": {"name": "q"}})).await.ok();
+    let status = json!({"status": {"conditions": [{"type": "A", "status": "True"}]}});
+    w.patch("merge", &format!("{SERVICES}/a/status"), status).await.ok();
+}

@@ -68,7 +68,14 @@ impl<'a> Object<'a> {
     pub fn read(group: &'a str, resource: &'a str, value: &Value) -> Result<Self, serde_json::Error> {
         Ok(match (group, resource) {
             ("", "pods") => Self::Pod(Box::new(Pod::deserialize(value)?)),
-            ("", "services") => Self::Service(Box::new(Service::deserialize(value)?)),
+            ("", "services") => {
+                // The status counts for nothing, and nobody has checked its conditions.
+                let mut counted = value.clone();
+                if let Some(fields) = counted.as_object_mut() {
+                    fields.remove("status");
+                }
+                Self::Service(Box::new(Service::deserialize(&counted)?))
+            }
             ("", "persistentvolumeclaims") => {
                 Self::PersistentVolumeClaim(Box::new(PersistentVolumeClaim::deserialize(value)?))
             }
