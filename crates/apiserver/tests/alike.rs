@@ -196,3 +196,11 @@ async fn bodies_of_no_kind() {
         assert!(answer.fault().2.starts_with(&said), "{}", answer.text);
     }
 }
+
+#[tokio::test]
+async fn an_empty_completion_mode_is_none_of_the_two() {
+    let mut job = job(json!({"name": "j"}));
+    job["spec"]["completionMode"] = json!("");
+    let message = World::new().await.post(JOBS, job).await.fault().2;
+    assert!(message.contains("spec.completionMode: Unsupported value"), "{message}");
+}

@@ -177,7 +177,7 @@ pub fn job_spec(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLi
     let mode = text(spec, "completionMode");
     match mode {
         "Indexed" => indexed(spec, path, errors),
-        "NonIndexed" | "" => {
+        "NonIndexed" | "" if spec["completionMode"] != "" => {
             for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
                 if let Some(value) = int(spec, field) {
                     errors.push(Error::invalid(

@@ -96,22 +96,10 @@ fn template_metadata(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     }
     errors.extend(validate_labels(metadata["labels"].as_object(), &path.child("labels")));
     for (field, _) in metadata.as_object().into_iter().flatten() {
-        // Upstream names the fields as its program has them.
+        // Upstream names the fields as its program has them, with a small first letter.
         let told = match field.as_str() {
             "labels" | "annotations" => continue,
-            "name" => "Name",
-            "generateName" => "GenerateName",
-            "namespace" => "Namespace",
-            "selfLink" => "SelfLink",
-            "uid" => "UID",
-            "resourceVersion" => "ResourceVersion",
-            "generation" => "Generation",
-            "creationTimestamp" => "CreationTimestamp",
-            "deletionTimestamp" => "DeletionTimestamp",
-            "deletionGracePeriodSeconds" => "DeletionGracePeriodSeconds",
-            "ownerReferences" => "OwnerReferences",
-            "finalizers" => "Finalizers",
-            "managedFields" => "ManagedFields",
+            "uid" => "uID",
             other => other,
         };
         if present(metadata, field).is_some() {
@@ -323,7 +311,7 @@ mod tests {
             (metadata(json!({"labels": {"a": "b"}, "annotations": {"a": "b c"}})), &[]),
             (metadata(json!({"labels": {"a b": "c"}})), &["spec.metadata.labels: Invalid"]),
             (metadata(json!({"annotations": {"a b": "c"}})), &["spec.metadata.annotations: Invalid"]),
-            (metadata(json!({"name": "n"})), &["spec.metadata.Name: Forbidden"]),
+            (metadata(json!({"name": "n"})), &["spec.metadata.name: Forbidden"]),
             (
                 json!({"spec": {"spec": {"devices": {"requests": [{"name": "r"}]}}}}),
                 &["spec.spec.devices.requests[0]: Required"],

@@ -178,7 +178,8 @@ pub fn capacity(capacity: &Value, lenient: bool, errors: &mut ErrorList) {
 pub fn capacity_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     capacity(new, !selector_is_good(&old["nodeTopology"]), errors);
     for field in ["nodeTopology", "storageClassName"] {
-        unchanged(&new[field], &old[field], &Path::new(field), errors);
+        // An empty selector takes all nodes, an absent one none.
+        crate::check::immutable(&new[field], &old[field], &Path::new(field), errors);
     }
 }
 
@@ -335,6 +336,7 @@ mod tests {
         ]);
         table.update(&[
             (json!({"capacity": "2Gi"}), &[]),
+            (json!({"nodeTopology": {}}), &["nodeTopology: Invalid"]),
             (topology("bar"), &["nodeTopology: Invalid"]),
             (json!({"storageClassName": "other"}), &["storageClassName: Invalid"]),
         ]);

@@ -154,12 +154,10 @@ fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let rules = items(container, "restartPolicyRules");
     let list = path.child("restartPolicyRules");
     match present(container, "restartPolicy").and_then(Value::as_str) {
+        None if rules.is_empty() => return,
         None => {
-            if !rules.is_empty() {
-                let why = "must specify restartPolicy when restart rules are used";
-                errors.push(Error::required(&path.child("restartPolicy"), why));
-            }
-            return;
+            let why = "must specify restartPolicy when restart rules are used";
+            errors.push(Error::required(&path.child("restartPolicy"), why));
         }
         Some(policy) if !POLICIES.contains(&policy) => {
             errors.push(Error::not_supported(&path.child("restartPolicy"), policy, POLICIES));

@@ -50,6 +50,8 @@ fn containers() {
         (container(json!({"restartPolicy": "Sometimes"})), &["spec.containers[0].restartPolicy: NotSupported"]),
         (container(json!({"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [1]}}]})),
             &["spec.containers[0].restartPolicy: Required"]),
+        (container(json!({"restartPolicyRules": [{"action": "Restart"}]})),
+            &["spec.containers[0].restartPolicy: Required", "spec.containers[0].restartPolicyRules[0].exitCodes: Required"]),
         (container(json!({"restartPolicy": "Never", "restartPolicyRules": [{"action": "x"}, {"action": "Restart", "exitCodes": {"operator": "y"}}]})), &[
             "spec.containers[0].restartPolicyRules[0].action: NotSupported",
             "spec.containers[0].restartPolicyRules[0].exitCodes: Required",
