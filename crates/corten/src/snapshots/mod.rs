@@ -63,7 +63,7 @@ impl Snapshots {
     pub async fn run(self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
         let state = Arc::new(state);
         let zone = linux::time::time_zone();
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut begin) = (Duration::ZERO, clock.now());
         loop {
             tokio::select! {
                 biased;
@@ -71,10 +71,9 @@ impl Snapshots {
                 () = tokio::time::sleep(pause) => {}
             }
             let now = clock.now();
-            let newest = list(&self.directory)
-                .ok()
-                .and_then(|names| names.iter().filter_map(|name| plan::taken(name)).max());
-            let Some(due) = plan::due(&self.schedule, newest, now, &zone) else { return };
+            begin = begin.min(now);
+            let names = list(&self.directory).unwrap_or_default();
+            let Some(due) = plan::due(&self.schedule, &names, begin, now, &zone) else { return };
             pause = LOOK_AGAIN;
             if due > now {
                 let wait = Duration::try_from(due.duration_since(now)).unwrap_or(LOOK_AGAIN);
@@ -85,7 +84,10 @@ impl Snapshots {
             let taken =
                 tokio::task::spawn_blocking(move || take(&state, &directory, plan::name(now), retention));
             match taken.await.map_err(anyhow::Error::from).and_then(|taken| taken) {
-                Ok(path) => tracing::info!(path = %path.display(), "snapshot taken"),
+                Ok(path) => {
+                    tracing::info!(path = %path.display(), "snapshot taken");
+                    (pause, begin) = (Duration::ZERO, now);
+                }
                 Err(error) => tracing::error!("no snapshot could be taken: {error:#}"),
             }
         }

@@ -21,15 +21,17 @@ pub fn taken(name: &str) -> Option<Timestamp> {
 }
 
 /// When the next one is due: in the past when the machine was off at its time. `None` for a schedule without an end to
-/// its waiting, such as the 30th of February.
+/// its waiting, such as the 30th of February. Without a snapshot among `names`, the wait counts from `begin`.
 pub fn due(
     schedule: &Schedule,
-    newest: Option<Timestamp>,
+    names: &[String],
+    begin: Timestamp,
     now: Timestamp,
     zone: &TimeZone,
 ) -> Option<Timestamp> {
     // One from the future was taken before the clock was set back.
-    schedule.next(newest.unwrap_or(now).min(now), zone)
+    let newest = names.iter().filter_map(|name| taken(name)).filter(|taken| *taken <= now).max();
+    schedule.next(newest.unwrap_or(begin), zone)
 }
 
 /// The names to remove so that the newest `retention` snapshots stay. Others' files stay too.
@@ -73,9 +75,11 @@ mod tests {
             (Some("2026-12-20T12:00:00Z"), "2026-12-21T00:00:00Z"),
             (Some("2027-01-01T00:00:00Z"), "2026-12-23T00:00:00Z"),
         ] {
-            let due = due(&schedule, newest.map(at), now, &TimeZone::UTC);
+            let due = due(&schedule, newest.map(at).map(name).as_slice(), now, now, &TimeZone::UTC);
             assert_eq!(due, Some(at(expect)), "{newest:?}");
         }
+        let first = due(&schedule, &[], at("2026-12-22T11:00:00Z"), now, &TimeZone::UTC);
+        assert_eq!(first, Some(at("2026-12-22T12:00:00Z")));
     }
 
     #[test]

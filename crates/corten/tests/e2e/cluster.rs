@@ -341,9 +341,14 @@ impl Cluster {
     }
 
     pub fn up(&self) -> Said {
+        self.up_with(&[])
+    }
+
+    pub fn up_with(&self, flags: &[&str]) -> Said {
         let port = self.port.to_string();
         let mut args = vec!["--secure-port", &port, "--detach"];
         args.extend(self.flags.iter().map(String::as_str));
+        args.extend(flags);
         self.corten(&["up"], &args)
     }
 

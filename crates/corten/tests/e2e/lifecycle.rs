@@ -203,9 +203,21 @@ fn backups(c: &Cluster) {
     std::fs::write(c.dir.join("store/log-0000000000000001"), b"damage").unwrap();
     c.up().fails().has(&["log-0000000000000001 is damaged", "corten snapshot restore FILE"]);
     c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).ok();
-    c.up().ok();
+    c.up_with(&["--snapshot-schedule=@every 2s", "--snapshot-retention=2"]).ok();
     c.kubectl(&["get", "configmap", "later"]).fails().has(&["NotFound"]);
     eventually("the Service answers", || ask(c));
+
+    step("snapshots are taken in time, and the newest stay");
+    let kept = || {
+        let files = std::fs::read_dir(c.dir.join("snapshots")).into_iter().flatten().flatten();
+        let whole: Vec<_> =
+            files.map(|file| file.path()).filter(|path| path.extension() == Some("db".as_ref())).collect();
+        if whole.len() == 2 { Ok(whole) } else { Err(format!("{whole:?}")) }
+    };
+    let first = eventually("there are two", kept);
+    eventually("two others have taken their place", || {
+        if first.iter().any(|path| path.exists()) { Err(format!("{first:?}")) } else { kept() }
+    });
 }
 
 fn versions(c: &Cluster) {
