@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use etcd::client::{self, Client};
 use etcd::disk::RealDisk;
-use etcd::proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest, StatusRequest};
+use etcd::proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use etcd::{Put, Store};
 
 /// Far beyond what anything takes: it ends hanging tests, it measures nothing.
@@ -17,8 +17,25 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Member {
+    url: String,
     process: Child,
     client: Client,
+}
+
+impl Member {
+    /// What our etcdctl prints once it succeeds: members must have been connected for a while, and learners have caught up.
+    async fn etcdctl(&self, words: &[&str]) -> String {
+        let begin = Instant::now();
+        loop {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_corten"));
+            let said = command.args(["etcdctl", "--endpoints", &self.url]).args(words).output().unwrap();
+            if said.status.success() {
+                return String::from_utf8(said.stdout).unwrap();
+            }
+            assert!(begin.elapsed() < PATIENCE, "{said:?}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
 }
 
 impl Drop for Member {
@@ -54,12 +71,12 @@ async fn start(directory: &Path, ports: &[u16; 6], count: usize) -> Member {
     command.args(["--initial-cluster", &cluster.join(",")]);
     command.args(["--initial-cluster-state", if count == 1 { "new" } else { "existing" }]);
     let process = command.stdin(Stdio::null()).spawn().unwrap();
-    let member = Member { process, client: Client::at(&clients).unwrap() };
+    let member = Member { process, client: Client::at(&clients).unwrap(), url: clients };
     let begin = Instant::now();
     loop {
         let mut maintenance = member.client.maintenance();
         match client::within(Duration::from_secs(5), maintenance.status(StatusRequest {})).await {
-            Ok(status) if status.leader != 0 && !status.is_learner => return member,
+            Ok(status) if status.leader != 0 => return member,
             other => assert!(begin.elapsed() < PATIENCE, "{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -75,23 +92,21 @@ async fn one_store_becomes_three_members() {
     let ports = listeners.map(|listener| listener.local_addr().unwrap().port());
 
     let first = start(&path("a"), &ports, 1).await;
-    let mut others = Vec::new();
+    let (mut others, mut last) = (Vec::new(), String::new());
     for count in [2, 3] {
         let peer = format!("http://127.0.0.1:{}", ports[2 * count - 1]);
-        let add = MemberAddRequest { peer_ur_ls: vec![peer], is_learner: false };
-        let (mut cluster, begin) = (first.client.cluster(), Instant::now());
-        // Members must have been connected for a while.
-        while let Err(error) = client::within(PATIENCE, cluster.member_add(add.clone())).await {
-            assert!(begin.elapsed() < PATIENCE, "{error}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        others.push(start(&path(NAMES[count - 1]), &ports, count).await);
+        let name = NAMES[count - 1];
+        let added = first.etcdctl(&["member", "add", name, "--learner", "--peer-urls", &peer]).await;
+        last = added.split_whitespace().nth(1).unwrap().to_owned();
+        others.push(start(&path(name), &ports, count).await);
+        assert!(first.etcdctl(&["member", "promote", &last]).await.contains("promoted in cluster"));
     }
+    let moved = first.etcdctl(&["move-leader", &last]).await;
+    assert!(moved.starts_with("Leadership transferred from") && moved.trim().ends_with(&last), "{moved}");
     drop(first);
     let client = &others[1].client;
     let put = PutRequest { key: "/registry/b".into(), value: "3".into(), ..PutRequest::default() };
     let begin = Instant::now();
-    // Another one is elected first.
     while let Err(error) = client::within(PATIENCE, client.kv().put(put.clone())).await {
         assert!(begin.elapsed() < PATIENCE, "{error}");
     }

@@ -48,6 +48,7 @@ pub use backup::{Backup, restore};
 pub use error::{Error, OpenError};
 pub use kv::{Derived, KeyRange, KeyValue};
 pub use lease::{LeaseGrantResponse, LeaseTimeToLiveResponse, MAX_TTL};
+pub use log::aside::{DAMAGED, put_aside};
 pub use member::{Member, MemberChange, Status};
 pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};

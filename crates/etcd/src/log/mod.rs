@@ -5,6 +5,7 @@
 //! that a sync writes no file system metadata) unless it is one of the [`Spares`], and filled up or cut to its
 //! length when the next one begins.
 
+pub(crate) mod aside;
 pub(crate) mod codec;
 pub(crate) mod import;
 pub(crate) mod record;

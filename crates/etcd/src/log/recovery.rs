@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::aside::DAMAGED;
 use super::codec::Reader;
 use super::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
 use super::replicated::Remembered;
@@ -19,7 +20,7 @@ use crate::error::OpenError;
 use crate::mvcc::View;
 use crate::snapshot::{self, Content, LogEnd, Unreadable, snapshot_name, snapshot_seq};
 
-const META: &str = "meta";
+pub(super) const META: &str = "meta";
 const META_TEMPORARY: &str = "meta.tmp";
 
 /// Where the log of a new store begins.
@@ -156,7 +157,7 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
     for name in names {
         match name.as_str() {
             // The last are certificates that a member makes for itself, where etcd has them.
-            "LOCK" | "lost+found" | crate::raft::DAMAGED | META_TEMPORARY | "fixtures" => {}
+            "LOCK" | "lost+found" | META_TEMPORARY | "fixtures" => {}
             name if name.ends_with(".tmp") => {}
             // The first segment is made before `meta`; a crash between leaves it, without entries.
             name if segment_number(name) == Some(1) => {
@@ -168,6 +169,8 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
             name if segment_number(name).or(snapshot_seq(name)).is_some() => {
                 return Err(damaged(META, 0, "the file is missing, and there is a log"));
             }
+            // It was a store's before its repair, whatever else somebody keeps in it.
+            _ if names.iter().any(|name| name == DAMAGED) => {}
             name => return Err(OpenError::Foreign { found: name.to_owned() }),
         }
     }

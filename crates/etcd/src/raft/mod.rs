@@ -33,9 +33,6 @@ pub use replica::{Replica, Step};
 pub use transfer::{Incoming, Transfer};
 pub use wire::{ClientTls, Wire, introduce, replace};
 
-/// The folder in a data directory where files are put aside that were found damaged.
-pub const DAMAGED: &str = "damaged";
-
 /// How a member takes part. The defaults are etcd's.
 #[derive(Debug, Clone)]
 pub struct Config {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use etcd::OpenError;
 use etcd::disk::Disk;
-use etcd::raft::{ClientTls, DAMAGED, Replica, Start, Wire, introduce};
+use etcd::raft::{ClientTls, Replica, Start, Wire, introduce};
 use etcd::server::Tls;
+use etcd::{DAMAGED, OpenError};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -66,7 +66,6 @@ impl Peers {
         Options { cluster, data, .. }: &Options,
         mut config: etcd::Config,
         disk: Arc<dyn Disk>,
-        damage: Option<Damage>,
         shutdown: &CancellationToken,
     ) -> Result<(etcd::Store, Replica, JoinSet<()>)> {
         // Whatever the flags say, who was repaired once must never begin a cluster.
@@ -83,32 +82,36 @@ impl Peers {
             // Nobody listens any more when the process ends.
             Replica::open(config, raft, Arc::clone(&disk), move |message| drop(outbox.send(message)))
         };
-        let opened = match damage {
-            Some(damage) => Err(damage),
-            None => match open(config.clone()) {
-                Err(what @ OpenError::Damaged { .. }) => {
-                    Err(Damage { what: what.to_string(), others: others(cluster) })
-                }
-                opened => Ok(opened?),
-            },
+        let known = identity.ok().flatten().map(|(cluster, _)| cluster);
+        let replaced = |Damage { what, others }| {
+            let tls = self.client.as_ref();
+            tracing::error!("{what}; asking the other members to repair this one");
+            async move { repair::ask_others(&others, &cluster.member.peer_urls, known, tls).await }
         };
-        let (store, replica) = match opened {
-            Ok(opened) => opened,
-            Err(Damage { what, others }) => {
+        let anew = |(cluster_id, id): (u64, u64)| {
+            repair::put_aside(data)?;
+            let aside = data.join(DAMAGED);
+            tracing::warn!("joining anew as {id:x}; {} can be removed once that is done", aside.display());
+            let member = etcd::Member { id, ..config.member.clone() };
+            anyhow::Ok(open(etcd::Config { cluster_id, member, ..config.clone() })?)
+        };
+        let (store, replica) = 'opened: {
+            if let Some(damage) = Damage::noted(data) {
                 ensure!(disk.lock()?, OpenError::Locked);
-                tracing::error!("{what}; asking the other members to repair this one");
-                let known = identity.ok().flatten().map(|(cluster, _)| cluster);
-                let asked =
-                    repair::ask_others(&others, &cluster.member.peer_urls, known, self.client.as_ref());
-                (config.cluster_id, config.member.id) =
-                    asked.await.map_err(|why| repair::advice(&what, &why, data))?;
-                repair::put_aside(data)?;
-                let (id, aside) = (config.member.id, data.join(DAMAGED));
-                tracing::warn!(
-                    "joining anew as {id:x}; {} can be removed once that is done",
-                    aside.display()
-                );
-                open(config)?
+                match replaced(damage).await {
+                    Ok(ids) => break 'opened anew(ids)?,
+                    // The others may need its vote, and what it has promised may be whole.
+                    Err(why) => tracing::warn!("starting unrepaired: {why:#}"),
+                }
+            }
+            match open(config.clone()) {
+                Err(what @ OpenError::Damaged { .. }) => {
+                    ensure!(disk.lock()?, OpenError::Locked);
+                    let what = what.to_string();
+                    let ids = replaced(Damage { what: what.clone(), others: others(cluster) }).await;
+                    anew(ids.map_err(|why| repair::advice(&what, &why, data))?)?
+                }
+                opened => opened?,
             }
         };
         let wire = Wire::new(store.clone(), replica.mailbox(), self.client);

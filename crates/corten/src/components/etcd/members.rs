@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd::client::{Client, Config, Tls, within};
-use etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
+use etcd::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use etcd::raft::{ClientTls, introduce};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::repair::Damage;
 use super::sources::{Asked, read};
 use crate::certificates::Store;
 use crate::certificates::issue::{Authority, Subject};
@@ -224,15 +225,17 @@ async fn damage_is_repaired_by_the_others() {
     // Found at a start. With nobody to ask, it says what to do and leaves everything alone.
     members.stop().await.unwrap();
     members.damage(2, FIRST);
+    let data = members.directory.path().join("m2");
+    std::fs::write(data.join("notes.txt"), "somebody's").unwrap();
     let alone = format!("--initial-cluster=m2={}", members.peer(2));
     members.start(2, &[AUTO[0], AUTO[1], &alone]);
     let said = format!("{:#}", members.stop().await.unwrap_err());
     assert!(said.contains("is damaged at byte") && said.contains("etcdutl snapshot restore"), "{said}");
-    assert!(!members.directory.path().join("m2/damaged").exists());
+    assert!(!data.join("damaged").exists());
     members.start(2, &AUTO);
     let (value, repaired) = eventually(async || members.read(2, &tls, 2).await).await;
     assert!(value == FIRST && repaired != before);
-    assert!(members.directory.path().join("m2/damaged/meta").exists());
+    assert!(data.join("damaged/meta").exists() && data.join("notes.txt").exists());
 
     // Found by a reader: what came with a snapshot is in the log only.
     members.damage(2, FIRST);
@@ -240,6 +243,21 @@ async fn damage_is_repaired_by_the_others() {
     assert!(said.contains("is damaged at byte"), "{said}");
     let (value, again) = eventually(async || members.read(2, &tls, 2).await).await;
     assert!(value == FIRST && again != repaired);
+
+    // Stopped when it had been replaced, with files that a start finds nothing wrong with.
+    members.stop().await.unwrap();
+    let others = vec![members.peer(0), members.peer(1)];
+    Damage { what: "a log is damaged".into(), others }.note(&data).unwrap();
+    let cluster = || members.client(0, tls.clone()).cluster();
+    let remove = MemberRemoveRequest { id: again };
+    eventually(async || within(PATIENCE, cluster().member_remove(remove)).await.map_err(|e| e.to_string()))
+        .await;
+    let add = MemberAddRequest { peer_ur_ls: vec![members.peer(2)], is_learner: false };
+    eventually(async || within(PATIENCE, cluster().member_add(add.clone())).await.map_err(|e| e.to_string()))
+        .await;
+    members.start(2, &AUTO);
+    let (value, last) = eventually(async || members.read(2, &tls, 2).await).await;
+    assert!(value == FIRST && last != again && Damage::noted(&data).is_none());
     members.agree(&tls, "3").await;
     members.end().await;
 }

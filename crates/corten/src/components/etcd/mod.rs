@@ -73,21 +73,17 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
     if !given.strange.is_empty() {
         tracing::warn!(variables = given.strange.join(", "), "these say nothing to etcd");
     }
-    let mut damage = None;
+    let data = Options::new(given)?.data;
     loop {
-        damage = be_member(given, damage, shutdown.child_token()).await?;
-        if damage.is_none() || shutdown.is_cancelled() {
+        be_member(given, shutdown.child_token()).await?;
+        if shutdown.is_cancelled() || Damage::noted(&data).is_none() {
             return Ok(());
         }
     }
 }
 
-/// Serves until `shutdown`, or until the member has ended; gives the damage that it has to be repaired of then.
-async fn be_member(
-    given: &Given,
-    damage: Option<Damage>,
-    shutdown: CancellationToken,
-) -> Result<Option<Damage>> {
+/// Serves until `shutdown`, or until the member has ended.
+async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let options = Options::new(given)?;
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
@@ -125,10 +121,14 @@ async fn be_member(
     };
     let peers = member::Peers::bind(given, &options, &mut watched, &shutdown).await?;
     let silence = CancellationToken::new();
-    let (store, replica, talking) = peers
-        .open(&options, config, Arc::new(disk), damage, &silence)
-        .await
-        .with_context(|| format!("opening the store in {}", options.data.display()))?;
+    let opened = tokio::select! {
+        biased;
+        opened = peers.open(&options, config, Arc::new(disk), &silence) => opened,
+        // While it waits for the others.
+        () = shutdown.cancelled() => return Ok(()),
+    };
+    let (store, replica, talking) =
+        opened.with_context(|| format!("opening the store in {}", options.data.display()))?;
     let begin = Instant::now();
     let ended = shutdown.clone();
     let writer = std::thread::Builder::new()
@@ -157,11 +157,10 @@ async fn be_member(
         clients.join(", ")
     );
     tokio::spawn(follow(watched, shutdown.clone()));
-    let mut found = None;
     tokio::select! {
         biased;
         () = server.upkeep(shutdown.clone()) => {}
-        () = repair::leave_if_damaged(&store, &mut found) => shutdown.cancel(),
+        () = repair::leave_if_damaged(&store, &options.data) => shutdown.cancel(),
     }
     for one in serving {
         one.await.context("serving clients")?;
@@ -170,7 +169,7 @@ async fn be_member(
     let joined = tokio::task::spawn_blocking(move || writer.join()).await?;
     silence.cancel();
     talking.join_all().await;
-    joined.map(|()| found).map_err(|_| anyhow::anyhow!("the store's thread has panicked"))
+    joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))
 }
 
 /// A directory of upstream's etcd is left as it is, and who gives it is told how to take it over.

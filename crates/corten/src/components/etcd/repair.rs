@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use etcd::Store;
-use etcd::raft::{ClientTls, DAMAGED, introduce, replace};
+use etcd::raft::{ClientTls, introduce, replace};
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
+
+use crate::certificates::store::write_file;
 
 /// The others may be starting, too, and change their members only when they have been together for five seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -17,17 +20,29 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// Between two tries of a member that serves meanwhile.
 const LATER: Duration = Duration::from_secs(5);
 
-/// What was found while the member ran.
-#[derive(Clone)]
+const NOTE: &str = "damage.json";
+
+/// What was found. A member that runs notes it in its directory before it asks to be replaced: it may end before it
+/// hears the answer, and a start does not read all that a reader does.
+#[derive(Serialize, Deserialize)]
 pub struct Damage {
     pub what: String,
     /// Peer URLs of the other members.
     pub others: Vec<String>,
 }
 
-/// Waits until a reader finds damage and the cluster has let this member go. `found` is told before the cluster is
-/// asked, since the member may end before it hears the answer.
-pub async fn leave_if_damaged(store: &Store, found: &mut Option<Damage>) {
+impl Damage {
+    pub fn noted(data: &Path) -> Option<Damage> {
+        serde_json::from_slice(&std::fs::read(data.join(NOTE)).ok()?).ok()
+    }
+
+    pub fn note(&self, data: &Path) -> Result<()> {
+        write_file(&data.join(NOTE), &serde_json::to_vec(self)?, 0o600)
+    }
+}
+
+/// Waits until a reader finds damage and the cluster has let this member go.
+pub async fn leave_if_damaged(store: &Store, data: &Path) {
     let what = store.damage().await;
     tracing::error!("{what}. The newest state is whole; other members repair this one, if there are any");
     let id = store.status().member_id;
@@ -37,10 +52,13 @@ pub async fn leave_if_damaged(store: &Store, found: &mut Option<Damage>) {
         // With fewer, nothing could be decided until this one is back.
         if others.iter().filter(|other| !other.is_learner).count() >= 2 {
             let others = others.into_iter().flat_map(|other| other.peer_urls).collect();
-            *found = Some(Damage { what: what.clone(), others });
-            match store.member_replace(id).await {
+            let leave = async {
+                Damage { what: what.clone(), others }.note(data)?;
+                anyhow::Ok(store.member_replace(id).await?)
+            };
+            match leave.await {
                 Ok(_) => return,
-                Err(error) => tracing::warn!(%error, "the cluster cannot do without this member now"),
+                Err(error) => tracing::warn!("this member cannot be replaced now: {error:#}"),
             }
         }
         sleep(LATER).await;
@@ -48,7 +66,8 @@ pub async fn leave_if_damaged(store: &Store, found: &mut Option<Damage>) {
 }
 
 /// Has the member with the peer URLs `own` replaced; gives the ids of the cluster and of the new member. `cluster` is what
-/// the directory says, if that can be read.
+/// the directory says, if that can be read. One that was replaced already is replaced again: nobody can tell whether
+/// its successor has ever run.
 pub async fn ask_others(
     others: &[String],
     own: &[String],
@@ -78,21 +97,12 @@ pub async fn ask_others(
     }
 }
 
-/// Moves the store's files into a folder of the directory, where they stay until somebody removes them.
+/// Moves the store's files out of the way, and then the note of what is wrong with them.
 pub fn put_aside(data: &Path) -> Result<()> {
-    let aside = data.join(DAMAGED);
-    let put = || {
-        std::fs::create_dir_all(&aside)?;
-        let names = std::fs::read_dir(data)?.map(|entry| Ok(entry?.file_name()));
-        let mut names = names.collect::<std::io::Result<Vec<_>>>()?;
-        // The oldest segment first: what a crash leaves in between is damaged, too.
-        names.sort();
-        for name in names.iter().filter(|name| *name != "LOCK" && data.join(name).is_file()) {
-            std::fs::rename(data.join(name), aside.join(name))?;
-        }
-        std::fs::File::open(data)?.sync_all()
-    };
-    put().with_context(|| format!("moving damaged files to {}", aside.display()))
+    let (note, aside) = (data.join(NOTE), data.join(etcd::DAMAGED));
+    etcd::put_aside(data)
+        .and_then(|()| if note.exists() { std::fs::rename(note, aside.join(NOTE)) } else { Ok(()) })
+        .with_context(|| format!("moving damaged files to {}", aside.display()))
 }
 
 /// What is left to do when the others cannot help.
