@@ -662,8 +662,11 @@ fn five_programs() {
     }
     for (name, expect) in [("admin", "200"), ("kube-proxy", "403")] {
         let (cert, key) = (m.path(&format!("{name}.crt")), m.path(&format!("{name}.key")));
-        let metrics = format!("https://127.0.0.1:{}/metrics", ports[0]);
-        assert_eq!(page(&metrics, &["--cert", &cert, "--key", &key]).0, expect, "{name}");
+        // No flag tells the scheduler who signs them.
+        for port in &ports[..2] {
+            let metrics = format!("https://127.0.0.1:{port}/metrics");
+            assert_eq!(page(&metrics, &["--cert", &cert, "--key", &key]).0, expect, "{name}");
+        }
     }
     let metrics = |port: u16| page(&format!("https://127.0.0.1:{port}/metrics"), &["-H", &monitor]).1;
     for (port, lines) in [

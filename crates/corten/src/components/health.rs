@@ -7,15 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use api::authentication::v1::{TokenReview, TokenReviewSpec, UserInfo};
-use api::authorization::v1::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
-use apimachinery::clock::Clock;
-use apiserver::authentication::{request_header, x509};
 use apiserver::metrics::{classic, process};
 use apiserver::server::tls;
 use bytes::Bytes;
 use clap::Args;
-use client::Client;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::service::service_fn;
@@ -29,7 +24,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{client_of, read};
+use super::guard::{Delegation, Guard};
+use super::read;
 use crate::certificates::Pair;
 use crate::certificates::issue::{Authority, Subject};
 use crate::certificates::tls::Identity;
@@ -122,46 +118,11 @@ pub struct Serving {
     tls_cert_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE")]
     tls_private_key_file: Option<PathBuf>,
-    /// Who signs the certificates of clients that want the metrics
-    #[arg(long, value_name = "FILE")]
-    client_ca_file: Option<PathBuf>,
-    /// Who signs the certificate of a proxy that says in headers whom it speaks for
-    #[arg(long, value_name = "FILE")]
-    requestheader_client_ca_file: Option<PathBuf>,
-    /// The names in such a certificate; without any, every name is good
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    requestheader_allowed_names: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
-    requestheader_username_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
-    requestheader_uid_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
-    requestheader_group_headers: Vec<String>,
-    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
-    requestheader_extra_headers_prefix: Vec<String>,
-    /// Who is asked whose a token is, when somebody wants the metrics
-    #[arg(long, value_name = "FILE")]
-    authentication_kubeconfig: Option<PathBuf>,
-    /// Who is asked whether somebody may see the metrics
-    #[arg(long, value_name = "FILE")]
-    authorization_kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    delegation: Delegation,
 }
 
 impl Serving {
-    /// The proxies in front that are believed.
-    fn proxies(&self) -> Result<Option<request_header::Verifier>> {
-        let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
-        let names = request_header::Names {
-            username: self.requestheader_username_headers.clone(),
-            uid: self.requestheader_uid_headers.clone(),
-            group: self.requestheader_group_headers.clone(),
-            extra_prefix: self.requestheader_extra_headers_prefix.clone(),
-        };
-        let allowed = self.requestheader_allowed_names.clone();
-        let verifier = request_header::Verifier::new(names, allowed, read(ca)?.as_bytes());
-        verifier.map(Some).context("--requestheader-client-ca-file and its headers")
-    }
-
     /// Listens from now on until `shutdown`.
     pub async fn start(
         &self,
@@ -181,17 +142,7 @@ impl Serving {
             _ => bail!("--tls-cert-file and --tls-private-key-file go together"),
         };
         let config = tls::server_config(Identity::new(&pair)?).context("preparing TLS")?;
-        let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
-        let verifier = |pem: String| x509::Verifier::new(pem.as_bytes()).context("reading the client CA");
-        let verifier =
-            |file: &Option<PathBuf>| file.as_deref().map(read).transpose()?.map(verifier).transpose();
-        let guard = Guard {
-            certificates: verifier(&self.client_ca_file)?,
-            proxies: self.proxies()?,
-            clock: world.clock.clone(),
-            authentication: ask(&self.authentication_kubeconfig)?,
-            authorization: ask(&self.authorization_kubeconfig)?,
-        };
+        let guard = self.delegation.guard(name, world)?;
         listen(SocketAddr::new(self.bind_address, port), Some(config), Some(guard), pages, shutdown).await
     }
 }
@@ -306,80 +257,4 @@ async fn answer<B>(
         return Page::error(status);
     }
     pages(path).unwrap_or_else(|| Page::error(StatusCode::NOT_FOUND))
-}
-
-/// Who may see more than the health: the API server says. Without anybody to ask, nobody.
-struct Guard {
-    certificates: Option<x509::Verifier>,
-    /// Proxies in front that have asked for credentials themselves, and say in headers whose they were.
-    proxies: Option<request_header::Verifier>,
-    clock: Arc<dyn Clock>,
-    authentication: Option<Client>,
-    authorization: Option<Client>,
-}
-
-/// A user as reviews name one.
-fn named(user: &apiserver::request::UserInfo) -> UserInfo {
-    UserInfo {
-        username: Some(user.name.clone()),
-        groups: Some(user.groups.clone()),
-        uid: (!user.uid.is_empty()).then(|| user.uid.clone()),
-        extra: (!user.extra.is_empty()).then(|| user.extra.clone()),
-    }
-}
-
-impl Guard {
-    /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody.
-    async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
-        let failed = |error: client::Error| {
-            tracing::warn!(error = %error.chain(), "asking who may see a page");
-            StatusCode::INTERNAL_SERVER_ERROR
-        };
-        let proxied = match &self.proxies {
-            // A client of another authority speaks for itself, whatever its headers say.
-            Some(proxies) if !chain.is_empty() => {
-                proxies.authenticate(chain, request.headers(), self.clock.now()).ok().flatten()
-            }
-            _ => None,
-        };
-        let bearer = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let verified = match &self.certificates {
-            Some(verifier) if !chain.is_empty() && proxied.is_none() => {
-                verifier.authenticate(chain, self.clock.now()).map_err(|_| StatusCode::UNAUTHORIZED)?
-            }
-            _ => None,
-        };
-        let user = match (proxied.or(verified), bearer.and_then(|value| value.strip_prefix("Bearer "))) {
-            (Some(user), _) => named(&user),
-            (None, None) => UserInfo {
-                username: Some("system:anonymous".to_owned()),
-                groups: Some(vec!["system:unauthenticated".to_owned()]),
-                ..UserInfo::default()
-            },
-            (None, Some(token)) => {
-                let asked = self.authentication.as_ref().ok_or(StatusCode::UNAUTHORIZED)?;
-                let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
-                let review = TokenReview { spec, ..TokenReview::default() };
-                let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
-                said.user.filter(|_| said.authenticated == Some(true)).ok_or(StatusCode::UNAUTHORIZED)?
-            }
-        };
-        let asked = self.authorization.as_ref().ok_or(StatusCode::FORBIDDEN)?;
-        let review = SubjectAccessReview {
-            spec: SubjectAccessReviewSpec {
-                user: user.username,
-                groups: user.groups,
-                uid: user.uid,
-                extra: user.extra,
-                non_resource_attributes: Some(NonResourceAttributes {
-                    path: Some(request.uri().path().to_owned()),
-                    verb: Some(request.method().as_str().to_lowercase()),
-                }),
-                ..SubjectAccessReviewSpec::default()
-            },
-            ..SubjectAccessReview::default()
-        };
-        let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
-        if said.allowed { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
-    }
 }

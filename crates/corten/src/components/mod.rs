@@ -4,6 +4,7 @@
 mod audit_log;
 mod configuration;
 pub mod etcd;
+mod guard;
 mod health;
 pub mod kube_apiserver;
 mod kube_apiserver_access;
@@ -142,9 +143,8 @@ impl Leadership {
             return Ok(());
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
-        let mut random = [0; 8];
-        world.entropy.fill(&mut random);
-        let identity = format!("{}_{:x}", host.to_string_lossy(), u64::from_le_bytes(random));
+        let identity =
+            format!("{}_{}", host.to_string_lossy(), apiserver::registry::meta::uid(&*world.entropy));
         let name = self.leader_elect_resource_name.as_deref().unwrap_or(name);
         let config = LeaderConfig {
             lease_duration: self.leader_elect_lease_duration,

@@ -1,0 +1,196 @@
+//! Who may see a component's pages: what upstream calls delegated authentication and authorization.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use api::authentication::v1::{TokenReview, TokenReviewSpec, UserInfo};
+use api::authorization::v1::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use api::core::v1::ConfigMap;
+use apimachinery::clock::Clock;
+use apiserver::authentication::{request_header, x509};
+use clap::Args;
+use client::Client;
+use http::{Request, StatusCode, header};
+
+use super::{client_of, read};
+use crate::wiring::World;
+
+#[derive(Args, Clone, Debug)]
+pub struct Delegation {
+    /// Who signs the certificates of clients that want the metrics
+    #[arg(long, value_name = "FILE")]
+    client_ca_file: Option<PathBuf>,
+    /// Who signs the certificate of a proxy that says in headers whom it speaks for
+    #[arg(long, value_name = "FILE")]
+    requestheader_client_ca_file: Option<PathBuf>,
+    /// The names in such a certificate; without any, every name is good
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    requestheader_allowed_names: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
+    requestheader_username_headers: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
+    requestheader_uid_headers: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
+    requestheader_group_headers: Vec<String>,
+    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
+    requestheader_extra_headers_prefix: Vec<String>,
+    /// Who is asked whose a token is, when somebody wants the metrics
+    #[arg(long, value_name = "FILE")]
+    authentication_kubeconfig: Option<PathBuf>,
+    /// Do not take the authorities that no flag names from the cluster
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
+    authentication_skip_lookup: bool,
+    /// Who is asked whether somebody may see the metrics
+    #[arg(long, value_name = "FILE")]
+    authorization_kubeconfig: Option<PathBuf>,
+}
+
+impl Delegation {
+    /// The proxies in front that are believed.
+    fn proxies(&self) -> Result<Option<request_header::Verifier>> {
+        let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
+        let names = request_header::Names {
+            username: self.requestheader_username_headers.clone(),
+            uid: self.requestheader_uid_headers.clone(),
+            group: self.requestheader_group_headers.clone(),
+            extra_prefix: self.requestheader_extra_headers_prefix.clone(),
+        };
+        let allowed = self.requestheader_allowed_names.clone();
+        let verifier = request_header::Verifier::new(names, allowed, read(ca)?.as_bytes());
+        verifier.map(Some).context("--requestheader-client-ca-file and its headers")
+    }
+
+    pub fn guard(&self, name: &str, world: &World) -> Result<Guard> {
+        let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
+        let verifier = |pem: String| x509::Verifier::new(pem.as_bytes()).context("reading the client CA");
+        let verifier =
+            |file: &Option<PathBuf>| file.as_deref().map(read).transpose()?.map(verifier).transpose();
+        Ok(Guard {
+            given: Authorities { certificates: verifier(&self.client_ca_file)?, proxies: self.proxies()? },
+            look_up: !self.authentication_skip_lookup,
+            clock: world.clock.clone(),
+            authentication: ask(&self.authentication_kubeconfig)?,
+            authorization: ask(&self.authorization_kubeconfig)?,
+        })
+    }
+}
+
+#[derive(Default)]
+struct Authorities {
+    certificates: Option<x509::Verifier>,
+    /// Proxies in front that have asked for credentials themselves, and say in headers whose they were.
+    proxies: Option<request_header::Verifier>,
+}
+
+impl Authorities {
+    /// Those that the API server believes.
+    async fn of_cluster(client: &Client) -> Result<Authorities> {
+        let published: ConfigMap = client.get("kube-system", "extension-apiserver-authentication").await?;
+        let data = published.data.unwrap_or_default();
+        let list = |name: &str| {
+            data.get(&format!("requestheader-{name}"))
+                .map_or(Ok(Vec::new()), |json| serde_json::from_str(json))
+        };
+        let names = request_header::Names {
+            username: list("username-headers")?,
+            uid: list("uid-headers")?,
+            group: list("group-headers")?,
+            extra_prefix: list("extra-headers-prefix")?,
+        };
+        let allowed = list("allowed-names")?;
+        let pem = |name: &str| data.get(name).map(String::as_bytes);
+        let proxies =
+            pem("requestheader-client-ca-file").map(|pem| request_header::Verifier::new(names, allowed, pem));
+        let certificates = pem("client-ca-file").map(x509::Verifier::new).transpose()?;
+        Ok(Authorities { certificates, proxies: proxies.transpose()? })
+    }
+}
+
+/// Who may see more than the health: the API server says. Without anybody to ask, nobody.
+pub struct Guard {
+    given: Authorities,
+    look_up: bool,
+    clock: Arc<dyn Clock>,
+    authentication: Option<Client>,
+    authorization: Option<Client>,
+}
+
+/// A user as reviews name one.
+fn named(user: &apiserver::request::UserInfo) -> UserInfo {
+    UserInfo {
+        username: Some(user.name.clone()),
+        groups: Some(user.groups.clone()),
+        uid: (!user.uid.is_empty()).then(|| user.uid.clone()),
+        extra: (!user.extra.is_empty()).then(|| user.extra.clone()),
+    }
+}
+
+impl Guard {
+    /// What the cluster says where the flags say nothing. It is asked every time, as it is for the reviews.
+    async fn published(&self) -> Authorities {
+        let wanted = self.look_up && (self.given.certificates.is_none() || self.given.proxies.is_none());
+        let Some(client) = self.authentication.as_ref().filter(|_| wanted) else {
+            return Authorities::default();
+        };
+        let found = Authorities::of_cluster(client).await;
+        found
+            .inspect_err(|error| tracing::warn!("asking who signs certificates: {error:#}"))
+            .unwrap_or_default()
+    }
+
+    /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody.
+    pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
+        let failed = |error: client::Error| {
+            tracing::warn!(error = %error.chain(), "asking who may see a page");
+            StatusCode::INTERNAL_SERVER_ERROR
+        };
+        let published = if chain.is_empty() { Authorities::default() } else { self.published().await };
+        let proxied = match self.given.proxies.as_ref().or(published.proxies.as_ref()) {
+            // A client of another authority speaks for itself, whatever its headers say.
+            Some(proxies) if !chain.is_empty() => {
+                proxies.authenticate(chain, request.headers(), self.clock.now()).ok().flatten()
+            }
+            _ => None,
+        };
+        let bearer = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let verified = match self.given.certificates.as_ref().or(published.certificates.as_ref()) {
+            Some(verifier) if !chain.is_empty() && proxied.is_none() => {
+                verifier.authenticate(chain, self.clock.now()).map_err(|_| StatusCode::UNAUTHORIZED)?
+            }
+            _ => None,
+        };
+        let user = match (proxied.or(verified), bearer.and_then(|value| value.strip_prefix("Bearer "))) {
+            (Some(user), _) => named(&user),
+            (None, None) => UserInfo {
+                username: Some("system:anonymous".to_owned()),
+                groups: Some(vec!["system:unauthenticated".to_owned()]),
+                ..UserInfo::default()
+            },
+            (None, Some(token)) => {
+                let asked = self.authentication.as_ref().ok_or(StatusCode::UNAUTHORIZED)?;
+                let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
+                let review = TokenReview { spec, ..TokenReview::default() };
+                let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
+                said.user.filter(|_| said.authenticated == Some(true)).ok_or(StatusCode::UNAUTHORIZED)?
+            }
+        };
+        let asked = self.authorization.as_ref().ok_or(StatusCode::FORBIDDEN)?;
+        let review = SubjectAccessReview {
+            spec: SubjectAccessReviewSpec {
+                user: user.username,
+                groups: user.groups,
+                uid: user.uid,
+                extra: user.extra,
+                non_resource_attributes: Some(NonResourceAttributes {
+                    path: Some(request.uri().path().to_owned()),
+                    verb: Some(request.method().as_str().to_lowercase()),
+                }),
+                ..SubjectAccessReviewSpec::default()
+            },
+            ..SubjectAccessReview::default()
+        };
+        let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
+        if said.allowed { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
+    }
+}
