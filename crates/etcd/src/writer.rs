@@ -76,8 +76,16 @@ impl Writer {
     }
 
     /// Blocks until [`Store::stop`]. `now` is a clock that never goes back; only differences matter.
-    pub fn run(mut self, mut now: impl FnMut() -> Duration) {
+    pub fn run(self, now: impl FnMut() -> Duration) {
+        self.run_gathering(now, || {});
+    }
+
+    /// As [`Writer::run`]. `gather` is called before requests are taken up, and may wait for more to share their sync.
+    pub fn run_gathering(mut self, mut now: impl FnMut() -> Duration, gather: impl Fn()) {
         loop {
+            if !self.shared.queue.is_empty() {
+                gather();
+            }
             let time = now();
             let step = self.step(time);
             let timeout = match (step.busy, step.next_expiry) {

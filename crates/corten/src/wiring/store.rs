@@ -16,12 +16,17 @@ use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
+use super::workers::WORKERS;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 
 /// How long a store that has failed may take to say why.
 const TELLING: Duration = Duration::from_millis(200);
+
+/// While every worker is busy, nobody could take up the answer to a write, and more writes are on their way: they wait for
+/// one another so long at most (docs/decisions/0011-gathering.md).
+const GATHER: Duration = Duration::from_millis(2);
 
 /// An open store. [`Opened::close`] writes what is queued and ends its thread.
 pub struct Opened {
@@ -93,7 +98,7 @@ pub fn open(directory: &Path, world: &World) -> Result<Opened> {
     let begin = Instant::now();
     let writer = std::thread::Builder::new()
         .name("store".to_owned())
-        .spawn(move || writer.run(move || begin.elapsed()))
+        .spawn(move || writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(GATHER)))
         .context("starting the store's thread")?;
     Ok(Opened { store, writer: Writer::Here(writer) })
 }
