@@ -60,7 +60,8 @@ pub(crate) fn concerned<K: Kind, O: Kind + Labelled>(
 ) -> Vec<Arc<K>> {
     let meta = event.object().metadata();
     let mut found: Vec<Arc<K>> = owner_of(meta, store).into_iter().collect();
-    if matches!(event, Event::Deleted(_)) || meta.deletion_timestamp.is_some() {
+    // An orphan that is gone may have been adopted while the informer's connection was broken.
+    if meta.deletion_timestamp.is_some() && !matches!(event, Event::Deleted(_)) {
         return found;
     }
     if let Event::Updated { old, .. } = event {
@@ -192,6 +193,19 @@ async fn may_adopt<O: Kind>(client: &Client, owner: &O) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_end_of_an_orphan_concerns_who_may_have_adopted_it() {
+        let sets = Store::new();
+        sets.put(Arc::new(api::apps::v1::StatefulSet::default()));
+        for (app, expect) in [("db", 1), ("web", 0)] {
+            let pod: api::core::v1::Pod =
+                tree::from_value(tree::json!({"metadata": {"labels": {"app": app}}})).unwrap();
+            let found =
+                concerned(&Event::Deleted(Arc::new(pod)), &sets, |_| Selector::parse("app=db").unwrap());
+            assert_eq!(found.len(), expect);
+        }
+    }
 
     /// The subjects of upstream's `TestClaimPods`.
     #[test]

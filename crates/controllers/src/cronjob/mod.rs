@@ -175,6 +175,13 @@ impl Controller {
     }
 
     async fn begin(&self, cron: &CronJob, status: &mut CronJobStatus, at: Timestamp) -> Result<()> {
+        // Else one that is gone would start its job again whenever the garbage collector has removed that.
+        let key = key_of(cron);
+        let fresh = self.client.get::<CronJob>(&key.namespace, &key.name).await;
+        let fresh = fresh.doing(|| format!("looking at CronJob {key}, which is due"))?;
+        if fresh.metadata.resource_version != cron.metadata.resource_version {
+            return Err(Error::Behind(format!("CronJob {key}")));
+        }
         let replaces = cron.spec.concurrency_policy.as_deref() == Some("Replace");
         for active in status.active.clone().unwrap_or_default().into_iter().filter(|_| replaces) {
             let name = active.name.unwrap_or_default();

@@ -78,7 +78,8 @@ pub(super) fn plan(
     let is_going = |pod: &Pod| {
         let evicted = disrupted.get(name(pod));
         let soon = evicted.is_some_and(|at| at.0.saturating_add(DELETION).unwrap_or(at.0) > now);
-        pod.metadata.deletion_timestamp.is_some() || soon
+        // One that the pod garbage collector has failed still says that it is ready.
+        !pods::is_active(pod) || soon
     };
     let healthy = pods.iter().filter(|pod| !is_going(pod) && pods::is_ready(pod)).count();
     let healthy = i32::try_from(healthy).unwrap_or(i32::MAX);
@@ -212,6 +213,14 @@ mod tests {
             Arc::new(tree::from_value(pod).unwrap())
         };
         text.chars().enumerate().map(one).collect()
+    }
+
+    #[test]
+    fn a_pod_that_has_failed_is_not_healthy() {
+        let pod = json!({"status": {"phase": "Failed", "conditions": [{"type": "Ready", "status": "True"}]}});
+        let seen = [Arc::new(tree::from_value(pod).unwrap())];
+        let status = plan(&budget(json!({}), json!({})), &seen, 1, 0, at(0)).status.unwrap();
+        assert_eq!(status.current_healthy, Some(0));
     }
 
     /// Pods by their letters: ready, unready, being deleted.
