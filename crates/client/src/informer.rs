@@ -185,7 +185,8 @@ impl<K: Object> Informer<K> {
 
 impl<K: Object> Kept<K> {
     fn read(&self, object: &str) -> Result<K> {
-        let mut object = K::read(object).map_err(Error::decode)?;
+        let mut object =
+            K::read(object).or_else(|_| K::read(&with_readable_times(object))).map_err(Error::decode)?;
         (self.trim)(&mut object);
         Ok(object)
     }
@@ -213,6 +214,15 @@ impl<K: Object> Kept<K> {
     fn listed(&self) -> MutexGuard<'_, BTreeMap<Key, K>> {
         self.listed.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// API servers store times that our types have no value for: none at all in a condition, and the last two days of the year
+/// 9999. Whoever may write one such object would stop the informers of its kind for all. So it gets times nearby.
+fn with_readable_times(object: &str) -> String {
+    object
+        .replace(r#""lastTransitionTime":null"#, r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
+        .replace(r#":"9999-12-31T"#, r#":"9999-12-29T"#)
+        .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
 }
 
 impl<K: Object> Keeper for Kept<K> {
@@ -257,5 +267,25 @@ impl<K: Object> Keeper for Kept<K> {
             Change::Remove => tell(Event::Deleted(Arc::new(object))),
         }
         Ok(at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::core::v1::Service;
+
+    use super::*;
+
+    #[test]
+    fn no_time_that_a_server_stores_stops_an_informer() {
+        let (listed, handlers, synced) = Default::default();
+        let kept = Kept::<Service> { store: Store::new(), listed, handlers, trim: Arc::new(|_| {}), synced };
+        for time in ["null", r#""9999-12-31T23:59:59Z""#, r#""9999-12-30T23:00:00Z""#] {
+            let json = format!(
+                r#"{{"metadata":{{"name":"a","resourceVersion":"7"}},"status":{{"conditions":[{{"lastTransitionTime":{time}}}]}}}}"#
+            );
+            assert!(serde_json::from_str::<Service>(&json).is_err());
+            assert_eq!(kept.changed(Change::Put, &json).unwrap(), "7");
+        }
     }
 }
