@@ -1,6 +1,8 @@
 //! Which form a request's body has and which form its answer takes: `Content-Type`, `Accept`, `pretty`.
 //! Rules of upstream's `endpoints/handlers/negotiation`.
 
+use std::borrow::Cow;
+
 use apimachinery::status::Status;
 use http::{HeaderMap, header};
 
@@ -198,9 +200,9 @@ pub fn media_type(raw: &str) -> String {
     raw.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-fn accept_header(headers: &HeaderMap) -> String {
+fn accept_header(headers: &HeaderMap) -> Cow<'_, str> {
     let mut values = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
-    let first = values.next().unwrap_or_default().to_owned();
+    let first = Cow::Borrowed(values.next().unwrap_or_default());
     values.fold(first, |all, next| all + "," + next)
 }
 
@@ -219,8 +221,14 @@ fn negotiate(accept: &str) -> Option<(Format, Transform, bool)> {
 }
 
 fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<(Format, Transform, bool)> {
-    if accept.is_empty() {
+    // What nearly all clients send.
+    if matches!(accept, "" | "application/json" | "application/json, */*") {
         return Some((Format::Json, Transform::None, false));
+    }
+    if matches!(accept.strip_prefix(PROTOBUF), Some("" | ", */*" | ",application/json"))
+        && fits(Format::Protobuf, Transform::None)
+    {
+        return Some((Format::Protobuf, Transform::None, false));
     }
     let mut clauses: Vec<(f32, &str)> = accept
         .split(',')

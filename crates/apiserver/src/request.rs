@@ -60,32 +60,33 @@ impl RequestInfo {
     pub fn new(method: &http::Method, uri: &http::Uri, query: &Query) -> Result<Self, String> {
         let path = percent_decode(uri.path(), false);
         let mut info = Self { path, verb: method.as_str().to_ascii_lowercase(), ..Self::default() };
-        let segments: Vec<String> = split_path(&info.path).map(str::to_owned).collect();
+        let mut segments = Vec::with_capacity(8);
+        segments.extend(split_path(&info.path));
         let mut parts = segments.as_slice();
-        if parts.len() < 3 || !matches!(parts[0].as_str(), "api" | "apis") {
+        if parts.len() < 3 || !matches!(parts[0], "api" | "apis") {
             return Ok(info);
         }
-        let prefix = parts[0].clone();
+        let prefix = parts[0].to_owned();
         parts = &parts[1..];
         if prefix == "apis" {
             if parts.len() < 3 {
                 info.api_prefix = prefix;
                 return Ok(info);
             }
-            info.api_group = parts[0].clone();
+            info.api_group = parts[0].to_owned();
             parts = &parts[1..];
         }
         info.api_prefix = prefix;
         info.is_resource_request = true;
-        info.api_version = parts[0].clone();
+        info.api_version = parts[0].to_owned();
         parts = &parts[1..];
 
         let mut by_path = false;
-        if matches!(parts[0].as_str(), "proxy" | "watch") {
+        if matches!(parts[0], "proxy" | "watch") {
             if parts.len() < 2 {
                 return Err(format!("unable to determine kind and namespace from url, {uri}"));
             }
-            info.verb = parts[0].clone();
+            info.verb = parts[0].to_owned();
             parts = &parts[1..];
             by_path = true;
         } else {
@@ -101,19 +102,19 @@ impl RequestInfo {
         }
 
         if parts[0] == "namespaces" && parts.len() > 1 {
-            info.namespace = parts[1].clone();
-            if parts.len() > 2 && !matches!(parts[2].as_str(), "status" | "finalize") {
+            info.namespace = parts[1].to_owned();
+            if parts.len() > 2 && !matches!(parts[2], "status" | "finalize") {
                 parts = &parts[2..];
             }
         }
-        info.parts = parts.to_vec();
+        info.parts = parts.iter().map(|part| (*part).to_owned()).collect();
         if parts.len() >= 3 && info.verb != "proxy" {
-            info.subresource = parts[2].clone();
+            info.subresource = parts[2].to_owned();
         }
         if parts.len() >= 2 {
-            info.name = parts[1].clone();
+            info.name = parts[1].to_owned();
         }
-        info.resource = parts[0].clone();
+        info.resource = parts[0].to_owned();
 
         if info.name.is_empty() && info.verb == "get" {
             info.verb = if query.flag("watch") { "watch" } else { "list" }.into();

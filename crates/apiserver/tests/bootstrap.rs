@@ -195,8 +195,19 @@ async fn openapi() {
 async fn metrics() {
     let world = cluster(true).await;
     world.get("/api/v1/namespaces/default/pods").await.ok();
+    world.get("/api/v1/endpoints").await.ok();
+    let refused = world.post("/api/v1/namespaces/none/configmaps", json!({"metadata": {"name": "a"}})).await;
+    assert_eq!(refused.code, 404);
     let text = world.get("/metrics").await.text;
     for line in [
+        "apiserver_admission_controller_admission_duration_seconds_count{name=\"NamespaceLifecycle\",\
+         operation=\"CREATE\",rejected=\"true\",type=\"admit\"} 1\n",
+        "apiserver_admission_step_admission_duration_seconds_bucket{operation=\"CREATE\",rejected=\"true\",\
+         type=\"admit\",le=\"+Inf\"} 1\n",
+        "{name=\"ResourceQuota\",operation=\"CREATE\",rejected=\"false\",type=\"validate\"} ",
+        "apiserver_requested_deprecated_apis{group=\"\",removed_release=\"\",resource=\"endpoints\",\
+         subresource=\"\",version=\"v1\"} 1\n",
+        "apiserver_storage_size_bytes{storage_cluster_id=\"etcd-0\"} ",
         "apiserver_request_total{code=\"200\",component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"pods\",\
          scope=\"namespace\",subresource=\"\",verb=\"LIST\",version=\"v1\"} 1\n",
         "apiserver_storage_objects{resource=\"namespaces\"} 4\n",

@@ -379,3 +379,19 @@ async fn a_definition_waits_for_its_objects_only() {
     assert_eq!(going["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
     assert_eq!(going["metadata"]["generation"], 1);
 }
+
+#[tokio::test]
+async fn who_scales_owns_the_replicas_wherever_they_are() {
+    let world = world().await;
+    let path = format!("{WIDGETS}/a/scale");
+    world.post(WIDGETS, widget("a", json!({"size": 5}))).await.ok();
+    let at = "/spec/versions/1/subresources/scale/specReplicasPath";
+    let moved = json!([{"op": "replace", "path": at, "value": ".spec.size"}]);
+    world.patch("json", &format!("{DEFINITIONS}/widgets.example.com"), moved).await.ok();
+    until(&world, &path, |code| code == 200).await;
+    world.patch("merge", &path, json!({"spec": {"replicas": 6}})).await.ok();
+    let scaled = world.get(&format!("{WIDGETS}/a")).await.ok();
+    let entries = scaled["metadata"]["managedFields"].as_array().unwrap().iter();
+    let owners = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:size"].is_object());
+    assert_eq!(owners.map(|entry| entry["subresource"].as_str()).collect::<Vec<_>>(), [Some("scale")]);
+}

@@ -1,5 +1,5 @@
 //! Who owns the replicas of a workload, as its `scale` subresource shows it and takes it back. The rules are those
-//! of upstream's `managedfields.ScaleHandler` (KEP-555), for kinds that keep their replicas at `spec.replicas`.
+//! of upstream's `managedfields.ScaleHandler` (KEP-555). `place` is where a workload keeps its replicas.
 
 use tree::Value;
 
@@ -8,12 +8,11 @@ use super::set::{FieldSet, PathElement};
 
 const SCALE: &str = "autoscaling/v1";
 
-fn replicas() -> FieldSet {
-    FieldSet::of_fields(&[&["spec", "replicas"]])
-}
+/// Where a Scale has its replicas, and every built-in workload.
+pub const REPLICAS: &[&str] = &["spec", "replicas"];
 
-fn path() -> [PathElement; 2] {
-    ["spec", "replicas"].map(|name| PathElement::Field(name.into()))
+fn owns(entry: &Entry, place: &[&str]) -> bool {
+    entry.fields.has(&place.iter().map(|name| PathElement::Field((*name).into())).collect::<Vec<_>>())
 }
 
 /// The entries of a workload that own its replicas, as entries of its Scale. `known` tells the versions of the
@@ -21,12 +20,16 @@ fn path() -> [PathElement; 2] {
 ///
 /// # Errors
 /// If the list cannot be read.
-pub fn to_scale(parent: Option<&Value>, known: &dyn Fn(&str) -> bool) -> Result<Option<Value>, Error> {
+pub fn to_scale(
+    parent: Option<&Value>,
+    place: &[&str],
+    known: &dyn Fn(&str) -> bool,
+) -> Result<Option<Value>, Error> {
     let mut entries = decode(parent)?;
-    entries.retain(|entry| known(&entry.api_version) && entry.fields.has(&path()));
+    entries.retain(|entry| known(&entry.api_version) && owns(entry, place));
     for entry in &mut entries {
         entry.api_version = SCALE.to_owned();
-        entry.fields = replicas();
+        entry.fields = FieldSet::of_fields(&[REPLICAS]);
     }
     Ok(encode(entries))
 }
@@ -38,6 +41,7 @@ pub fn to_scale(parent: Option<&Value>, known: &dyn Fn(&str) -> bool) -> Result<
 /// If a list cannot be read.
 pub fn to_parent(
     parent: Option<&Value>,
+    place: &[&str],
     scale: Option<&Value>,
     api_version: &str,
     known: &dyn Fn(&str) -> bool,
@@ -45,19 +49,19 @@ pub fn to_parent(
     let mut left = decode(scale)?;
     let mut entries = Vec::new();
     for mut entry in decode(parent)?.into_iter().filter(|entry| known(&entry.api_version)) {
-        if entry.fields.has(&path()) {
+        if owns(&entry, place) {
             match left.iter().position(|other| same_writer(other, &entry)) {
                 Some(at) => drop(left.remove(at)),
-                None => entry.fields.subtract(&replicas()),
+                None => entry.fields.subtract(&FieldSet::of_fields(&[place])),
             }
         }
         if !entry.fields.is_empty() {
             entries.push(entry);
         }
     }
-    for mut entry in left.into_iter().filter(|entry| entry.fields.has(&path())) {
+    for mut entry in left.into_iter().filter(|entry| owns(entry, REPLICAS)) {
         entry.api_version = api_version.to_owned();
-        entry.fields = replicas();
+        entry.fields = FieldSet::of_fields(&[place]);
         match entries.iter_mut().find(|known: &&mut Entry| known.same_manager(&entry)) {
             Some(same) => {
                 same.fields = std::mem::take(&mut same.fields).union(entry.fields);

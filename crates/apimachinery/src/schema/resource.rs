@@ -4,7 +4,7 @@ use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Name, TypeId};
+use super::{Name, TypeId, sort_key};
 use crate::gvk::{GroupVersion, GroupVersionKind};
 
 /// One resource of one version, as discovery shows it and as it is stored.
@@ -122,17 +122,17 @@ pub struct Storage {
 #[derive(Debug, Default)]
 pub struct Resources {
     all: Vec<Resource>,
-    /// Positions in `all`, sorted by [`name_key`].
-    by_name: Vec<usize>,
+    /// Positions in `all`, after the [`sort_key`] of their plurals, and sorted.
+    by_name: Vec<(u32, usize)>,
     /// Positions in `all`, sorted by (kind, group, version).
     by_kind: Vec<usize>,
 }
 
 impl Resources {
     pub fn new(all: Vec<Resource>) -> Resources {
-        let mut by_name: Vec<usize> = (0..all.len()).collect();
-        let mut by_kind = by_name.clone();
-        by_name.sort_by(|a, b| name_key(&all[*a]).cmp(&name_key(&all[*b])));
+        let mut by_name: Vec<_> = all.iter().map(|one| sort_key(&one.plural)).zip(0..).collect();
+        let mut by_kind: Vec<usize> = (0..all.len()).collect();
+        by_name.sort_unstable();
         by_kind.sort_by(|a, b| kind_key(&all[*a]).cmp(&kind_key(&all[*b])));
         Resources { all, by_name, by_kind }
     }
@@ -152,9 +152,10 @@ impl Resources {
 
     /// By group, version and plural name.
     pub fn get(&self, group: &str, version: &str, plural: &str) -> Option<&Resource> {
-        let wanted = (plural.len(), plural, group, version);
-        let found = self.by_name.binary_search_by(|at| name_key(&self.all[*at]).cmp(&wanted)).ok()?;
-        self.all.get(self.by_name[found])
+        let wanted = sort_key(plural);
+        let from = &self.by_name[self.by_name.partition_point(|(key, _)| *key < wanted)..];
+        let mut alike = from.iter().take_while(|(key, _)| *key == wanted).map(|(_, at)| &self.all[*at]);
+        alike.find(|one| one.plural == plural && one.version == version && one.group == group)
     }
 
     /// By group, version and kind. Review kinds and `Scale` have no resource of their own.
@@ -185,11 +186,6 @@ impl<'a> IntoIterator for &'a Resources {
     fn into_iter(self) -> Self::IntoIter {
         self.all.iter()
     }
-}
-
-/// The length first, which is compared at once.
-fn name_key(r: &Resource) -> (usize, &str, &str, &str) {
-    (r.plural.len(), &r.plural, &r.group, &r.version)
 }
 
 fn kind_key(r: &Resource) -> (&str, &str, &str) {

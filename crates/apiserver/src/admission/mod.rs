@@ -34,6 +34,7 @@ pub mod runtime_class;
 pub mod service_account;
 pub mod storage_object_in_use_protection;
 pub mod taint_nodes_by_condition;
+mod times;
 pub mod version;
 pub mod webhook;
 
@@ -44,6 +45,7 @@ use apimachinery::clock::Entropy;
 use apimachinery::status::Status;
 use tree::{Map, Value};
 
+pub use self::times::{Step, Stopwatch};
 use crate::authorization;
 use crate::registry::generic::Scope;
 pub use crate::request::{AdmissionAttributes, Operation, Options};
@@ -159,6 +161,7 @@ pub struct Chain {
     ledger: Option<resource_quota::Ledger>,
     pub policies: policy::Policies,
     webhooks: webhook::Webhooks,
+    times: times::Times,
 }
 
 impl Chain {
@@ -172,7 +175,7 @@ impl Chain {
         let ledger = has(resource_quota::NAME).then(resource_quota::Ledger::default);
         let webhooks = webhook::Webhooks::new(has(webhook::MUTATING), has(webhook::VALIDATING));
         let policies = policy::Policies::default();
-        Self { plugins, configuration, ledger, policies, webhooks }
+        Self { plugins, configuration, ledger, policies, webhooks, times: times::Times::default() }
     }
 
     pub fn configuration(&self) -> &configuration::Configuration {
@@ -189,9 +192,10 @@ impl Chain {
         view: &View<'_>,
         a: &AdmissionAttributes<'_>,
         object: &mut Value,
+        watch: &mut Stopwatch<'_>,
     ) -> Result<(), Status> {
-        let mut steps = self.plugins.iter().filter_map(|plugin| plugin.mutate);
-        steps.try_for_each(|mutate| mutate(view, a, object))
+        let mut steps = self.plugins.iter().enumerate().filter_map(|(at, plugin)| Some((at, plugin.mutate?)));
+        steps.try_for_each(|(at, mutate)| watch.lap_at(at, mutate(view, a, object)))
     }
 
     /// Whether a plugin is on.
@@ -205,9 +209,11 @@ impl Chain {
         view: &View<'_>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
+        watch: &mut Stopwatch<'_>,
     ) -> Result<(), Status> {
-        let mut steps = self.plugins.iter().filter_map(|plugin| plugin.validate);
-        steps.try_for_each(|validate| validate(view, a, object))
+        let mut steps =
+            self.plugins.iter().enumerate().filter_map(|(at, plugin)| Some((at, plugin.validate?)));
+        steps.try_for_each(|(at, validate)| watch.lap_at(at, validate(view, a, object)))
     }
 
     /// Takes from the namespace's quotas what the write will use: the last thing before it.

@@ -124,8 +124,8 @@ fn run_in(
     };
     let mut warnings = Vec::new();
     let done = with_view(&mut warnings, chain.configuration(), |view| {
-        chain.mutate_with(view, &a, object)?;
-        chain.validate_with(view, &a, object)
+        chain.mutate_with(view, &a, object, &mut chain.begin(super::Step::Admit, a.operation))?;
+        chain.validate_with(view, &a, object, &mut chain.begin(super::Step::Validate, a.operation))
     });
     (done, warnings)
 }

@@ -21,6 +21,11 @@ impl Paths {
         })
     }
 
+    /// The names on the way to the replicas wanted.
+    pub fn place(&self) -> Vec<&str> {
+        names(&self.spec).collect()
+    }
+
     /// The path of the replicas wanted, if the object has nothing there.
     pub fn missing(&self, object: &Value) -> Option<&str> {
         find(object, &self.spec).and_then(Value::as_i64).is_none().then_some(&*self.spec)

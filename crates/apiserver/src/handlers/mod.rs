@@ -154,13 +154,9 @@ pub(crate) async fn resource(
     // An audit may want to have the answer.
     let unread = trail.is_none() && parts.extensions.get::<client::Unread>().is_some();
     let warnings = Warnings::default();
-    if let Some((.., said)) = DEPRECATED.iter().find(|(group, version, kind, _)| {
-        *resource.group == **group && *resource.version == **version && *resource.kind == **kind
-    }) {
-        warnings.add(*said);
-    }
-    if let Some(said) = custom::of(resource).and_then(|custom| custom.facts().warning.as_deref()) {
+    if let Some(said) = deprecation(resource) {
         warnings.add(said);
+        server.metrics.deprecated(resource, &info.subresource);
     }
     let call =
         Call { server, user, info, query, headers, method, resource, subresource, warnings, trail, unread };
@@ -216,6 +212,17 @@ const DEPRECATED: [(&str, &str, &str, &str); 2] = [
     ("", "v1", "ComponentStatus", "v1 ComponentStatus is deprecated in v1.19+"),
     ("", "v1", "Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
+
+fn deprecation(resource: &Resource) -> Option<&str> {
+    if let Some(custom) = custom::of(resource) {
+        return custom.facts().warning.as_deref();
+    }
+    let own = (&*resource.group, &*resource.version, &*resource.kind);
+    DEPRECATED
+        .iter()
+        .find(|(group, version, kind, _)| (*group, *version, *kind) == own)
+        .map(|(.., said)| *said)
+}
 
 /// The forms that a path's answers may have besides the usual ones.
 fn streams(info: &RequestInfo) -> negotiation::Route {

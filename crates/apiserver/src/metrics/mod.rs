@@ -68,6 +68,7 @@ pub struct Metrics {
     durations: Durations,
     sizes: Durations,
     open: Family<Labels, Gauge>,
+    deprecated: Family<Labels, Gauge>,
     watch_events: Family<Labels, Counter>,
     /// By code: commands that were translated, and port-forwards that were tunnelled.
     translated: Family<Labels, Counter>,
@@ -124,6 +125,12 @@ impl Default for Metrics {
             "Gauge of all active long-running apiserver requests broken out by verb, group, version, resource, scope \
              and component. Not all requests are tracked this way.",
             open.clone(),
+        );
+        let deprecated = Family::<Labels, Gauge>::default();
+        registry.register(
+            "apiserver_requested_deprecated_apis",
+            "1 for what is deprecated and was asked for",
+            deprecated.clone(),
         );
         let watch_events = Family::<Labels, Counter>::default();
         registry.register(
@@ -197,6 +204,7 @@ impl Default for Metrics {
             durations,
             sizes,
             open,
+            deprecated,
             watch_events,
             translated,
             tunnelled,
@@ -253,6 +261,18 @@ impl Metrics {
             ("version", resource.version.to_string()),
         ];
         self.watch_events.get_or_create(&labels).clone()
+    }
+
+    /// Something deprecated was asked for, whose removal has no date.
+    pub fn deprecated(&self, resource: &Resource, subresource: &str) {
+        let labels = vec![
+            ("group", resource.group.to_string()),
+            ("removed_release", String::new()),
+            ("resource", resource.plural.to_string()),
+            ("subresource", subresource.to_owned()),
+            ("version", resource.version.to_string()),
+        ];
+        self.deprecated.get_or_create(&labels).set(1);
     }
 
     /// A command over WebSocket ended with this code.
@@ -494,6 +514,7 @@ pub fn handle(
          corten_object_encodings_total {}",
         server.storage.encodings_made()
     );
+    server.admission.write_metrics(&mut out);
     server.flow.write_metrics(&mut out);
     server.aggregator.write_metrics(server.storage.store(), &mut out);
     features(server, &mut out);
@@ -582,6 +603,13 @@ fn stored(server: &ApiServer, out: &mut String) {
         }
     }
     out.push_str(&newer);
+    let _ = writeln!(
+        out,
+        "# HELP apiserver_storage_size_bytes Bytes of all revisions that the store has.\n\
+         # TYPE apiserver_storage_size_bytes gauge\n\
+         apiserver_storage_size_bytes{{storage_cluster_id=\"etcd-0\"}} {}",
+        server.storage.store().size()
+    );
 }
 
 #[cfg(test)]

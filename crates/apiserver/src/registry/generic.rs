@@ -167,13 +167,19 @@ impl Scope<'_> {
             let _ = tokio::time::timeout(ACCOUNT_WAIT, self.account(&attributes, object)).await;
         }
         let mut rounds = admission::reinvocation::Rounds::default();
+        let chain = &self.server.admission;
+        let mut watch = chain.begin(admission::Step::Admit, operation);
         loop {
-            let chain = &self.server.admission;
-            self.view(&Conversions::default(), |view| chain.mutate_with(view, &attributes, object))?;
+            self.view(&Conversions::default(), |view| {
+                chain.mutate_with(view, &attributes, object, &mut watch)
+            })?;
             if chain.has(admission::policy::mutating::NAME) {
-                admission::policy::conversions::mutate(self, &attributes, object, &mut rounds).await?;
+                let answer =
+                    admission::policy::conversions::mutate(self, &attributes, object, &mut rounds).await;
+                watch.lap(admission::policy::mutating::NAME, answer)?;
             }
-            admission::webhook::mutate(self, &attributes, object, &mut rounds).await?;
+            let answer = admission::webhook::mutate(self, &attributes, object, &mut rounds).await;
+            watch.lap(admission::webhook::MUTATING, answer)?;
             if !rounds.begin_second() {
                 return Ok(());
             }
@@ -207,9 +213,14 @@ impl Scope<'_> {
             ..self.attributes(operation, old, options)
         };
         let conversions = admission::policy::conversions::foreseen(self, &attributes, object).await;
-        self.view(&conversions, |view| self.server.admission.validate_with(view, &attributes, object))?;
-        admission::webhook::validate(self, &attributes, object).await?;
-        self.server.admission.charge(self, &attributes, object).await
+        let chain = &self.server.admission;
+        let mut watch = chain.begin(admission::Step::Validate, operation);
+        self.view(&conversions, |view| chain.validate_with(view, &attributes, object, &mut watch))?;
+        watch.lap(
+            admission::webhook::VALIDATING,
+            admission::webhook::validate(self, &attributes, object).await,
+        )?;
+        watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)
     }
 
     /// The other versions, and the other groups' names, of what the request is about.
@@ -500,8 +511,9 @@ impl Scope<'_> {
             }
             let value = self.server.encode(self.resource, &mut new).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
-            if let Ok(kv) = written {
-                self.server.storage.note_written(self.resource, &kv, new);
+            if let Ok(written) = written {
+                storage::encoding::overwritten(&kv);
+                self.server.storage.note_written(self.resource, &written, new);
                 return Ok(());
             }
         }
@@ -604,12 +616,13 @@ impl Scope<'_> {
         let beside = beside.unwrap_or_default();
         match self.server.storage.put_with(self.resource, key.clone(), value, kv.mod_revision, beside).await?
         {
-            Ok(kv) => {
-                self.server.storage.note_written(self.resource, &kv, new);
+            Ok(written) => {
+                storage::encoding::overwritten(kv);
+                self.server.storage.note_written(self.resource, &written, new);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
-                Ok(Some(self.stored(kv).await?))
+                Ok(Some(self.stored(written).await?))
             }
             Err(_) => Ok(None),
         }

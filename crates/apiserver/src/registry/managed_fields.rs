@@ -174,7 +174,8 @@ impl Scope<'_> {
         let known = |version: &str| is_served(self.resource, version);
         let owners = workload["metadata"].get("managedFields");
         let mut live = scale::to_change(self.resource, workload);
-        let shown = owners_of_scale::to_scale(owners, &known).map_err(broken_owners)?;
+        let shown =
+            owners_of_scale::to_scale(owners, &scale::place(self.resource), &known).map_err(broken_owners)?;
         if shown.is_some() {
             meta::set(&mut live, "managedFields", shown);
         }
@@ -200,7 +201,8 @@ impl Scope<'_> {
         let mut workload = scale::apply(self.resource, wanted, workload)?;
         let before = workload["metadata"].get("managedFields");
         let api_version = self.resource.api_version();
-        let after = owners_of_scale::to_parent(before, owners, &api_version, &known);
+        let after =
+            owners_of_scale::to_parent(before, &scale::place(self.resource), owners, &api_version, &known);
         meta::set(&mut workload, "managedFields", after.map_err(broken_owners)?);
         Ok(workload)
     }

@@ -40,6 +40,12 @@ pub fn to_change(resource: &Resource, object: &Value) -> Value {
     scale
 }
 
+/// The names on the way to the replicas that an object wants.
+pub fn place(resource: &Resource) -> Vec<&str> {
+    let paths = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref());
+    paths.map_or_else(|| apimachinery::managed_fields::scale::REPLICAS.to_vec(), |paths| paths.place())
+}
+
 fn missing<'a>(resource: &'a Resource, object: &Value) -> Option<&'a str> {
     custom::of(resource)?.compiled().scale.as_ref()?.missing(object)
 }

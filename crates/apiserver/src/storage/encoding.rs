@@ -52,7 +52,7 @@ impl Frame {
         head: &str,
         write: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let mut out = Vec::with_capacity(1024);
+        let mut out = Vec::with_capacity(8 << 10);
         let start = prefix(&mut out, event);
         write(&mut out)?;
         let rest = start + 1 + head.len();
@@ -205,6 +205,11 @@ pub fn unchanged_by(kv: &KeyValue, apply: &[u8; 32]) -> Option<Vec<String>> {
     let cell = kv.derived.get::<Cell>()?;
     let unchanged = lock(&cell.unchanged);
     unchanged.iter().find(|(known, _)| known == apply).map(|(_, warnings)| warnings.clone())
+}
+
+/// Lets go of what was kept for the next write, which has happened.
+pub fn overwritten(kv: &KeyValue) {
+    drop(kv.derived.get::<Cell>().and_then(|cell| lock(&cell.written).take()));
 }
 
 /// All encodings that are kept, oldest first; those not read since the last look go first.

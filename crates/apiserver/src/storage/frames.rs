@@ -201,6 +201,7 @@ pub const METADATA_ONLY: &str = "PartialObjectMetadata";
 
 /// An object's JSON cut down to its metadata.
 pub fn metadata_only(frame: &Frame, version: &str, out: &mut Vec<u8>) {
+    out.reserve(frame.metadata().len() + 96);
     out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/");
     out.extend_from_slice(version.as_bytes());
     out.extend_from_slice(b"\",\"metadata\":");

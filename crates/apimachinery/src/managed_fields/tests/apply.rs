@@ -637,14 +637,16 @@ fn scales() {
         entry("scale", "Update", "apps/v1", "scale", replicas()),
     ]);
     assert_eq!(
-        scale::to_scale(Some(&parent), &known).unwrap(),
+        scale::to_scale(Some(&parent), scale::REPLICAS, &known).unwrap(),
         Some(json!([
             entry("test", "Apply", "autoscaling/v1", "", replicas()),
             entry("scale", "Update", "autoscaling/v1", "scale", replicas()),
         ]))
     );
     let check = |parent: tree::List, scale: tree::List, expect: tree::List| {
-        let got = scale::to_parent(Some(&json!(parent)), Some(&json!(scale)), "apps/v1", &known).unwrap();
+        let got =
+            scale::to_parent(Some(&json!(parent)), scale::REPLICAS, Some(&json!(scale)), "apps/v1", &known)
+                .unwrap();
         assert_eq!(got, Some(json!(expect)));
     };
     for (theirs, ours) in [("Apply", "Update"), ("Apply", "Apply"), ("Update", "Update"), ("Update", "Apply")]

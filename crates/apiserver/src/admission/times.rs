@@ -1,0 +1,125 @@
+//! How long admission takes, by step and by plugin, as upstream's two histograms tell it.
+//!
+//! A write passes thirty plugins, so they share one table and one lock, which a step takes once.
+
+use std::fmt::Write as _;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use apimachinery::status::Status;
+use tokio::time::Instant;
+
+use super::{Chain, Operation, PLUGINS};
+
+/// In seconds.
+const BUCKETS: [f64; 7] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, f64::INFINITY];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    Admit,
+    Validate,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Histogram {
+    counts: [u64; BUCKETS.len()],
+    seconds: f64,
+}
+
+/// The step, its operation, and whether the request was rejected.
+type Labels = (Step, Operation, bool);
+
+/// For each sort of step a histogram of each plugin, by its place in the chain, and at [`WHOLE`] that of them all.
+#[derive(Default)]
+pub(super) struct Times(Mutex<Vec<(Labels, Vec<Histogram>)>>);
+
+const WHOLE: usize = PLUGINS.len();
+
+/// Times one step of one request, until it is dropped.
+pub struct Stopwatch<'a> {
+    chain: &'a Chain,
+    labels: Labels,
+    last: Instant,
+    laps: Vec<(usize, Duration)>,
+}
+
+impl Chain {
+    pub fn begin(&self, step: Step, operation: Operation) -> Stopwatch<'_> {
+        let laps = Vec::with_capacity(WHOLE);
+        Stopwatch { chain: self, labels: (step, operation, false), last: Instant::now(), laps }
+    }
+
+    /// In Prometheus' text form.
+    pub fn write_metrics(&self, out: &mut String) {
+        let all = self.times.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for (of, places) in [("controller", 0..WHOLE), ("step", WHOLE..WHOLE + 1)] {
+            let name = format!("apiserver_admission_{of}_admission_duration_seconds");
+            let _ = writeln!(out, "# HELP {name} How long an admission {of} took.\n# TYPE {name} histogram");
+            for ((step, operation, rejected), histograms) in &all {
+                let operation = format!("{operation:?}").to_uppercase();
+                let step = if *step == Step::Admit { "admit" } else { "validate" };
+                for at in places.clone() {
+                    let plugin =
+                        self.plugins.get(at).map_or(String::new(), |one| format!("name={:?},", one.name));
+                    let labels =
+                        format!(r#"{plugin}operation="{operation}",rejected="{rejected}",type="{step}""#);
+                    histograms[at].write(&name, &labels, out);
+                }
+            }
+        }
+    }
+}
+
+impl Stopwatch<'_> {
+    /// The plugin of this name, if it is on, has answered; the answer is passed on.
+    pub fn lap(&mut self, name: &str, answer: Result<(), Status>) -> Result<(), Status> {
+        match self.chain.plugins.iter().rposition(|plugin| plugin.name == name) {
+            Some(at) => self.lap_at(at, answer),
+            None => answer,
+        }
+    }
+
+    pub(super) fn lap_at(&mut self, at: usize, answer: Result<(), Status>) -> Result<(), Status> {
+        let now = Instant::now();
+        self.laps.push((at, now - self.last));
+        (self.last, self.labels.2) = (now, answer.is_err());
+        answer
+    }
+}
+
+impl Drop for Stopwatch<'_> {
+    fn drop(&mut self) {
+        self.laps.push((WHOLE, self.laps.iter().map(|(_, took)| *took).sum()));
+        // Only the last plugin can have rejected, and with it the step.
+        let (passed, last) = self.laps.split_at(self.laps.len().saturating_sub(2));
+        let (step, operation, _) = self.labels;
+        let mut all = self.chain.times.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (labels, laps) in [((step, operation, false), passed), (self.labels, last)] {
+            let sort = all.iter().position(|(known, _)| *known == labels).unwrap_or_else(|| {
+                all.push((labels, vec![Histogram::default(); WHOLE + 1]));
+                all.len() - 1
+            });
+            laps.iter().for_each(|(at, took)| all[sort].1[*at].observe(took.as_secs_f64()));
+        }
+    }
+}
+
+impl Histogram {
+    fn observe(&mut self, seconds: f64) {
+        self.counts[BUCKETS.iter().take_while(|bound| seconds > **bound).count()] += 1;
+        self.seconds += seconds;
+    }
+
+    fn write(&self, name: &str, labels: &str, out: &mut String) {
+        if self.counts == [0; BUCKETS.len()] {
+            return;
+        }
+        let mut count = 0;
+        for (bound, more) in BUCKETS.iter().zip(self.counts) {
+            count += more;
+            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".into() };
+            let _ = writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {count}");
+        }
+        let _ = writeln!(out, "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {count}", self.seconds);
+    }
+}
