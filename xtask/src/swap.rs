@@ -26,6 +26,9 @@ pub enum Part {
     Server,
     /// The controller manager and the scheduler.
     Components,
+    /// One of the two, beside upstream's other.
+    Manager,
+    Scheduler,
     /// `corten etcd`, under upstream's API server.
     Store,
     /// What one make's API server and etcd have written, in the hands of the other's.
@@ -37,6 +40,8 @@ impl Part {
         match self {
             Part::Server => "server",
             Part::Components => "components",
+            Part::Manager => "manager",
+            Part::Scheduler => "scheduler",
             Part::Store => "store",
             Part::Data => "data",
         }
@@ -48,6 +53,8 @@ impl Part {
         match self {
             Part::Server => make == Make::Corten && component == "kube-apiserver",
             Part::Components => make == Make::Corten && controls,
+            Part::Manager => make == Make::Corten && component == "kube-controller-manager",
+            Part::Scheduler => make == Make::Corten && component == "kube-scheduler",
             // The others only keep the store busy, and are the same on both sides.
             Part::Store => controls || make == Make::Corten && component == "etcd",
             Part::Data => controls,
@@ -71,7 +78,7 @@ impl Part {
 /// What a run was asked for.
 #[derive(Clone)]
 pub struct Options {
-    /// Where kube-apiserver of upstream lies, and for the first two parts kube-controller-manager and kube-scheduler.
+    /// Where kube-apiserver of upstream lies, and but for the last two parts kube-controller-manager and kube-scheduler.
     upstream: PathBuf,
     etcd: PathBuf,
     corten: PathBuf,
@@ -88,8 +95,8 @@ pub struct Options {
 }
 
 const USAGE: &str = "cargo xtask swap --upstream D --etcd FILE [--corten FILE] [--kubectl FILE] [--hollow FILE] \
-                     [--controllers LIST] [--out D] [--part server|components|store|data] [--members 1|3] [--minutes N] \
-                     [--only corten|upstream|compare]";
+                     [--controllers LIST] [--out D] [--part server|components|manager|scheduler|store|data] \
+                     [--members 1|3] [--minutes N] [--only corten|upstream|compare]";
 
 fn options(words: &[String]) -> Result<Options> {
     let mut options = Options {
@@ -117,7 +124,8 @@ fn options(words: &[String]) -> Result<Options> {
             "--controllers" => options.controllers.clone_from(value),
             "--out" => options.out = value.into(),
             "--part" => {
-                let parts = [Part::Server, Part::Components, Part::Store, Part::Data];
+                let parts =
+                    [Part::Server, Part::Components, Part::Manager, Part::Scheduler, Part::Store, Part::Data];
                 options.part = parts.into_iter().find(|part| part.name() == value).context(USAGE)?;
             }
             "--members" => {
@@ -150,7 +158,7 @@ fn options(words: &[String]) -> Result<Options> {
 /// leaves its logs, its last state and its figures in a directory of its own.
 pub fn run(words: &[String]) -> Result<()> {
     let options = options(words)?;
-    if !options.hollow.exists() {
+    if !options.sides.is_empty() && !options.hollow.exists() {
         step("build", || execute(&mut command("cargo", &["build", "-p", "testkit", "--bin", "hollow"])))?;
     }
     if options.part == Part::Data {
