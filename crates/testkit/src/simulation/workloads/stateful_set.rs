@@ -20,6 +20,8 @@ pub struct StatefulSets {
     wanted: BTreeMap<String, i32>,
     /// Sets and ordinals that have been ready once.
     been_ready: BTreeSet<(String, i32)>,
+    /// The sets whose pods need not wait for one another. A pod may come when its set has gone.
+    parallel: BTreeSet<String>,
 }
 
 fn wanted(set: &StatefulSet) -> i32 {
@@ -60,10 +62,13 @@ impl Workload for StatefulSets {
             state.all::<StatefulSet>().map(|set| (uid(&set.metadata).to_owned(), wanted(set))).collect();
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, _: &Seen<'_>) -> Result<(), String> {
         if let Some((_, Some(set))) = change.of::<StatefulSet>() {
             let most = self.wanted.entry(uid(&set.metadata).to_owned()).or_default();
             *most = wanted(set).max(*most);
+            if set.spec.as_ref().and_then(|spec| spec.pod_management_policy.as_deref()) == Some("Parallel") {
+                self.parallel.insert(uid(&set.metadata).to_owned());
+            }
         }
         let Some((old, Some(pod))) = change.of::<Pod>() else { return Ok(()) };
         let Some(owner) = controller(&pod.metadata).filter(|owner| owner.kind == "StatefulSet") else {
@@ -80,11 +85,9 @@ impl Workload for StatefulSets {
         if number >= most {
             return Err(format!("pod {} was made where {most} replicas were ever wanted", change.key));
         }
-        let set = seen.state.get::<StatefulSet>(&Key::new(&change.key.namespace, &owner.name));
-        let policy = set.and_then(|set| set.spec.as_ref()?.pod_management_policy.as_deref());
         let skipped = (0..number).find(|before| !self.been_ready.contains(&(owner.uid.clone(), *before)));
         match skipped {
-            Some(before) if policy != Some("Parallel") => {
+            Some(before) if !self.parallel.contains(&owner.uid) => {
                 Err(format!("pod {} was made before number {before} was ever ready", change.key))
             }
             _ => Ok(()),
