@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use api::core::v1::Node;
 use api::meta::v1::DeleteOptions;
-use client::{Client, Store, with_grace};
+use client::{Client, Store, with_grace, with_uid};
 use tokio::time::Instant;
 
-use crate::context::{Context, name, namespace};
+use crate::context::{Context, name, namespace, uid};
 use crate::disruption::{self, Disruption};
 use crate::error::Doing;
 use crate::metrics::Metric;
@@ -114,9 +114,10 @@ impl Controller {
                 .then_some(Disruption { reason: "DeletionByPodGC", message: "PodGC: node no longer exists" });
             disruption::mark(&self.client, pod, why, true, self.context.now()).await?;
         }
-        let options = with_grace(DeleteOptions::default(), 0);
+        // A StatefulSet replaces a failed pod at once, under the same name.
+        let options = with_uid(with_grace(DeleteOptions::default(), 0), uid(pod));
         match self.client.delete::<Pod>(namespace(pod), name(pod), &options).await {
-            Err(error) if error.is_not_found() => Ok(()),
+            Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
             answer => answer.doing(|| format!("deleting pod {}", name(pod))),
         }
     }
