@@ -100,11 +100,15 @@ impl Workload for Deployments {
     }
 
     fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
-        if let Some((_, Some(d))) = change.of::<Deployment>() {
+        if let Some((old, Some(d))) = change.of::<Deployment>() {
             let new = bounds(d);
             let all = self.0.entry(uid(&d.metadata).to_owned()).or_insert(new);
             all.ceiling = all.ceiling.max(new.ceiling);
             all.floor = all.floor.min(new.floor);
+            // Who scales down amid a rollout loses pods of each set in proportion, ready or not, as upstream has it.
+            if sets(seen.state, uid(&d.metadata)).filter(|set| size(set) > 0).count() > 1 {
+                all.lost += (old.map_or(0, wanted) - wanted(d)).max(0);
+            }
         }
         if let Some((old, Some(set))) = change.of::<ReplicaSet>()
             && size(set) > old.map_or(0, size)

@@ -1,6 +1,6 @@
 //! Pods on nodes: none on a node that cannot hold it, none taken away while its containers run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::core::v1::{Node, Pod};
@@ -14,9 +14,13 @@ use super::{Seen, Workload};
 use crate::hollow::node::TOKEN;
 use crate::simulation::state::{Change, State, has_ended, is_active, node_of};
 
-/// Since when nodes have been there.
 #[derive(Default)]
-pub struct Placement(BTreeMap<String, Instant>);
+pub struct Placement {
+    /// Since when nodes have been there.
+    came: BTreeMap<String, Instant>,
+    /// Pods that were declared failed while their node was gone, by uid. Whoever deletes them later need not wait.
+    given_up: BTreeSet<Option<String>>,
+}
 
 /// Pods of a node that was gone may still be collected so long after it has come back: one after the other, each with
 /// several requests.
@@ -43,18 +47,21 @@ fn asked(pod: &Pod, resource: &str) -> i64 {
 impl Workload for Placement {
     fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
         if let Some((None, Some(_))) = change.of::<Node>() {
-            self.0.insert(change.key.name.clone(), Instant::now());
+            self.came.insert(change.key.name.clone(), Instant::now());
         }
         let Some((old, new)) = change.of::<Pod>() else { return Ok(()) };
-        if let (Some(old), None) = (old, new) {
+        if let Some(old) = old {
             let node = node_of(old);
             let stays = seen.state.get::<Node>(&Key::new("", node)).is_some()
-                && self.0.get(node).is_some_and(|since| since.elapsed() > COLLECTING);
-            if runs(old) && stays && !seen.acts.deleters(change).any(|who| who == node) {
+                && self.came.get(node).is_some_and(|since| since.elapsed() > COLLECTING);
+            if !stays && new.is_some_and(has_ended) {
+                self.given_up.insert(old.metadata.uid.clone());
+            }
+            let taken = new.is_none() && runs(old) && stays && !self.given_up.contains(&old.metadata.uid);
+            if taken && !seen.acts.deleters(change).any(|who| who == node) {
                 let by: Vec<&str> = seen.acts.deleters(change).collect();
                 return Err(format!("pod {} was taken away by {by:?} while it ran on {node}", change.key));
             }
-            return Ok(());
         }
         let Some(pod) = new.filter(|pod| !node_of(pod).is_empty()) else { return Ok(()) };
         match old.map(node_of) {
