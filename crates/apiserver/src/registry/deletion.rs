@@ -67,9 +67,10 @@ impl Scope<'_> {
                 if !options.dry_run {
                     let value = self.server.encode(self.resource, &mut object).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
-                        Ok(kv) => {
-                            revision = kv.mod_revision;
-                            kv_now = Some(kv);
+                        Ok(written) => {
+                            storage::encoding::overwritten(&kv);
+                            revision = written.mod_revision;
+                            kv_now = Some(written);
                         }
                         Err(_) => continue,
                     }

@@ -338,7 +338,6 @@ impl Scope<'_> {
             self.manage_fields(None, &mut object, options);
         }
         self.admit(Operation::Create, &mut object, None, options.into()).await?;
-        strategy::prepare_for_create(self.resource, &self.server.gates, &mut object, &self.now())?;
         self.deduplicate_owners(&mut object, true);
         let generates = meta::name(&object).is_empty() && !meta::text(&object, "generateName").is_empty();
         let mut attempts = if generates { NAME_ATTEMPTS } else { 1 };
@@ -387,8 +386,15 @@ impl Scope<'_> {
             meta::set(&mut object, "name", Some(name.into()));
         }
         conversion::agree(&self.resource.group, &self.resource.kind, &mut object);
-        let reservation = (hooks.begin_write)(self, &mut object, None, options.dry_run)?;
-        strategy::prepare_for_create(self.resource, &self.server.gates, &mut object, &self.now())?;
+        let prepare = |object: &mut Value| {
+            strategy::prepare_for_create(self.resource, &self.server.gates, object, &self.now())
+        };
+        prepare(&mut object)?;
+        let mut reservation = None;
+        if let Some(begin_write) = hooks.begin_write {
+            reservation = begin_write(self, &mut object, None, options.dry_run)?;
+            prepare(&mut object)?;
+        }
         let mut errors = (hooks.faults)(self, &object, None);
         errors.extend(strategy::validate_create(self.resource, &self.server.gates, &object));
         self.check_privileged(&object, &mut errors);
@@ -556,15 +562,15 @@ impl Scope<'_> {
             self.manage_fields(Some(&old), &mut new, options);
         }
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;
-        self.prepare_update(&mut new, &old);
         self.deduplicate_owners(&mut new, true);
         conversion::agree(&self.resource.group, &self.resource.kind, &mut new);
         let hooks = hooks(self.resource);
-        let reservation = match self.subresource {
-            "" => (hooks.begin_write)(self, &mut new, Some(&old), options.dry_run)?,
-            _ => None,
-        };
         self.prepare_update(&mut new, &old);
+        let mut reservation = None;
+        if let (Some(begin_write), "") = (hooks.begin_write, self.subresource) {
+            reservation = begin_write(self, &mut new, Some(&old), options.dry_run)?;
+            self.prepare_update(&mut new, &old);
+        }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let (kind, gates) = ((self.resource, self.subresource), &self.server.gates);
         errors.extend(strategy::validate_update(kind, gates, &new, &old, self.warnings));

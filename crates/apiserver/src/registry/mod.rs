@@ -38,7 +38,8 @@ use crate::{
 pub struct Hooks {
     /// Before a write of the object itself: `(scope, new, old, dry run)`. What it reserves is given back unless
     /// the write succeeds.
-    pub begin_write: BeginWrite,
+    /// The strategy prepares the object before it, and again after it.
+    pub begin_write: Option<BeginWrite>,
     /// `begin_write` may reserve something.
     pub reserves: bool,
     /// What is written together with the object, for what was reserved: all of it or none.
@@ -67,7 +68,7 @@ type BesideWrite = fn(&Scope<'_>, &Value, &Reservation) -> Result<Beside, Status
 type Faults = fn(&Scope<'_>, &Value, Option<&Value>) -> ErrorList;
 
 const NONE: Hooks = Hooks {
-    begin_write: |_, _, _, _| Ok(None),
+    begin_write: None,
     reserves: false,
     beside_write: |_, _, _| Ok(Beside::default()),
     beside_delete: |_| Vec::new(),
@@ -82,7 +83,7 @@ const NONE: Hooks = Hooks {
 
 static PLAIN: Hooks = NONE;
 static SERVICES: Hooks = Hooks {
-    begin_write: core::service_hooks::begin_write,
+    begin_write: Some(core::service_hooks::begin_write),
     reserves: true,
     beside_write: core::service_hooks::beside_write,
     beside_delete: core::service_hooks::beside_delete,
@@ -96,11 +97,12 @@ static NAMESPACES: Hooks = Hooks {
     ..NONE
 };
 static PODS: Hooks = Hooks { grace: Some(core::pod::grace), ..NONE };
-static ROLES: Hooks = Hooks { begin_write: authorization::escalation::role, looks_around: true, ..NONE };
+static ROLES: Hooks =
+    Hooks { begin_write: Some(authorization::escalation::role), looks_around: true, ..NONE };
 static ROLE_BINDINGS: Hooks =
-    Hooks { begin_write: authorization::escalation::binding, looks_around: true, ..NONE };
+    Hooks { begin_write: Some(authorization::escalation::binding), looks_around: true, ..NONE };
 static CERTIFICATE_REQUESTS: Hooks =
-    Hooks { begin_write: certificates::begin_write, looks_around: true, ..NONE };
+    Hooks { begin_write: Some(certificates::begin_write), looks_around: true, ..NONE };
 static POLICIES: Hooks = Hooks { faults: admissionregistration::policy, looks_around: true, ..NONE };
 static POLICY_BINDINGS: Hooks = Hooks { faults: admissionregistration::binding, looks_around: true, ..NONE };
 static CLAIMS: Hooks = Hooks { faults: resource::faults, looks_around: true, ..NONE };

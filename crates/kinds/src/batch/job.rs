@@ -45,7 +45,7 @@ pub const STRATEGY: Strategy = Strategy {
 fn prepare_for_create(job: &mut Value) {
     workload::drop_disabled(job, &Value::Null, TEMPLATE);
     let (uid, name) = (job["metadata"]["uid"].clone(), Value::from(text(&job["metadata"], "name")));
-    // Before the object has a uid there is nothing to select by: this is asked again when it has.
+    // Before the object has a uid there is nothing to select by.
     if flag(&job["spec"], "manualSelector") || uid.as_str().is_none_or(str::is_empty) {
         return;
     }
