@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use client::Key;
+use client::{Key, WorkQueue};
 use tokio::time::Instant;
 
 /// After this time an expectation no longer holds things up: what was expected got lost.
@@ -68,9 +68,23 @@ impl Expectations {
 
     /// Everything that was asked for has been seen, or has been waited for too long.
     pub(crate) fn satisfied(&self, key: &Key) -> bool {
-        self.lock().get(key).is_none_or(|expected| {
-            (expected.creations == 0 && expected.deletions.is_empty()) || expected.since.elapsed() > EXPIRES
-        })
+        self.left(key).is_none()
+    }
+
+    /// For the end of a sync: brings the key back when what is still expected expires. Of a pod that comes and goes while
+    /// the informer's connection is broken no event ever tells.
+    pub(crate) fn remind(&self, key: Key, queue: &WorkQueue<Key>) {
+        if let Some(left) = self.left(&key) {
+            queue.add_after(key, left);
+        }
+    }
+
+    /// How much longer something is waited for.
+    fn left(&self, key: &Key) -> Option<Duration> {
+        let all = self.lock();
+        let open =
+            all.get(key).filter(|expected| expected.creations > 0 || !expected.deletions.is_empty())?;
+        EXPIRES.checked_sub(open.since.elapsed()).filter(|left| !left.is_zero())
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
@@ -103,7 +117,9 @@ mod tests {
         assert_eq!(expectations.gone(&pod), []);
         assert!(expectations.satisfied(&key));
         expectations.expect_creations(&key, 1);
-        tokio::time::advance(EXPIRES + Duration::from_secs(1)).await;
+        let queue = WorkQueue::new();
+        expectations.remind(key.clone(), &queue);
+        assert_eq!(tokio::time::timeout(2 * EXPIRES, queue.get()).await, Ok(Some(key.clone())));
         assert!(expectations.satisfied(&key));
     }
 }

@@ -84,7 +84,11 @@ pub(crate) fn start(context: &Context) {
     let queue = controller.queue.clone();
     context.work("daemonset", &queue, WORKERS, move |key| {
         let controller = controller.clone();
-        async move { controller.sync(key).await }
+        async move {
+            let done = controller.sync(key.clone()).await;
+            controller.control.expectations.remind(key, &controller.queue);
+            done
+        }
     });
 }
 

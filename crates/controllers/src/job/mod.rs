@@ -64,7 +64,8 @@ pub(crate) fn start(context: &Context) {
         let this = this.clone();
         async move {
             let (begun, mut looked) = (Instant::now(), None);
-            let done = this.sync(key, &mut looked).await;
+            let done = this.sync(key.clone(), &mut looked).await;
+            this.expectations.remind(key, &this.queue);
             this.count_sync(begun, looked, &done);
             done
         }

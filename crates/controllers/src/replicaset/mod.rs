@@ -59,7 +59,11 @@ fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers
     let queue = controller.queue.clone();
     context.work(queue_name, &queue, workers, move |key| {
         let controller = controller.clone();
-        async move { controller.sync(key).await }
+        async move {
+            let done = controller.sync(key.clone()).await;
+            controller.control.expectations.remind(key, &controller.queue);
+            done
+        }
     });
 }
 
