@@ -270,7 +270,9 @@ impl Controller {
     async fn scale(&self, rollout: &mut Rollout) -> Result<()> {
         if let Some(one) = size::active_or_latest(rollout.new.as_ref(), &rollout.old) {
             let step = Step { name: name(one).into(), size: wanted(&rollout.d) };
-            return self.resize(rollout, step, false).await;
+            // Also if a rollout has just given it this size: else it seems to need scaling for ever, and the rollout stands.
+            let annotate = size(one) > 0;
+            return self.resize(rollout, step, annotate).await;
         }
         let saturated = rollout.new.as_ref().is_some_and(|new| size::is_saturated(&rollout.d, new));
         if saturated {

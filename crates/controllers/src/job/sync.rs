@@ -201,11 +201,10 @@ impl Controller {
         let (mut released, mut failure) = (BTreeSet::new(), None);
         for (pod, answer) in pods.iter().zip(answers) {
             let gone = answer.as_ref().is_err_and(|error| error.is_not_found());
-            if answer.is_err() {
-                self.notes.release_seen(key, uid(&**pod));
-            }
             match answer {
+                // One that is gone stays noted: the store may still show it with its finalizer, to be counted again.
                 Err(source) if !gone => {
+                    self.notes.release_seen(key, uid(&**pod));
                     let doing = format!("taking the finalizer from a pod of Job {key}");
                     failure = failure.or(Some(Error::Client { doing, source }));
                 }
