@@ -10,9 +10,8 @@ pub fn run(bytes: &[u8]) {
     let (path, object) = first_line(bytes);
     let text = String::from_utf8_lossy(path);
     let Ok(path) = bounded(|| JsonPath::parse(&text)) else { return };
-    let braced = format!("{{{}}}", text.trim().trim_start_matches('{').trim_end_matches('}'));
-    if let Ok(again) = JsonPath::parse(&braced) {
-        let plain = braced.trim_start_matches('{').trim_end_matches('}');
+    let plain = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '{' | '}'));
+    if let Ok(again) = JsonPath::parse(&format!("{{{plain}}}")) {
         assert_eq!(JsonPath::parse(plain).as_ref(), Ok(&again), "{text:?} with and without braces");
     }
     if is_large(bytes) {
