@@ -6,6 +6,8 @@ use tree::Value;
 
 /// How deep filters may stand in filters.
 const DEEPEST: usize = 16;
+/// With so many values a step looks no further: each `..` and each union may multiply them.
+const MOST: usize = 10_000;
 
 /// A path that was read.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +81,7 @@ impl JsonPath {
         Ok(JsonPath { steps: steps(text, 0)? })
     }
 
-    /// Everything that the path leads to; nothing where it leads nowhere.
+    /// What the path leads to, or about the first ten thousand of it; nothing where it leads nowhere.
     pub fn find<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
         follow(&self.steps, vec![value])
     }
@@ -279,6 +281,9 @@ fn follow<'v>(steps: &[Step], mut values: Vec<&'v Value>) -> Vec<&'v Value> {
         let mut next = Vec::new();
         for value in values {
             take(step, value, &mut next);
+            if next.len() >= MOST {
+                break;
+            }
         }
         values = next;
     }
