@@ -304,7 +304,7 @@ impl Mirror {
         self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
         let later = self.waiting.split_off(&(revision + 1));
         for (reply, done) in std::mem::replace(&mut self.waiting, later).into_values().flatten() {
-            tell(reply, done.answer(&self.shared));
+            self.answer(reply, done);
         }
     }
 
@@ -330,12 +330,20 @@ impl Mirror {
     /// Answers now, or when the view is as new as what was done.
     fn done(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
         match done.revision() {
-            revision if revision <= self.view.revision => tell(reply, done.answer(&self.shared)),
+            revision if revision <= self.view.revision => self.answer(reply, done),
             revision => {
                 self.waiting.entry(revision).or_default().push((reply, done));
                 self.scope.ask();
             }
         }
+    }
+
+    fn answer(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
+        // The view may have been behind that revision when it was asked for.
+        if let Done::Compacted { kept, .. } = done {
+            self.forget(kept);
+        }
+        tell(reply, done.answer(&self.shared));
     }
 
     /// Lets go of what only revisions before this one can see.

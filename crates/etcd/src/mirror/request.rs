@@ -42,6 +42,11 @@ pub(super) struct Remote {
 pub(super) enum Done {
     Txn(Txn, proto::TxnResponse, Arc<Names>),
     Revision(i64),
+    /// What lies before `kept` is not wanted any more.
+    Compacted {
+        kept: i64,
+        revision: i64,
+    },
     /// Needs no waiting.
     Reply(Reply),
 }
@@ -117,7 +122,9 @@ impl Remote {
                     keys: answer.keys.iter().filter_map(|key| self.names.here(key)).collect(),
                 }))
             }
-            Request::Compact(wanted) => revision(self.compact(wanted).await?),
+            Request::Compact(kept) => {
+                Done::Compacted { kept, revision: self.compact(kept).await?.unwrap_or_default().revision }
+            }
             Request::Barrier => Done::Revision(0),
             Request::Set(_) | Request::Permitted { .. } | Request::Members(_) | Request::MoveLeader(_) => {
                 return Err(Error::Remote("this is for etcd's own members to do".into()));
@@ -245,7 +252,7 @@ impl Done {
     pub(super) fn revision(&self) -> i64 {
         match self {
             Done::Txn(_, answer, _) => answer.header.unwrap_or_default().revision,
-            Done::Revision(revision) => *revision,
+            Done::Revision(revision) | Done::Compacted { revision, .. } => *revision,
             Done::Reply(_) => 0,
         }
     }
@@ -254,7 +261,7 @@ impl Done {
     pub(super) fn answer(self, shared: &Shared) -> Answer {
         match self {
             Done::Reply(reply) => Ok(reply),
-            Done::Revision(revision) => Ok(Reply::Done(revision)),
+            Done::Revision(revision) | Done::Compacted { revision, .. } => Ok(Reply::Done(revision)),
             Done::Txn(txn, answer, names) => {
                 let revision = answer.header.unwrap_or_default().revision;
                 let batches = shared.hub.recent(&KeyRange::all(), revision, revision, 1);

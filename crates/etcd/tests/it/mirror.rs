@@ -59,11 +59,15 @@ impl Etcd {
 
     /// Another API server's view, as it were.
     async fn mirror(&self, memory: usize) -> (Store, tokio::task::JoinHandle<()>) {
+        let (store, mirror) = self.open(memory).await;
+        (store, tokio::spawn(async { mirror.run().await.expect("a mirror that goes on") }))
+    }
+
+    async fn open(&self, memory: usize) -> (Store, Mirror) {
         let client = client::Config { endpoints: vec![self.endpoint()], ..client::Config::default() };
         let prefix = || "/registry".to_owned();
         let config = Config { client, prefix: prefix(), remote_prefix: prefix(), memory };
-        let (store, mirror) = Mirror::open(config).await.expect("a mirror");
-        (store, tokio::spawn(async { mirror.run().await.expect("a mirror that goes on") }))
+        Mirror::open(config).await.expect("a mirror")
     }
 }
 
@@ -202,6 +206,23 @@ async fn compactions() {
     let again = CompactionRequest { revision: second, physical: false };
     let status = client.kv().compact(again).await.expect_err("it was compacted");
     assert_eq!(status.message(), "etcdserver: mvcc: required revision has been compacted");
+}
+
+#[tokio::test]
+async fn a_view_that_is_behind_is_compacted_too() {
+    let Some(etcd) = Etcd::start() else { return };
+    let client = etcd.client();
+    let (store, mirror) = etcd.open(1 << 20).await;
+    let (first, second) = (put(&client, "/registry/a", "1").await, put(&client, "/registry/a", "2").await);
+    // It is another server's turn, so etcd keeps all that the view has yet to read.
+    put(&client, "compact_rev_key", "1").await;
+    tokio::select! {
+        biased;
+        done = store.compact(second) => done.map(drop).expect("compaction"),
+        ended = mirror.run() => panic!("{ended:?}"),
+    }
+    let then = store.range(&Range::key("/registry/a").revision(first));
+    assert!(matches!(then, Err(Error::Compacted { .. })), "{then:?}");
 }
 
 /// What is superseded has a limit: the oldest is forgotten, and who asks for it is told.
