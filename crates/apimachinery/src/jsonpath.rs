@@ -6,8 +6,8 @@ use tree::Value;
 
 /// How deep filters may stand in filters.
 const DEEPEST: usize = 16;
-/// With so many values a step looks no further: each `..` and each union may multiply them.
-const MOST: usize = 10_000;
+/// So many values are looked at for one path: each `..`, each union and each filter may multiply them.
+const MOST: usize = 1 << 18;
 
 /// A path that was read.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,9 +81,9 @@ impl JsonPath {
         Ok(JsonPath { steps: steps(text, 0)? })
     }
 
-    /// What the path leads to, or about the first ten thousand of it; nothing where it leads nowhere.
+    /// What the path leads to; nothing where it leads nowhere, or through more than a quarter of a million values.
     pub fn find<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
-        follow(&self.steps, vec![value])
+        Search { left: MOST }.follow(&self.steps, value).unwrap_or_default()
     }
 }
 
@@ -276,49 +276,75 @@ fn operand(text: &str, depth: usize) -> Result<Operand, Error> {
     Ok(Operand::Path(steps(text, depth)?))
 }
 
-fn follow<'v>(steps: &[Step], mut values: Vec<&'v Value>) -> Vec<&'v Value> {
-    for step in steps {
-        let mut next = Vec::new();
-        for value in values {
-            take(step, value, &mut next);
-            if next.len() >= MOST {
-                break;
-            }
-        }
-        values = next;
-    }
-    values
+/// One way through a value. Its functions give `None` when it has looked at too much.
+struct Search {
+    left: usize,
 }
 
-fn take<'v>(step: &Step, value: &'v Value, out: &mut Vec<&'v Value>) {
-    match (step, value) {
-        (Step::Field(name), Value::Object(fields)) => out.extend(fields.get(&**name)),
-        (Step::Wildcard, Value::Object(fields)) => out.extend(fields.values()),
-        (Step::Wildcard, Value::Array(items)) => out.extend(items),
-        (Step::Recursive, value) => below(value, out),
-        (Step::Slice { from, to, step, single }, Value::Array(items)) => {
-            out.extend(slice(items, *from, *to, *step, *single));
-        }
-        (Step::Union(parts), value) => {
-            parts.iter().for_each(|steps| out.extend(follow(steps, vec![value])));
-        }
-        (Step::Filter(filter), Value::Array(items)) => {
-            out.extend(items.iter().filter(|item| filter.admits(item)))
-        }
-        (Step::Filter(filter), Value::Object(fields)) => {
-            out.extend(fields.values().filter(|item| filter.admits(item)));
-        }
-        _ => {}
+impl Search {
+    fn spend(&mut self, values: usize) -> Option<()> {
+        self.left = self.left.checked_sub(values)?;
+        Some(())
     }
+
+    fn follow<'v>(&mut self, steps: &[Step], from: &'v Value) -> Option<Vec<&'v Value>> {
+        self.spend(1 + steps.len())?;
+        let mut values = vec![from];
+        for step in steps {
+            let mut next = Vec::new();
+            for value in values {
+                let before = next.len();
+                self.take(step, value, &mut next)?;
+                self.spend(next.len() - before)?;
+            }
+            values = next;
+        }
+        Some(values)
+    }
+
+    fn take<'v>(&mut self, step: &Step, value: &'v Value, out: &mut Vec<&'v Value>) -> Option<()> {
+        match (step, value) {
+            (Step::Field(name), Value::Object(fields)) => out.extend(fields.get(&**name)),
+            (Step::Wildcard, value) => out.extend(children(value)),
+            (Step::Recursive, value) => below(value, out),
+            (Step::Slice { from, to, step, single }, Value::Array(items)) => {
+                out.extend(slice(items, *from, *to, *step, *single));
+            }
+            (Step::Union(parts), value) => {
+                for steps in parts {
+                    out.extend(self.follow(steps, value)?);
+                }
+            }
+            (Step::Filter(filter), value) => {
+                for item in children(value) {
+                    out.extend(self.admits(filter, item)?.then_some(item));
+                }
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn admits(&mut self, filter: &Filter, item: &Value) -> Option<bool> {
+        self.spend(1)?;
+        let mut value = |operand: &Operand| match operand {
+            Operand::Literal(value) => Some(Some(value.clone())),
+            Operand::Path(steps) => Some(self.follow(steps, item)?.first().copied().cloned()),
+        };
+        let Some(left) = value(&filter.left)? else { return Some(false) };
+        let Some((comparison, right)) = &filter.right else { return Some(true) };
+        Some(value(right)?.is_some_and(|right| comparison.holds(&left, &right)))
+    }
+}
+
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    let items = value.as_array().into_iter().flatten();
+    items.chain(value.as_object().into_iter().flat_map(tree::Map::values))
 }
 
 fn below<'v>(value: &'v Value, out: &mut Vec<&'v Value>) {
     out.push(value);
-    match value {
-        Value::Array(items) => items.iter().for_each(|item| below(item, out)),
-        Value::Object(fields) => fields.values().for_each(|item| below(item, out)),
-        _ => {}
-    }
+    children(value).for_each(|item| below(item, out));
 }
 
 fn slice(
@@ -341,23 +367,16 @@ fn slice(
     items.iter().step_by(usize::try_from(step).unwrap_or(usize::MAX)).collect()
 }
 
-impl Filter {
-    fn admits(&self, item: &Value) -> bool {
-        let value = |operand: &Operand| match operand {
-            Operand::Literal(value) => Some(value.clone()),
-            Operand::Path(steps) => follow(steps, vec![item]).first().copied().cloned(),
-        };
-        let Some(left) = value(&self.left) else { return false };
-        let Some((comparison, right)) = &self.right else { return true };
-        let Some(right) = value(right) else { return false };
-        let order = match (&left, &right) {
+impl Comparison {
+    fn holds(self, left: &Value, right: &Value) -> bool {
+        let order = match (left, right) {
             (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
             (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
             (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
             _ => None,
         };
         let Some(order) = order else { return false };
-        match comparison {
+        match self {
             Comparison::Equal => order.is_eq(),
             Comparison::NotEqual => order.is_ne(),
             Comparison::Less => order.is_lt(),
@@ -408,6 +427,15 @@ mod tests {
         check(".spec.list[?(@.n>1)].name", json!(["y"]));
         check(".spec.list[?(@.name)].n", json!([1, 5]));
         check("..type", json!(["Ready", "Synced"]));
+    }
+
+    #[test]
+    fn no_path_takes_for_ever() {
+        let deep = (0..60).fold(json!(1), |inner, _| json!({"a": inner}));
+        let filters = format!("{}{}", "..[?(@".repeat(16), ")]".repeat(16));
+        for path in ["..".repeat(60), "['a','a']".repeat(60), filters] {
+            assert_eq!(JsonPath::parse(&path).map(|path| path.find(&deep).len()), Ok(0), "{path}");
+        }
     }
 
     #[test]
