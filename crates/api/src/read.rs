@@ -15,13 +15,27 @@ pub trait Read: Sized {
     ///
     /// # Errors
     /// A text that is no JSON, or not of this type.
-    fn read(json: &str) -> serde_json::Result<Self>;
+    fn read_exactly(json: &str) -> serde_json::Result<Self>;
+
+    /// The same of what an API server has sent: times that the type has no value for become times nearby.
+    fn read(json: &str) -> serde_json::Result<Self> {
+        Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_times(json)))
+    }
+}
+
+/// API servers store times that our types have no value for: none at all in a condition, and the last two days of the year
+/// 9999. Whoever may write one such object would stop the lists and watches of its kind for all.
+fn with_readable_times(object: &str) -> String {
+    object
+        .replace(r#""lastTransitionTime":null"#, r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
+        .replace(r#":"9999-12-31T"#, r#":"9999-12-29T"#)
+        .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
 }
 
 macro_rules! read {
     ($($type:ty),* $(,)?) => {$(
         impl Read for $type {
-            fn read(json: &str) -> serde_json::Result<Self> {
+            fn read_exactly(json: &str) -> serde_json::Result<Self> {
                 serde_json::from_str(json)
             }
         }

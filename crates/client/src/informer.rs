@@ -185,8 +185,7 @@ impl<K: Object> Informer<K> {
 
 impl<K: Object> Kept<K> {
     fn read(&self, object: &str) -> Result<K> {
-        let mut object =
-            K::read(object).or_else(|_| K::read(&with_readable_times(object))).map_err(Error::decode)?;
+        let mut object = K::read(object).map_err(Error::decode)?;
         (self.trim)(&mut object);
         Ok(object)
     }
@@ -214,15 +213,6 @@ impl<K: Object> Kept<K> {
     fn listed(&self) -> MutexGuard<'_, BTreeMap<Key, K>> {
         self.listed.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// API servers store times that our types have no value for: none at all in a condition, and the last two days of the year
-/// 9999. Whoever may write one such object would stop the informers of its kind for all. So it gets times nearby.
-fn with_readable_times(object: &str) -> String {
-    object
-        .replace(r#""lastTransitionTime":null"#, r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
-        .replace(r#":"9999-12-31T"#, r#":"9999-12-29T"#)
-        .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
 }
 
 impl<K: Object> Keeper for Kept<K> {

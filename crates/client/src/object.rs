@@ -102,7 +102,7 @@ pub struct PartialObject {
 }
 
 impl api::Read for PartialObject {
-    fn read(json: &str) -> serde_json::Result<Self> {
+    fn read_exactly(json: &str) -> serde_json::Result<Self> {
         serde_json::from_str(json)
     }
 }

@@ -146,7 +146,7 @@ impl Labelled for Pod {
 }
 
 impl api::Read for Pod {
-    fn read(json: &str) -> serde_json::Result<Pod> {
+    fn read_exactly(json: &str) -> serde_json::Result<Pod> {
         serde_json::from_str(json)
     }
 }

@@ -68,7 +68,7 @@ impl Node {
 }
 
 impl api::Read for Node {
-    fn read(json: &str) -> serde_json::Result<Node> {
+    fn read_exactly(json: &str) -> serde_json::Result<Node> {
         serde_json::from_str(json)
     }
 }

@@ -121,7 +121,7 @@ pub(super) fn of_pod(event: &Event<Pod>) -> Option<Event<Object>> {
 }
 
 impl api::Read for Object {
-    fn read(json: &str) -> serde_json::Result<Object> {
+    fn read_exactly(json: &str) -> serde_json::Result<Object> {
         serde_json::from_str(json)
     }
 }

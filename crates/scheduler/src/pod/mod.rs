@@ -113,7 +113,7 @@ impl PodInfo {
 }
 
 impl api::Read for PodInfo {
-    fn read(json: &str) -> serde_json::Result<PodInfo> {
+    fn read_exactly(json: &str) -> serde_json::Result<PodInfo> {
         serde_json::from_str(json)
     }
 }
