@@ -668,6 +668,12 @@ fn five_programs() {
             assert_eq!(page(&metrics, &["--cert", &cert, "--key", &key]).0, expect, "{name}");
         }
     }
+    // The scheduler does not know who signed this one, and goes by the token.
+    let (cert, key) = (m.path("front-proxy-client.crt"), m.path("front-proxy-client.key"));
+    for (header, expect) in [("X-None: 1", "401"), (&monitor, "200")] {
+        let metrics = format!("https://127.0.0.1:{}/metrics", ports[1]);
+        assert_eq!(page(&metrics, &["--cert", &cert, "--key", &key, "-H", header]).0, expect);
+    }
     let metrics = |port: u16| page(&format!("https://127.0.0.1:{port}/metrics"), &["-H", &monitor]).1;
     for (port, lines) in [
         (

@@ -13,6 +13,7 @@ use clap::Args;
 use client::Client;
 use http::{Request, StatusCode, header};
 
+use super::request_header::RequestHeaderFlags;
 use super::{client_of, read};
 use crate::wiring::World;
 
@@ -21,20 +22,8 @@ pub struct Delegation {
     /// Who signs the certificates of clients that want the metrics
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
-    /// Who signs the certificate of a proxy that says in headers whom it speaks for
-    #[arg(long, value_name = "FILE")]
-    requestheader_client_ca_file: Option<PathBuf>,
-    /// The names in such a certificate; without any, every name is good
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    requestheader_allowed_names: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
-    requestheader_username_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
-    requestheader_uid_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
-    requestheader_group_headers: Vec<String>,
-    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
-    requestheader_extra_headers_prefix: Vec<String>,
+    #[command(flatten)]
+    proxies: RequestHeaderFlags,
     /// Who is asked whose a token is, when somebody wants the metrics
     #[arg(long, value_name = "FILE")]
     authentication_kubeconfig: Option<PathBuf>,
@@ -47,27 +36,16 @@ pub struct Delegation {
 }
 
 impl Delegation {
-    /// The proxies in front that are believed.
-    fn proxies(&self) -> Result<Option<request_header::Verifier>> {
-        let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
-        let names = request_header::Names {
-            username: self.requestheader_username_headers.clone(),
-            uid: self.requestheader_uid_headers.clone(),
-            group: self.requestheader_group_headers.clone(),
-            extra_prefix: self.requestheader_extra_headers_prefix.clone(),
-        };
-        let allowed = self.requestheader_allowed_names.clone();
-        let verifier = request_header::Verifier::new(names, allowed, read(ca)?.as_bytes());
-        verifier.map(Some).context("--requestheader-client-ca-file and its headers")
-    }
-
     pub fn guard(&self, name: &str, world: &World) -> Result<Guard> {
         let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
         let verifier = |pem: String| x509::Verifier::new(pem.as_bytes()).context("reading the client CA");
         let verifier =
             |file: &Option<PathBuf>| file.as_deref().map(read).transpose()?.map(verifier).transpose();
         Ok(Guard {
-            given: Authorities { certificates: verifier(&self.client_ca_file)?, proxies: self.proxies()? },
+            given: Authorities {
+                certificates: verifier(&self.client_ca_file)?,
+                proxies: self.proxies.verifier()?,
+            },
             look_up: !self.authentication_skip_lookup,
             clock: world.clock.clone(),
             authentication: ask(&self.authentication_kubeconfig)?,
@@ -154,13 +132,18 @@ impl Guard {
             _ => None,
         };
         let bearer = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let token = bearer.and_then(|value| value.strip_prefix("Bearer "));
         let verified = match self.given.certificates.as_ref().or(published.certificates.as_ref()) {
             Some(verifier) if !chain.is_empty() && proxied.is_none() => {
-                verifier.authenticate(chain, self.clock.now()).map_err(|_| StatusCode::UNAUTHORIZED)?
+                match verifier.authenticate(chain, self.clock.now()) {
+                    Ok(user) => user,
+                    Err(_) if token.is_some() => None,
+                    Err(_) => return Err(StatusCode::UNAUTHORIZED),
+                }
             }
             _ => None,
         };
-        let user = match (proxied.or(verified), bearer.and_then(|value| value.strip_prefix("Bearer "))) {
+        let user = match (proxied.or(verified), token) {
             (Some(user), _) => named(&user),
             (None, None) => UserInfo {
                 username: Some("system:anonymous".to_owned()),

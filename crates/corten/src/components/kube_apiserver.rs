@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::authentication::request_header;
 use apiserver::authorization::{Asked, Mode};
 use apiserver::connection::egress;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
@@ -20,6 +19,7 @@ use super::kube_apiserver_etcd::EtcdFlags;
 use super::kube_apiserver_other::Other;
 use super::kube_apiserver_reload::{Watched, follow};
 use super::kube_apiserver_tls::{ByName, TlsFlags};
+use super::request_header::RequestHeaderFlags;
 use super::{Common, duration, execute, read};
 use crate::certificates::Pair;
 use crate::certificates::tls::Identity;
@@ -131,20 +131,8 @@ struct AuthenticationFlags {
     /// Whom tokens must be for [default: the issuers]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     api_audiences: Vec<String>,
-    /// Who signs the certificates of proxies that say in headers who asks
-    #[arg(long, value_name = "FILE")]
-    requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names of such proxies [default: any that the CA signed]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    requestheader_allowed_names: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
-    requestheader_username_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
-    requestheader_uid_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
-    requestheader_group_headers: Vec<String>,
-    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
-    requestheader_extra_headers_prefix: Vec<String>,
+    #[command(flatten)]
+    proxies: RequestHeaderFlags,
     /// What this server shows to extension servers, which then believe it who asks
     #[arg(long, value_name = "FILE", requires = "proxy_client_key_file")]
     proxy_client_cert_file: Option<PathBuf>,
@@ -284,7 +272,7 @@ fn watched(
             Ok(server.authenticator.trust_clients_of(texts.concat().as_bytes())?)
         }));
     }
-    if let Some(file) = &who.requestheader_client_ca_file {
+    if let Some(file) = &who.proxies.requestheader_client_ca_file {
         let server = server.clone();
         all.push(Watched::new(vec![file.clone()], move |texts| {
             Ok(server.authenticator.trust_proxies_of(texts.concat().as_bytes())?)
@@ -409,7 +397,7 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
     }
     Ok(api_server::Options {
         client_authority: who.client_ca_file.as_deref().map(read).transpose()?,
-        request_header: request_header(who)?,
+        request_header: who.proxies.verifier()?,
         issuers: who.service_account_issuer.clone(),
         audiences: who.api_audiences.clone(),
         service_account_signing_key: signing_key,
@@ -425,19 +413,6 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
         kubelets: kubelets(&flags.kubelet, shown)?,
         kubelet_address_types: flags.kubelet.kubelet_preferred_address_types.clone(),
     })
-}
-
-fn request_header(flags: &AuthenticationFlags) -> Result<Option<request_header::Verifier>> {
-    let Some(ca) = &flags.requestheader_client_ca_file else { return Ok(None) };
-    let names = request_header::Names {
-        username: flags.requestheader_username_headers.clone(),
-        uid: flags.requestheader_uid_headers.clone(),
-        group: flags.requestheader_group_headers.clone(),
-        extra_prefix: flags.requestheader_extra_headers_prefix.clone(),
-    };
-    let allowed = flags.requestheader_allowed_names.iter().filter(|name| !name.is_empty()).cloned().collect();
-    let verifier = request_header::Verifier::new(names, allowed, read(ca)?.as_bytes());
-    Ok(Some(verifier.context("--requestheader-client-ca-file and its headers")?))
 }
 
 /// Files of a certificate and its key, and what was read there.
@@ -524,7 +499,7 @@ mod tests {
         let flags =
             Program::try_parse_from(["x"].into_iter().chain(KUBEADM.split_whitespace())).unwrap().flags;
         assert_eq!(flags.authentication.access.asked().unwrap().len(), 2);
-        assert_eq!(flags.authentication.requestheader_username_headers, ["X-Remote-User"]);
+        assert_eq!(flags.authentication.proxies.requestheader_username_headers, ["X-Remote-User"]);
         let etcd = flags.etcd.mirror().unwrap();
         assert_eq!(etcd.client.endpoints, ["https://127.0.0.1:2379"]);
         assert_eq!((&*etcd.prefix, &*etcd.remote_prefix), ("/registry", "/registry"));

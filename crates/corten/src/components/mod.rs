@@ -25,6 +25,7 @@ mod kube_scheduler_configuration;
 pub mod kubelet;
 mod kubelet_certificates;
 mod kubelet_configuration;
+mod request_header;
 mod service_accounts;
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,44 @@
+//! The flags about proxies in front that say in headers who asks, alike for every component that serves.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use apiserver::authentication::request_header::{Names, Verifier};
+use clap::Args;
+
+use super::read;
+
+#[derive(Args, Clone, Debug)]
+pub struct RequestHeaderFlags {
+    /// Who signs the certificate of a proxy that says in headers whom it speaks for
+    #[arg(long, value_name = "FILE")]
+    pub requestheader_client_ca_file: Option<PathBuf>,
+    /// The names in such a certificate; without any, every name is good
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub requestheader_allowed_names: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
+    pub requestheader_username_headers: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
+    pub requestheader_uid_headers: Vec<String>,
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
+    pub requestheader_group_headers: Vec<String>,
+    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
+    pub requestheader_extra_headers_prefix: Vec<String>,
+}
+
+impl RequestHeaderFlags {
+    /// The proxies in front that are believed.
+    pub fn verifier(&self) -> Result<Option<Verifier>> {
+        let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
+        let names = Names {
+            username: self.requestheader_username_headers.clone(),
+            uid: self.requestheader_uid_headers.clone(),
+            group: self.requestheader_group_headers.clone(),
+            extra_prefix: self.requestheader_extra_headers_prefix.clone(),
+        };
+        let allowed =
+            self.requestheader_allowed_names.iter().filter(|name| !name.is_empty()).cloned().collect();
+        let verifier = Verifier::new(names, allowed, read(ca)?.as_bytes());
+        verifier.map(Some).context("--requestheader-client-ca-file and its headers")
+    }
+}
