@@ -8,7 +8,7 @@ use tree::{Map, Value};
 use super::check::Fit;
 use super::plan::{Plan, Walk};
 use super::set::{FieldSet, write_key};
-use super::text::{Children, Cut, ROOT, Tree, cuts, escaped};
+use super::text::{Children, Cut, ROOT, Tree, cuts, escaped, is_word};
 use crate::schema::{List, ListType, Schema, Shape, TypeId};
 
 /// Whether `object` fits its type and `recorded` is the set of its fields, without the trees of `reset` and the
@@ -80,20 +80,17 @@ impl<'a, 't> Compare<'a, 't> {
                         continue;
                     }
                     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-                    self.text.clear();
-                    self.text.push_str("f:");
-                    self.text.push_str(key);
-                    count +=
-                        self.child((plan, shape), value, (!named || empty, unowned), inside, &mut known)?;
+                    let node = known.as_mut().and_then(|known| self.field(known, key));
+                    count += self.child((plan, shape), value, (!named || empty, unowned), inside, node)?;
                 }
             }
             (Plan::List(list), Value::Array(values)) => {
                 // an element that is there twice is counted twice, and recorded once at most
                 let plan = self.fit.walk.plan(&list.element);
                 for value in values {
-                    self.name_element(list, value)?;
+                    let node = self.element(known.as_mut()?, list, value);
                     let at = (plan, Some(&list.element));
-                    count += self.child(at, value, (true, false), Without::NOTHING, &mut known)?;
+                    count += self.child(at, value, (true, false), Without::NOTHING, Some(node?))?;
                 }
             }
             (Plan::Struct(_) | Plan::Map(_) | Plan::List(_), Value::Null) => {}
@@ -117,17 +114,15 @@ impl<'a, 't> Compare<'a, 't> {
         }
     }
 
-    /// One element, whose name is in `text`: 1 if there is anything to record.
+    /// One element, and where it is recorded: 1 if there is anything to record.
     fn child(
         &mut self,
         (plan, shape): (Plan<'a>, Option<&'a Shape>),
         value: &Value,
         (member, unowned): (bool, bool),
         without: Without<'_>,
-        known: &mut Option<Children<'_, '_>>,
+        node: Option<usize>,
     ) -> Option<usize> {
-        let name = escaped(&self.text, &mut self.name);
-        let node = known.as_mut().and_then(|known| known.find(name));
         let whole = matches!(plan, Plan::Leaf | Plan::Scalar(_));
         if whole && shape.is_some_and(|shape| !self.fit.shape(shape, value)) {
             return None;
@@ -137,6 +132,34 @@ impl<'a, 't> Compare<'a, 't> {
         }
         let there = self.value(plan, value, member && !unowned, without, node)?;
         (there == node.is_some()).then_some(usize::from(there))
+    }
+
+    /// Where a field is recorded.
+    fn field(&mut self, known: &mut Children<'_, '_>, key: &str) -> Option<usize> {
+        if is_word(key)
+            && let Some(node) = known.next_if(|name| name.strip_prefix("f:") == Some(key))
+        {
+            return Some(node);
+        }
+        self.text.clear();
+        self.text.extend(["f:", key]);
+        known.find(escaped(&self.text, &mut self.name))
+    }
+
+    /// Where an element of a list is recorded.
+    fn element(&mut self, known: &mut Children<'_, '_>, list: &'a List, value: &Value) -> Option<usize> {
+        // Most are known by one plain name, whose escapes need not be looked for.
+        if let ([key], ListType::Map) = (&list.keys[..], list.kind)
+            && let Some(name) = value.get(&**key).and_then(Value::as_str)
+            && is_word(key)
+            && is_word(name)
+        {
+            self.text.clear();
+            self.text.extend([r#"k:{\""#, key, r#"\":\""#, name, r#"\"}"#]);
+            return known.find(&self.text);
+        }
+        self.name_element(list, value)?;
+        known.find(escaped(&self.text, &mut self.name))
     }
 
     fn name_element(&mut self, list: &'a List, value: &Value) -> Option<()> {

@@ -138,13 +138,21 @@ impl<'x, 't> Children<'x, 't> {
         Children { tree, first, end, at: first, count, has_dot, sorted: Vec::new() }
     }
 
-    pub fn find(&mut self, name: &str) -> Option<usize> {
+    /// The one behind that which was found last, if its name is the wanted one.
+    pub fn next_if(&mut self, wanted: impl FnOnce(&str) -> bool) -> Option<usize> {
         let tree = self.tree;
         if self.at < self.end && tree.name(self.at) == "." {
             self.at = tree.next(self.at);
         }
-        let found = if self.at < self.end && tree.name(self.at) == name {
-            self.at
+        let found = (self.at < self.end && wanted(tree.name(self.at))).then_some(self.at)?;
+        self.at = tree.next(found);
+        Some(found)
+    }
+
+    pub fn find(&mut self, name: &str) -> Option<usize> {
+        let tree = self.tree;
+        let found = if let Some(found) = self.next_if(|next| next == name) {
+            found
         } else if self.count <= FEW {
             // onwards, then from the front: most lists are nearly in order
             let onwards = |at: usize, end: usize| {
@@ -166,12 +174,14 @@ impl<'x, 't> Children<'x, 't> {
     }
 }
 
+/// Whether a text is surely written as it is, however often it is quoted.
+pub(super) fn is_word(text: &str) -> bool {
+    text.bytes().all(|byte| matches!(byte, b'-'..=b':' | b'A'..=b'Z' | b'a'..=b'z' | b'_'))
+}
+
 /// The name of an element as it stands in a text, from its plain form; `room` is for what has to be written anew.
 pub(super) fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
-    if plain
-        .bytes()
-        .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b':' | b'-'..=b'/' | b'_'))
-    {
+    if is_word(plain) {
         return plain;
     }
     room.clear();

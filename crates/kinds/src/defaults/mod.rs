@@ -9,7 +9,7 @@ mod core;
 mod groups;
 mod image;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use apimachinery::schema::{Schema, Shape, TypeId};
@@ -18,15 +18,18 @@ use tree::{Map, Text, Value};
 /// Fills in what is missing in one object of a type.
 type Rule = fn(&mut Map);
 
+/// The types in or below which anything is to do.
 #[derive(Default)]
-struct Plan {
-    rules: BTreeMap<TypeId, Rule>,
-    /// Defaults that the schema gives: type → (field, whether it is a pointer, value).
-    fields: BTreeMap<TypeId, Vec<(String, bool, Value)>>,
-    /// Types in or below which anything is to do.
-    reaches: BTreeSet<TypeId>,
-    /// Of each type the fields that lead to such types.
-    ways: BTreeMap<TypeId, Vec<(Text, TypeId)>>,
+struct Plan(BTreeMap<TypeId, Work>);
+
+/// What is to do in an object of one type.
+#[derive(Default)]
+struct Work {
+    rule: Option<Rule>,
+    /// Defaults that the schema gives: (field, whether it is a pointer, value).
+    fields: Vec<(String, bool, Value)>,
+    /// The fields that lead to more work.
+    ways: Vec<(Text, TypeId)>,
 }
 
 static PLAN: LazyLock<Plan> = LazyLock::new(|| Plan::new(api::schema()));
@@ -38,7 +41,7 @@ impl Plan {
             let id =
                 schema.find(&format!("io.k8s.api.{name}")).or_else(|| schema.find(&format!("io.k8s.{name}")));
             if let Some(id) = id {
-                plan.rules.insert(id, *rule);
+                plan.0.entry(id).or_default().rule = Some(*rule);
             }
         }
         for (id, ty) in schema.types() {
@@ -53,52 +56,50 @@ impl Plan {
             });
             let given: Vec<_> = given.collect();
             if !given.is_empty() {
-                plan.fields.insert(id, given);
+                plan.0.entry(id).or_default().fields = given;
             }
         }
-        plan.reaches.extend(plan.rules.keys().chain(plan.fields.keys()));
         loop {
-            let before = plan.reaches.len();
+            let before = plan.0.len();
             for (id, ty) in schema.types() {
-                let inner = ty.fields.iter().filter_map(|field| inner(&field.shape));
-                if inner.into_iter().any(|inner| plan.reaches.contains(&inner)) {
-                    plan.reaches.insert(id);
+                let ways = ty.fields.iter().filter_map(|field| {
+                    let inner = inner(&field.shape).filter(|inner| plan.0.contains_key(inner))?;
+                    Some((field.name.clone(), inner))
+                });
+                let ways: Vec<_> = ways.collect();
+                if !ways.is_empty() {
+                    plan.0.entry(id).or_default().ways = ways;
                 }
             }
-            if plan.reaches.len() == before {
-                break;
+            if plan.0.len() == before {
+                return plan;
             }
         }
-        for id in &plan.reaches {
-            let ways = schema[*id]
-                .fields
-                .iter()
-                .filter_map(|field| Some((field.name.clone(), inner(&field.shape)?)));
-            plan.ways.insert(*id, ways.filter(|(_, inner)| plan.reaches.contains(inner)).collect());
-        }
-        plan
     }
 
-    fn walk(&self, id: TypeId, map: &mut Map) {
-        if let Some(rule) = self.rules.get(&id) {
+    fn walk_type(&self, id: TypeId, value: &mut Value) {
+        if let Some(work) = self.0.get(&id) {
+            self.walk(work, value);
+        }
+    }
+
+    /// A message, or lists of it.
+    fn walk(&self, work: &Work, value: &mut Value) {
+        let map = match value {
+            Value::Array(items) => return items.update(|item| self.walk(work, item)),
+            Value::Object(map) => map,
+            _ => return,
+        };
+        if let Some(rule) = work.rule {
             rule(map);
         }
-        for (name, pointer, value) in self.fields.get(&id).into_iter().flatten() {
+        for (name, pointer, value) in &work.fields {
             if map.get(name).is_none_or(|present| !pointer && present == "") {
                 map.insert(name.clone().into(), value.clone());
             }
         }
-        for (name, inner) in self.ways.get(&id).into_iter().flatten() {
-            map.update(name, |value| self.walk_value(*inner, value));
-        }
-    }
-
-    /// A message, or lists and maps of it.
-    fn walk_value(&self, id: TypeId, value: &mut Value) {
-        match value {
-            Value::Array(items) => items.update(|item| self.walk_value(id, item)),
-            Value::Object(map) => self.walk(id, map),
-            _ => {}
+        for (name, inner) in &work.ways {
+            map.update(name, |value| self.walk_type(*inner, value));
         }
     }
 }
@@ -113,9 +114,7 @@ fn inner(shape: &Shape) -> Option<TypeId> {
 
 /// Fills in the defaults of an object of a built-in type. Idempotent.
 pub fn apply(object: TypeId, value: &mut Value) {
-    if PLAN.reaches.contains(&object) {
-        PLAN.walk_value(object, value);
-    }
+    PLAN.walk_type(object, value);
 }
 
 /// Sets a field that is absent or `null`. An empty text is absent in normal form unless it is behind a pointer,

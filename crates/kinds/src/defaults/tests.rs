@@ -212,7 +212,9 @@ fn texts(ty: apimachinery::schema::TypeId, path: &mut Vec<String>, found: &mut V
 /// Go's defaults go by nil: an empty text behind a pointer has been given, one that is no pointer has not.
 #[test]
 fn empty_texts() {
-    for (id, ty) in api::schema().types().filter(|(id, _)| super::PLAN.rules.contains_key(id)) {
+    for (id, ty) in
+        api::schema().types().filter(|(id, _)| super::PLAN.0.get(id).is_some_and(|work| work.rule.is_some()))
+    {
         let mut found = Vec::new();
         texts(id, &mut Vec::new(), &mut found);
         for (path, pointer) in found {

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use tree::map::Entry;
 use tree::{List, Map, Number, Value};
 
 use super::{Decoded, Error};
@@ -184,7 +183,10 @@ impl<'a> Any<'a> {
                 let mut object = Map::new();
                 let mut first = true;
                 while let Some(key) = lexer.key(first)? {
-                    first = false;
+                    if std::mem::take(&mut first) {
+                        // Else it grows from one, which few objects stay at.
+                        object = Map::with_capacity(2);
+                    }
                     let token = lexer.value()?;
                     let nested = matches!(token, Token::Object | Token::Array);
                     if nested {
@@ -195,15 +197,9 @@ impl<'a> Any<'a> {
                         self.path.pop();
                     }
                     let before = object.len();
-                    match object.entry(key) {
-                        Entry::Vacant(entry) => {
-                            lexer.budget.entry(before)?;
-                            entry.insert(value);
-                        }
-                        Entry::Occupied(mut entry) => {
-                            self.duplicate(entry.key());
-                            entry.insert(value);
-                        }
+                    match object.insert((&*key).into(), value) {
+                        None => lexer.budget.entry(before)?,
+                        Some(_) => self.duplicate(&key),
                     }
                 }
                 Value::Object(object)
