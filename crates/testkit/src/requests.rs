@@ -120,22 +120,23 @@ pub async fn writes(target: &Target, load: Load) -> Result<Value> {
 }
 
 /// Server-side applies of Deployments of 10 KiB: each changes one value; the same in YAML; and each changes
-/// nothing.
+/// nothing. Then of ConfigMaps with one value of that length, which shows what the bytes alone cost.
 pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     const OBJECTS: usize = 128;
     target.connect().await?.namespace("applied").await?;
-    let operation = |yaml: bool, round: usize| -> Operation {
+    // From a text with blanks: making an object for each request would take the generator longer than the server.
+    let applies = |collection: &'static str, text: String, round: usize| -> Operation {
         Arc::new(move |n| {
             let name = format!("applied-{}", n % OBJECTS);
-            let object = deployment(&name, round + n / OBJECTS);
-            let body = match yaml {
-                true => apimachinery::codec::yaml::to_string(&object),
-                false => object.to_string(),
-            };
-            let path = format!("/apis/apps/v1/namespaces/applied/deployments/{name}?fieldManager=load");
-            let content_type = "application/apply-patch+yaml";
-            Ask { content_type, ..Ask::new(Method::PATCH, path, body) }
+            let body = text.replace("NAME", &name).replace("ROUND", &format!("v{}", round + n / OBJECTS));
+            let path = format!("{collection}/{name}?fieldManager=load");
+            Ask { content_type: "application/apply-patch+yaml", ..Ask::new(Method::PATCH, path, body) }
         })
+    };
+    let object = deployment("NAME", "ROUND");
+    let operation = |yaml: bool, round: usize| {
+        let text = if yaml { apimachinery::codec::yaml::to_string(&object) } else { object.to_string() };
+        applies("/apis/apps/v1/namespaces/applied/deployments", text, round)
     };
     let rounds = (WARM_UP + load.operations) / OBJECTS + 1;
     let json = measured(target, operation(false, 0), load).await?;
@@ -146,12 +147,16 @@ pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     };
     work(target, last.clone(), 1, OBJECTS).await?;
     let unchanged = measured(target, last, load).await?;
-    let bytes = deployment("applied-0", 0).to_string().len();
-    Ok(json!({"json": json, "yaml": yaml, "unchanged": unchanged, "bytes": bytes}))
+    let bytes = deployment("applied-0", "v0").to_string().len();
+    let data = json!({"value": VALUE.repeat(bytes / VALUE.len()), "version": "ROUND"});
+    let flat = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "NAME"}, "data": data});
+    let flat = applies("/api/v1/namespaces/applied/configmaps", flat.to_string(), 0);
+    let flat = measured(target, flat, load).await?;
+    Ok(json!({"json": json, "yaml": yaml, "unchanged": unchanged, "flat": flat, "bytes": bytes}))
 }
 
 /// A Deployment of about 10 KiB in JSON, as people write them: four containers with 36 variables each.
-fn deployment(name: &str, version: usize) -> Value {
+fn deployment(name: &str, version: &str) -> Value {
     let container = |c: usize| {
         let variables: tree::List = (0..36)
             .map(|v| json!({"name": format!("VARIABLE_{v}"), "value": format!("the value of {v} in {c}")}))
@@ -176,7 +181,7 @@ fn deployment(name: &str, version: usize) -> Value {
             "replicas": 0,
             "selector": {"matchLabels": {"app": name}},
             "template": {
-                "metadata": {"labels": labels, "annotations": {"version": version.to_string()}},
+                "metadata": {"labels": labels, "annotations": {"version": version}},
                 "spec": {
                     "containers": (0..4).map(container).collect::<Vec<_>>(),
                     "volumes": [{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}],
@@ -271,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_deployment_has_ten_kibibytes() {
-        let length = deployment("applied-0", 0).to_string().len();
+        let length = deployment("applied-0", "v0").to_string().len();
         assert!((10_000..10_500).contains(&length), "{length}");
     }
 }
