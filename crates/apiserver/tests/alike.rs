@@ -204,3 +204,18 @@ async fn an_empty_completion_mode_is_none_of_the_two() {
     let message = World::new().await.post(JOBS, job).await.fault().2;
     assert!(message.contains("spec.completionMode: Unsupported value"), "{message}");
 }
+
+#[tokio::test]
+async fn old_names_of_a_pods_fields() {
+    let w = World::new().await;
+    let mut pod = template();
+    pod["metadata"]["name"] = json!("p");
+    pod["spec"]["nodeName"] = json!("n");
+    w.post(&format!("{CORE}/pods"), pod).await.ok();
+    for (selector, count) in
+        [("spec.host=n", 1), ("spec.host!=n", 0), ("status.podIPs=", 1), ("status.podIPs=a", 0)]
+    {
+        let list = w.get(&format!("{CORE}/pods?fieldSelector={selector}")).await.ok();
+        assert_eq!(list["items"].as_array().unwrap().len(), count, "{selector}");
+    }
+}

@@ -58,6 +58,8 @@ pub struct Strategy {
     /// pointer that each reads (several with `|` between them: the first that is not empty) and the value of an
     /// absent one.
     pub selectable: &'static [(&'static str, &'static str, &'static str)],
+    /// More names that selectors may use, each with the field that it means. One that is not selectable is always empty.
+    pub field_aliases: &'static [(&'static str, &'static str)],
     /// What is said of another field, with the field for `{}` or, quoted, for `{:?}`.
     pub unknown_field: &'static str,
     pub garbage_collection: GarbageCollection,
@@ -95,6 +97,7 @@ pub const GENERIC: Strategy = Strategy {
     allow_create_on_update: false,
     allow_unconditional_update: true,
     selectable: &[],
+    field_aliases: &[],
     unknown_field: "field label not supported: {}",
     garbage_collection: GarbageCollection::Background,
     deletion_warning: None,

@@ -36,8 +36,8 @@ pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>
 
 pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;
-    let wanted = ListOptions::parse(call.query, false)?;
-    strategy::check_fields(call.resource, &wanted.fields)?;
+    let mut wanted = ListOptions::parse(call.query, false)?;
+    wanted.fields = strategy::resolve_fields(call.resource, wanted.fields)?;
     let shape = list::Shape::new(call, output)?;
     let options = options(call, body).await?;
     warn_of_orphans(call, &options);

@@ -37,7 +37,7 @@ const CHUNK: usize = 128 * 1024;
 pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let output = call.output()?;
     let mut options = ListOptions::parse(call.query, false)?;
-    strategy::check_fields(call.resource, &options.fields)?;
+    options.fields = strategy::resolve_fields(call.resource, options.fields)?;
     options.select_name(&call.info.name)?;
     let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let shape = Shape::new(call, output)?;

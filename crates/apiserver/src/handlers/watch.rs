@@ -49,7 +49,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         None => negotiation::stream(&call.headers)?,
     };
     let mut options = ListOptions::parse(call.query, true)?;
-    strategy::check_fields(call.resource, &options.fields)?;
+    options.fields = strategy::resolve_fields(call.resource, options.fields)?;
     options.select_name(&call.info.name)?;
     let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let keys = storage::range(call.resource, call.namespace(), name.as_deref())?;

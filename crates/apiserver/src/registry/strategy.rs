@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use apimachinery::{field::ErrorList, schema::Resource, status::Status};
+use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
@@ -274,11 +274,20 @@ pub fn selectable_pointers(resource: &Resource) -> impl Iterator<Item = &'static
     own.chain(["/metadata/name", "/metadata/namespace"])
 }
 
-/// A field selector names only fields that the kind offers.
+/// A client's field selector, with the names that [`selectable_fields`] has.
 ///
 /// # Errors
-/// 400 in upstream's words.
-pub fn check_fields(resource: &Resource, selector: &apimachinery::fields::Selector) -> Result<(), Status> {
+/// 400 for a field that the kind does not offer.
+pub fn resolve_fields(resource: &Resource, selector: Selector) -> Result<Selector, Status> {
+    check_fields(resource, &selector)?;
+    selector.transform(|field, value| Ok((alias(resource, &field).map_or(field, str::to_owned), value)))
+}
+
+fn alias(resource: &Resource, field: &str) -> Option<&'static str> {
+    of(resource).field_aliases.iter().find(|(name, _)| *name == field).map(|(_, meant)| *meant)
+}
+
+fn check_fields(resource: &Resource, selector: &Selector) -> Result<(), Status> {
     let selectable = of(resource).selectable;
     let own = custom::of(resource).map(|custom| custom.compiled().selectable.as_slice()).unwrap_or_default();
     for term in selector.terms() {
@@ -290,6 +299,7 @@ pub fn check_fields(resource: &Resource, selector: &apimachinery::fields::Select
             }
             field => {
                 selectable.iter().any(|(name, ..)| *name == field)
+                    || alias(resource, field).is_some()
                     || own.iter().any(|(name, _)| **name == *field)
             }
         };

@@ -45,6 +45,8 @@ pub const STRATEGY: Strategy = Strategy {
         ("status.podIP", "/status/podIP", ""),
         ("status.nominatedNodeName", "/status/nominatedNodeName", ""),
     ],
+    // Upstream knows the second name, but has no value for it.
+    field_aliases: &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")],
     ..GENERIC
 };
 
