@@ -179,3 +179,10 @@ async fn no_request_without_its_event() {
         assert_eq!(answer.code, code, "{mode:?}: {}", answer.text);
     }
 }
+
+#[tokio::test]
+async fn what_is_deprecated_is_noted() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules:\n- level: Metadata\n", Mode::Batch);
+    w.get("/api/v1/endpoints").await.ok();
+    assert_eq!(next(&mut entries)["annotations"]["k8s.io/deprecated"], "true");
+}

@@ -194,3 +194,16 @@ async fn two_limits_without_fairness() {
             .contains("apiserver_dropped_requests_total{request_kind=\"mutating\"} 1\n")
     );
 }
+
+#[tokio::test]
+async fn a_beta_version_tells_when_it_goes() {
+    let mut config = config(true);
+    config.served = Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    let world = World::with(config);
+    assert_eq!(
+        world.get("/apis/resource.k8s.io/v1beta1/deviceclasses").await.headers["warning"],
+        r#"299 - "resource.k8s.io/v1beta1 DeviceClass is deprecated in v1.35+, unavailable in v1.38+""#
+    );
+    assert!(world.get("/metrics").await.text.contains(r#"removed_release="1.38",resource="deviceclasses""#));
+    assert!(!world.get("/apis/resource.k8s.io/v1/deviceclasses").await.headers.contains_key("warning"));
+}

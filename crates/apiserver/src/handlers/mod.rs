@@ -31,7 +31,10 @@ use http::{HeaderMap, Method, Request, Response, header};
 
 use crate::{
     audit, custom, negotiation,
-    registry::generic::{Scope, Warnings},
+    registry::{
+        deprecation::Deprecation,
+        generic::{Scope, Warnings},
+    },
     request::{Query, RequestInfo, UserInfo},
     response,
     server::{ApiServer, Body, Upgrade},
@@ -154,9 +157,15 @@ pub(crate) async fn resource(
     // An audit may want to have the answer.
     let unread = trail.is_none() && parts.extensions.get::<client::Unread>().is_some();
     let warnings = Warnings::default();
-    if let Some(said) = deprecation(resource) {
-        warnings.add(said);
-        server.metrics.deprecated(resource, &info.subresource);
+    if let Some(Deprecation { warning, removal }) = Deprecation::of(resource) {
+        warnings.add(warning);
+        server.metrics.deprecated(resource, &info.subresource, removal);
+        if let Some(trail) = &trail {
+            trail.annotate("k8s.io/deprecated", "true");
+            if let Some(release) = removal {
+                trail.annotate("k8s.io/removed-release", release);
+            }
+        }
     }
     let call =
         Call { server, user, info, query, headers, method, resource, subresource, warnings, trail, unread };
@@ -205,23 +214,6 @@ pub(crate) async fn resource(
         response::add_warnings(response.headers_mut(), &warnings);
     }
     response
-}
-
-/// Versions of kinds that are on their way out, and what every request for them is told.
-const DEPRECATED: [(&str, &str, &str, &str); 2] = [
-    ("", "v1", "ComponentStatus", "v1 ComponentStatus is deprecated in v1.19+"),
-    ("", "v1", "Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
-];
-
-fn deprecation(resource: &Resource) -> Option<&str> {
-    if let Some(custom) = custom::of(resource) {
-        return custom.facts().warning.as_deref();
-    }
-    let own = (&*resource.group, &*resource.version, &*resource.kind);
-    DEPRECATED
-        .iter()
-        .find(|(group, version, kind, _)| (*group, *version, *kind) == own)
-        .map(|(.., said)| *said)
 }
 
 /// The forms that a path's answers may have besides the usual ones.

@@ -263,11 +263,11 @@ impl Metrics {
         self.watch_events.get_or_create(&labels).clone()
     }
 
-    /// Something deprecated was asked for, whose removal has no date.
-    pub fn deprecated(&self, resource: &Resource, subresource: &str) {
+    /// Something deprecated was asked for.
+    pub fn deprecated(&self, resource: &Resource, subresource: &str, removal: Option<&str>) {
         let labels = vec![
             ("group", resource.group.to_string()),
-            ("removed_release", String::new()),
+            ("removed_release", removal.unwrap_or_default().to_owned()),
             ("resource", resource.plural.to_string()),
             ("subresource", subresource.to_owned()),
             ("version", resource.version.to_string()),

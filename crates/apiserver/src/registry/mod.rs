@@ -10,6 +10,7 @@ pub mod certificates;
 pub mod core;
 pub mod definition;
 pub mod deletion;
+pub(crate) mod deprecation;
 pub mod generic;
 pub mod managed_fields;
 pub mod meta;
