@@ -395,3 +395,22 @@ async fn who_scales_owns_the_replicas_wherever_they_are() {
     let owners = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:size"].is_object());
     assert_eq!(owners.map(|entry| entry["subresource"].as_str()).collect::<Vec<_>>(), [Some("scale")]);
 }
+
+#[tokio::test]
+async fn routes_go_by_the_verb() {
+    let world = world().await;
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    for (method, below, code, said) in [
+        ("HEAD", "", 200, ""),
+        ("HEAD", "/a", 200, ""),
+        ("HEAD", "/b", 404, ""),
+        ("GET", "/a/other", 404, "widgets.example.com"),
+        ("DELETE", "/a/status", 405, "delete is not supported"),
+        ("PUT", "", 400, "name must be provided"),
+        ("POST", "/b", 405, ""),
+    ] {
+        let answer = world.send(method, &format!("{WIDGETS}{below}"), &[], Vec::new()).await;
+        assert!(answer.code == code && answer.text.contains(said), "{method} {below}: {}", answer.text);
+    }
+    assert_eq!(world.delete("/apis/example.com/v1/widgets").await.text, "404 page not found\n");
+}

@@ -94,13 +94,6 @@ impl Catalog {
         all
     }
 
-    /// Whether a group has anything to show.
-    pub fn has_group(&self, group: &str) -> bool {
-        self.catch_up();
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known.iter().any(|((g, _), (definition, _))| **g == *group && definition.established)
-    }
-
     /// A number that changes whenever the definitions do.
     pub fn generation(&self) -> u64 {
         self.catch_up();

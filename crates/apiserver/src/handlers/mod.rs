@@ -12,6 +12,7 @@ pub mod options;
 mod patch;
 mod proxied;
 mod respond;
+mod route;
 mod source;
 mod subresource;
 mod table;
@@ -22,7 +23,7 @@ mod watch;
 use std::sync::Arc;
 
 use apimachinery::{
-    schema::{Resource, ResourceRef, Subresource},
+    schema::{ResourceRef, Subresource},
     status::Status,
 };
 use client::streaming::websocket;
@@ -113,42 +114,17 @@ pub(crate) async fn resource(
     let found = found.filter(|r| server.served.has(r)).map(ResourceRef::from);
     let custom = || server.catalog.find(&info.api_group, &info.api_version, &info.resource);
     let Some(resource) = found.or_else(custom) else {
-        // Under a served group somebody looked for a route, under no group nobody did.
+        // Only built-in groups have routes to look for.
         let group = &info.api_group;
-        let known = group.is_empty()
-            || server.served.iter().any(|r| *r.group == **group)
-            || server.catalog.has_group(group);
+        let known = group.is_empty() || server.served.iter().any(|r| *r.group == **group);
         return if known { Err(response::no_route()) } else { Ok(response::not_found()) };
     };
     let resource = &resource;
-    let subresource = match &*info.subresource {
-        "" => None,
-        name => match resource.subresource(name) {
-            Some(found) => Some(found),
-            None => return Err(response::no_route()),
-        },
+    let subresource = match custom::of(resource) {
+        None => route::built_in(resource, info, &request)?,
+        Some(_) if route::is_in_scope(resource, info) => route::custom(resource, info)?,
+        Some(_) => return Ok(response::not_found()),
     };
-    if !path_exists(resource, info) {
-        return Err(response::no_route());
-    }
-    let verbs = subresource.map_or(&resource.verbs, |s| &s.verbs);
-    // What is proxied may be asked with any of these; OPTIONS is no verb of ours.
-    let proxied = &*info.subresource == "proxy" && *request.method() == http::Method::OPTIONS;
-    let named = info.parts.len() > 1;
-    let everywhere = resource.namespaced && info.namespace.is_empty();
-    let misplaced = match &*info.verb {
-        "create" => named && subresource.is_none() || everywhere,
-        "update" | "patch" => !named,
-        "deletecollection" => everywhere,
-        // Routes are there for GET, and HEAD is another method to them.
-        _ => *request.method() == Method::HEAD && info.subresource != "proxy",
-    };
-    if !proxied && (misplaced || !verbs.iter().any(|verb| *verb == info.verb)) {
-        return Err(response::wrong_method());
-    }
-    if info.subresource != "proxy" && custom::of(resource).is_none() {
-        negotiation::route(request.headers(), streams(info))?;
-    }
     let (mut parts, body) = request.into_parts();
     let connects = matches!(&*info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy");
     let headers = if connects { parts.headers.clone() } else { std::mem::take(&mut parts.headers) };
@@ -214,32 +190,4 @@ pub(crate) async fn resource(
         response::add_warnings(response.headers_mut(), &warnings);
     }
     response
-}
-
-/// The forms that a path's answers may have besides the usual ones.
-fn streams(info: &RequestInfo) -> negotiation::Route {
-    match (&*info.verb, &*info.subresource) {
-        (_, "exec" | "attach" | "portforward" | "proxy") => negotiation::Route::Anything,
-        (_, "log") => negotiation::Route::Text,
-        ("list" | "watch", _) => negotiation::Route::List,
-        _ => negotiation::Route::Object,
-    }
-}
-
-/// Upstream registers these paths and no others.
-fn path_exists(resource: &Resource, info: &RequestInfo) -> bool {
-    let proxies = matches!(&*info.subresource, "proxy");
-    if info.parts.len() > 3 && !proxies {
-        return false;
-    }
-    // `/api/v1/namespaces/x` names the object x, not a namespace for it.
-    let itself = resource.plural == "namespaces"
-        && resource.group.is_empty()
-        && info.parts.get(1).is_some_and(|name| *name == info.namespace);
-    let in_namespace = !info.namespace.is_empty() && !itself;
-    match (resource.namespaced, in_namespace) {
-        (true, false) => info.parts.len() == 1 && resource.has_verb("list"),
-        (false, true) => false,
-        _ => true,
-    }
 }
