@@ -219,3 +219,28 @@ async fn old_names_of_a_pods_fields() {
         assert_eq!(list["items"].as_array().unwrap().len(), count, "{selector}");
     }
 }
+
+#[tokio::test]
+async fn the_metadata_of_a_scale_count() {
+    let w = World::new().await;
+    let sets = "/apis/apps/v1/namespaces/default/replicasets";
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
+    w.post(sets, json!({"metadata": {"name": "s"}, "spec": spec})).await.ok();
+    for (metadata, code) in [
+        (json!({"uid": "other"}), 409),
+        (json!({"labels": {"a b": ""}}), 422),
+        (json!({"labels": {"a": ""}}), 200),
+    ] {
+        let answer = w.patch("merge", &format!("{sets}/s/scale"), json!({"metadata": metadata})).await;
+        assert_eq!(answer.code, code, "{}", answer.text);
+    }
+}
+
+#[tokio::test]
+async fn a_namespace_with_another_uid_stays() {
+    let w = World::new().await;
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
+    let options = json!({"preconditions": {"uid": "other"}}).to_string().into_bytes();
+    let (code, _, said) = w.send("DELETE", "/api/v1/namespaces/n", &[], options).await.fault();
+    assert!(code == 409 && said.contains(r#"namespaces "n": Precondition failed: UID"#), "{said}");
+}

@@ -45,13 +45,12 @@ impl Scope<'_> {
         for _ in 0..RACES {
             let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
             let old = self.decode(&kv).await?;
-            meta::preconditions(
-                &old,
-                &self.resource.group,
-                &self.resource.kind,
-                options.uid.as_deref(),
-                options.resource_version.as_deref(),
-            )?;
+            let (uid, version) = (options.uid.as_deref(), options.resource_version.as_deref());
+            let group = &self.resource.group;
+            match hooks.deletion {
+                Some(_) => meta::early_preconditions(&old, group, &self.resource.plural, uid, version)?,
+                None => meta::preconditions(&old, group, &self.resource.kind, uid, version)?,
+            }
             if asks {
                 self.check_deletion(&old, (&options).into()).await?;
             }

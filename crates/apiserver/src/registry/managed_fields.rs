@@ -198,6 +198,12 @@ impl Scope<'_> {
     /// The workload with the replicas of a Scale, whose owners are `owners`.
     fn scaled(&self, workload: &Value, wanted: &Value, owners: Option<&Value>) -> Result<Value, Status> {
         let known = |version: &str| is_served(self.resource, version);
+        // The uid of a whole Scale is held against the store's later, in other words.
+        if self.verb == "patch" {
+            let uid = Some(meta::text(wanted, "uid")).filter(|uid| !uid.is_empty());
+            let plural = format!("{}/scale", self.resource.plural);
+            meta::early_preconditions(workload, &self.resource.group, &plural, uid, None)?;
+        }
         let mut workload = scale::apply(self.resource, wanted, workload)?;
         let before = workload["metadata"].get("managedFields");
         let api_version = self.resource.api_version();

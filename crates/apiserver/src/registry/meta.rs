@@ -346,6 +346,29 @@ pub fn preconditions(
     Ok(())
 }
 
+/// As [`preconditions`], in the words of those resources that upstream lets look before its generic store does.
+///
+/// # Errors
+/// 409.
+pub fn early_preconditions(
+    object: &Value,
+    group: &str,
+    plural: &str,
+    uid: Option<&str>,
+    version: Option<&str>,
+) -> Result<(), Status> {
+    for (what, key, wanted) in [("UID", "uid", uid), ("ResourceVersion", "resourceVersion", version)] {
+        let found = text(object, key);
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != found) {
+            let why = format!(
+                "Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {found}"
+            );
+            return Err(Status::conflict(group, plural, name(object), why));
+        }
+    }
+    Ok(())
+}
+
 /// The object equals what is stored, but for its version and the times of managed fields: nothing to write.
 pub fn same_but_version(object: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (object.as_object(), old.as_object()) else { return false };

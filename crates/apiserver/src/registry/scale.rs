@@ -1,7 +1,12 @@
 //! The `scale` subresource: replicas of a workload as an `autoscaling/v1` Scale. All kinds that have it keep
 //! their replicas and selector in the same places.
 
-use apimachinery::{labels, schema::Resource, status::Status};
+use apimachinery::{
+    field::{Error, ErrorList, Path},
+    labels,
+    schema::Resource,
+    status::Status,
+};
 use tree::{Value, json};
 
 use super::meta;
@@ -87,17 +92,23 @@ fn build(object: &Value, wanted: i64, there: i64, selector: &str) -> Value {
 /// The workload with the replicas of a Scale.
 ///
 /// # Errors
-/// 422 for a negative number, 409 when the Scale is of another version.
+/// 422 for a negative number or bad metadata.
 pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value, Status> {
-    use apimachinery::field::{Error, Path};
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     if let Some(path) = missing(resource, object).filter(|_| replicas == UNSAID) {
         return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
     }
+    let mut errors = ErrorList::new();
+    if custom::of(resource).is_none() {
+        let (metadata, path) = (&scale["metadata"], Path::new("metadata"));
+        kinds::object_meta::validate(metadata, true, kinds::strategy::subdomain, &path, &mut errors);
+    }
     if replicas < 0 {
         let path = Path::new("spec");
-        let error = Error::invalid(&path.child("replicas"), replicas, "must be greater than or equal to 0");
-        return Err(Status::invalid("autoscaling", "Scale", meta::name(scale), &[error]));
+        errors.push(Error::invalid(&path.child("replicas"), replicas, "must be greater than or equal to 0"));
+    }
+    if !errors.is_empty() {
+        return Err(Status::invalid("autoscaling", "Scale", meta::name(scale), &errors));
     }
     let mut object = object.clone();
     match custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
