@@ -48,5 +48,6 @@ pub mod server;
 pub mod storage;
 mod streaming;
 pub mod webhook;
+mod zpages;
 
 pub use handlers::options;

@@ -200,7 +200,7 @@ pub fn media_type(raw: &str) -> String {
     raw.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-fn accept_header(headers: &HeaderMap) -> Cow<'_, str> {
+pub(crate) fn accept_header(headers: &HeaderMap) -> Cow<'_, str> {
     let mut values = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
     let first = Cow::Borrowed(values.next().unwrap_or_default());
     values.fold(first, |all, next| all + "," + next)
@@ -230,6 +230,11 @@ fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<
     {
         return Some((Format::Protobuf, Transform::None, false));
     }
+    ranked(accept).filter_map(clause_output).find(|(format, form, _)| fits(*format, *form))
+}
+
+/// The clauses of an `Accept` header, the best first.
+pub(crate) fn ranked(accept: &str) -> impl Iterator<Item = &str> {
     let mut clauses: Vec<(f32, &str)> = accept
         .split(',')
         .map(str::trim)
@@ -243,17 +248,14 @@ fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<
         _ => 0,
     };
     clauses.sort_by(|(qa, a), (qb, b)| qb.total_cmp(qa).then(rank(a).cmp(&rank(b))));
-    clauses
-        .into_iter()
-        .filter_map(|(_, clause)| clause_output(clause))
-        .find(|(format, form, _)| fits(*format, *form))
+    clauses.into_iter().map(|(_, clause)| clause)
 }
 
 fn quality(clause: &str) -> f32 {
     parameters(clause).find(|(k, _)| k == "q").and_then(|(_, v)| v.parse().ok()).unwrap_or(1.0)
 }
 
-fn parameters(clause: &str) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn parameters(clause: &str) -> impl Iterator<Item = (String, String)> {
     clause.split(';').skip(1).filter_map(|p| {
         let (key, value) = p.split_once('=')?;
         Some((key.trim().to_ascii_lowercase(), value.trim().trim_matches('"').to_owned()))

@@ -207,3 +207,28 @@ async fn a_beta_version_tells_when_it_goes() {
     assert!(world.get("/metrics").await.text.contains(r#"removed_release="1.38",resource="deviceclasses""#));
     assert!(!world.get("/apis/resource.k8s.io/v1/deviceclasses").await.headers.contains_key("warning"));
 }
+
+#[tokio::test]
+async fn status_and_flags() {
+    let mut with_flags = config(true);
+    with_flags.flags.insert("secure-port".into(), "6443".into());
+    let world = World::with(with_flags);
+    world.advance(3725);
+    let ask =
+        async |path: &str, accept: &str| world.send("GET", path, &[("accept", accept)], Vec::new()).await;
+    assert!(world.get("/statusz").await.text.contains("\nUp: 1 hr 02 min 05 sec\n"));
+    assert!(ask("/flagz", "application/json, */*").await.text.ends_with("\nsecure-port=6443\n"));
+    assert_eq!(ask("/flagz", "application/json").await.code, 406);
+    let status = ask("/statusz", "application/json;v=v1beta1;g=config.k8s.io;as=Statusz").await.ok();
+    assert_eq!(
+        (&status["apiVersion"], &status["uptimeSeconds"]),
+        (&json!("config.k8s.io/v1beta1"), &json!(3725))
+    );
+    let flags = ask("/flagz", "application/json;v=v1alpha1;g=config.k8s.io;as=Flagz").await;
+    assert_eq!(flags.ok()["flags"], json!({"secure-port": "6443"}));
+    assert!(flags.headers.contains_key("warning"));
+
+    let mut without = config(true);
+    without.gates = Gates::parse("ComponentFlagz=false").unwrap();
+    assert_eq!(World::with(without).get("/flagz").await.code, 404);
+}

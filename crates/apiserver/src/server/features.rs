@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 const TABLE: &str = include_str!("features.txt");
 
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
-/// resource, or by which rules objects are judged (`kinds::strategy::Strategy::gated`).
-const CHANGEABLE: [&str; 6] = [
+/// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`).
+const CHANGEABLE: [&str; 8] = [
     "ClusterTrustBundle",
+    "ComponentFlagz",
+    "ComponentStatusz",
     "GenericWorkload",
     "HPAScaleToZero",
     "MaxUnavailableStatefulSet",

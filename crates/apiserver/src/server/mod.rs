@@ -14,7 +14,7 @@ mod upgrade;
 mod upkeep;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex, PoisonError, Weak,
@@ -128,6 +128,8 @@ pub struct Config {
     pub whole: bool,
     /// `--audit-policy-file` and where events go.
     pub auditor: Option<Arc<audit::Auditor>>,
+    /// The command line by name, for `/flagz`.
+    pub flags: BTreeMap<String, String>,
 }
 
 impl Config {
@@ -165,6 +167,7 @@ impl Config {
             egress: Egress::default(),
             whole: false,
             auditor: None,
+            flags: BTreeMap::new(),
         }
     }
 }
@@ -173,6 +176,7 @@ impl Config {
 pub struct ApiServer {
     pub storage: Storage,
     pub clock: Arc<dyn Clock>,
+    pub(crate) started: jiff::Timestamp,
     pub entropy: Arc<dyn Entropy>,
     pub authenticator: authentication::Authenticator,
     pub authorizer: Arc<authorization::Authorizer>,
@@ -226,6 +230,7 @@ pub struct Settings {
     pub compaction: Duration,
     pub egress: Egress,
     pub whole: bool,
+    pub flags: BTreeMap<String, String>,
 }
 
 impl ApiServer {
@@ -248,6 +253,7 @@ impl ApiServer {
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::custom::Catalog::new(storage.store(), shutdown.clone()),
             storage,
+            started: clock.now(),
             clock,
             audit_ids: audit::ids::AuditIds::new(&*entropy),
             auditor: config.auditor,
@@ -287,6 +293,7 @@ impl ApiServer {
                 compaction: config.compaction,
                 egress: config.egress,
                 whole: config.whole,
+                flags: config.flags,
             },
         });
         let own = Arc::downgrade(&server);

@@ -14,7 +14,7 @@ use crate::{
     negotiation, openapi,
     registry::generic::Scope,
     request::{Query, RequestInfo, UserInfo},
-    response, storage,
+    response, storage, zpages,
 };
 
 impl ApiServer {
@@ -174,6 +174,7 @@ impl ApiServer {
             .or_else(|| metrics::handle(self, info, query, &request))
             .or_else(|| discovery::handle(self, info, query, &request))
             .or_else(|| openapi::handle(self, info, query, &request))
+            .or_else(|| zpages::handle(self, info, query, request.headers()))
             .or_else(|| flow::handle(self, info));
         match special {
             Some(answer) => Ok(answer),

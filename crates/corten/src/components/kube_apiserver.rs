@@ -12,6 +12,7 @@ use apiserver::connection::egress;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
 
+use super::given::Given;
 use super::kube_apiserver_access::{self, AccessFlags};
 use super::kube_apiserver_admission::AdmissionFlags;
 use super::kube_apiserver_audit::AuditFlags;
@@ -27,6 +28,9 @@ use crate::wiring::{World, api_server, store};
 
 #[derive(Args)]
 pub struct Flags {
+    // First, since each field takes its value out of what was matched.
+    #[command(flatten)]
+    given: Given,
     #[command(flatten)]
     common: Common,
     /// The directory of the built-in store
@@ -317,6 +321,7 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     config.gates = gates;
+    config.flags = flags.given.by_name::<Flags>();
     config.admission = flags.admission.chain()?;
     config.aggregator = apiserver::aggregator::Config {
         identity: shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _),
