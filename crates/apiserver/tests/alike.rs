@@ -244,3 +244,36 @@ async fn a_namespace_with_another_uid_stays() {
     let (code, _, said) = w.send("DELETE", "/api/v1/namespaces/n", &[], options).await.fault();
     assert!(code == 409 && said.contains(r#"namespaces "n": Precondition failed: UID"#), "{said}");
 }
+
+#[tokio::test]
+async fn a_node_does_not_lead_to_the_servers_own_machine() {
+    let w = World::new().await;
+    for (name, address) in [("a", "127.0.0.1"), ("b", "::1"), ("c", "::ffff:127.0.0.1")] {
+        let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
+        w.post("/api/v1/nodes", json!({"metadata": {"name": name}, "status": status})).await.ok();
+        assert_eq!(w.get(&format!("/api/v1/nodes/{name}:1/proxy/")).await.fault().2, "address not allowed");
+    }
+}
+
+#[tokio::test]
+async fn a_service_does_not_lead_into_another_namespace() {
+    let w = World::new().await;
+    let (mut pod, ip) = (template(), "192.0.2.1");
+    pod["metadata"]["name"] = json!("p");
+    w.post(&format!("{CORE}/pods"), pod).await.ok();
+    w.patch(
+        "merge",
+        &format!("{CORE}/pods/p/status"),
+        json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}}),
+    )
+    .await
+    .ok();
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
+    let address = json!({"ip": ip, "targetRef": {"kind": "Pod", "namespace": "default", "name": "p"}});
+    let subset = json!({"addresses": [address], "ports": [{"port": 80}]});
+    w.post("/api/v1/namespaces/n/endpoints", json!({"metadata": {"name": "s"}, "subsets": [subset]}))
+        .await
+        .ok();
+    // With an endpoint this would be a redirect.
+    assert_eq!(w.get("/api/v1/namespaces/n/services/s/proxy").await.code, 503);
+}

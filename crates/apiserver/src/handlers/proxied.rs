@@ -30,7 +30,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let kind = call.resource.kind.to_lowercase();
     let target = Target::parse(id)
         .ok_or_else(|| Status::bad_request(format!("invalid {kind} request {}", quote(id))))?;
-    let (backend, address) = backend(call, &target)?;
+    let (backend, address) = backend(call, &target).await?;
 
     // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
     let segments = if call.resource.namespaced { 7 } else { 5 };
@@ -65,7 +65,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     mend(answer, rewrite::Page { prefix, backend: &backend, host: &host }).await
 }
 
-fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), Status> {
+async fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), Status> {
     let storage = &call.server.storage;
     let stored = |plural: &str, namespace: &str, name: &str| {
         let resource = api::resource("", "v1", plural);
@@ -75,6 +75,7 @@ fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), S
     let address = match &*call.resource.plural {
         "nodes" => {
             let (host, port) = kubelet_of(call, target.name)?;
+            check_host(&host, port).await?;
             if target.port.is_empty() || target.port == port.to_string() {
                 return Ok((kubelets(call)?.clone(), Address { tls: true, host, port }));
             }
@@ -91,7 +92,8 @@ fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), S
             let pod_has = |namespace: &str, name: &str, ip: &str| {
                 let pod = stored("pods", namespace, name).unwrap_or_default();
                 let addresses = pod["status"]["podIPs"].as_array().cloned().unwrap_or_default();
-                addresses.iter().any(|address| address["ip"] == ip)
+                // Else the right to write Endpoints in one namespace would lead to the pods of all.
+                namespace == call.namespace() && addresses.iter().any(|address| address["ip"] == ip)
             };
             let id = &call.info.name;
             target.service(id, &service, &endpoints, usize::from_le_bytes(random), pod_has)?
@@ -99,6 +101,16 @@ fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), S
         _ => target.pod(&stored("pods", call.namespace(), target.name)?)?,
     };
     Ok((Backend::proxy(call.server.settings.egress.cluster.clone(), address.tls)?, address))
+}
+
+/// A node says itself where it is, and must not lead to what only this machine can reach.
+async fn check_host(host: &str, port: u16) -> Result<(), Status> {
+    let found = tokio::net::lookup_host((host, port)).await;
+    let mut found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
+    match found.all(|address| target::is_unicast(&address.ip().to_string())) {
+        true => Ok(()),
+        false => Err(Status::bad_request("address not allowed")),
+    }
 }
 
 fn redirect(location: &str) -> Result<Response<Body>, Status> {

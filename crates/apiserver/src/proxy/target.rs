@@ -121,8 +121,8 @@ impl<'a> Target<'a> {
 }
 
 /// Go's `IsGlobalUnicast`: no loopback, link-local, multicast, broadcast or unspecified address.
-fn is_unicast(text: &str) -> bool {
-    match text.parse() {
+pub(crate) fn is_unicast(text: &str) -> bool {
+    match text.parse().map(|ip: IpAddr| ip.to_canonical()) {
         Ok(IpAddr::V4(ip)) => {
             !(ip.is_loopback()
                 || ip.is_link_local()
