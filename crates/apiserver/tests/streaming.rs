@@ -64,6 +64,9 @@ async fn answer(mut request: Request<Incoming>, got: mpsc::Sender<Got>) -> Respo
     if line.contains("none") {
         *answer.status_mut() = StatusCode::NOT_FOUND;
         *answer.body_mut() = Full::from("container not found (\"none\")\n");
+    } else if line.contains("previous") {
+        *answer.status_mut() = StatusCode::BAD_REQUEST;
+        *answer.body_mut() = Full::from("it has not run before");
     } else if line.contains("containerLogs") {
         *answer.body_mut() = Full::from("one\ntwo\n");
     } else if let Some(upgrade) = headers.get(header::UPGRADE) {
@@ -408,7 +411,7 @@ async fn logs_in_messages() {
         let path = "/api/v1/namespaces/default/pods/p/log?container=c";
         let mut client = connected(s.websocket(path, protocol).await, protocol).await;
         let got = s.kubelet.recv().await.unwrap();
-        assert_eq!(got.line, "GET /containerLogs/default/p/c?stream=All");
+        assert_eq!(got.line, "GET /containerLogs/default/p/c");
         assert!(!got.headers.contains_key(header::UPGRADE));
         let mut all = Vec::new();
         while let Some(Ok(message)) = client.next().await {
@@ -466,4 +469,11 @@ async fn watches_in_messages() {
     assert!(matches!(json.next().await, Some(Ok(Message::Close(_))) | None));
     s.world.server.stop();
     assert!(matches!(packed.next().await, Some(Ok(Message::Close(_)))));
+}
+
+#[tokio::test]
+async fn the_kubelet_says_why_there_is_no_log() {
+    let s = Streams::new().await;
+    let answer = s.world.get("/api/v1/namespaces/default/pods/p/log?container=c&previous=true").await;
+    assert_eq!(answer.fault(), (400, "BadRequest".into(), "it has not run before".into()));
 }

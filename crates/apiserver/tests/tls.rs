@@ -99,7 +99,7 @@ async fn kubelet(authority: &Authority) -> SocketAddr {
                             .unwrap()
                     };
                     let response = match path.as_str() {
-                        "/containerLogs/default/p/c?stream=All" => text(200, "one line\n"),
+                        "/containerLogs/default/p/c" => text(200, "one line\n"),
                         "/exec/default/p/c?input=1&output=1&command=sh" => {
                             let upgrade = hyper::upgrade::on(&mut request);
                             tokio::spawn(async move {

@@ -163,8 +163,10 @@ async fn log_failure(call: &Call<'_>, answer: Response<Body>) -> Status {
     let text = response::read(answer.into_body(), 50 * 1024).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let about = (&*call.resource.group, "pods/log", &*call.info.name);
-    if code == 500 {
-        return Status::internal(text.trim());
+    match code {
+        // Why a container has no log yet, which is what the user wants to know.
+        400 => Status::bad_request(text.trim()),
+        500 => Status::internal(text.trim()),
+        _ => Status::generic_server_response(code, call.method.as_str(), about, text.trim(), 0, false),
     }
-    Status::generic_server_response(code, call.method.as_str(), about, text.trim(), 0, false)
 }

@@ -33,7 +33,6 @@ pub fn of_pod(pod: &Value, subresource: &str, query: &Query) -> Result<Option<St
             for key in ["sinceSeconds", "sinceTime", "tailLines", "limitBytes"] {
                 pairs.extend(query.get(key).filter(|v| !v.is_empty()).map(|v| (key, v)));
             }
-            pairs.push(("stream", query.get("stream").filter(|v| !v.is_empty()).unwrap_or("All")));
             "containerLogs"
         }
         "portforward" => {
@@ -148,12 +147,12 @@ mod tests {
         };
         let one = pod(&["c"], "node");
         let table = [
-            (&one, "log", "", Ok(Some("/containerLogs/n/p/c?stream=All"))),
+            (&one, "log", "", Ok(Some("/containerLogs/n/p/c"))),
             (
                 &one,
                 "log",
                 "follow=true&tailLines=5&previous=false",
-                Ok(Some("/containerLogs/n/p/c?follow=true&tailLines=5&stream=All")),
+                Ok(Some("/containerLogs/n/p/c?follow=true&tailLines=5")),
             ),
             (
                 &one,

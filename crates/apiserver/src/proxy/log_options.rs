@@ -5,8 +5,6 @@ use apimachinery::{status::Status, time};
 
 use crate::request::Query;
 
-const STREAMS: [&str; 3] = ["All", "Stderr", "Stdout"];
-
 /// # Errors
 /// 400 for what is no number or no time, 422 for what may not be, in upstream's words (`ValidatePodLogOptions`).
 pub fn check(pod: &str, query: &Query) -> Result<(), Status> {
@@ -50,13 +48,9 @@ pub fn check(pod: &str, query: &Query) -> Result<(), Status> {
         }
         _ => {}
     }
-    let stream = given("stream").unwrap_or("All");
-    if !STREAMS.contains(&stream) {
-        errors.push(Error::not_supported(&Path::new("stream"), stream, STREAMS));
-    }
-    if stream != "All" && lines.is_some() {
-        let why = "`tailLines` and specific `stream` are mutually exclusive for now";
-        errors.push(Error::forbidden(&Path::new(""), why));
+    // Telling the streams apart is alpha (PodLogsQuerySplitStreams).
+    if query.get("stream").is_some() {
+        errors.push(Error::forbidden(&Path::new("stream"), "may not be specified"));
     }
     match errors.is_empty() {
         true => Ok(()),
@@ -72,10 +66,7 @@ mod tests {
     fn options() {
         for (query, expect) in [
             ("", None),
-            (
-                "tailLines=0&limitBytes=1&sinceSeconds=1&stream=Stdout&follow=true",
-                Some((422, "mutually exclusive for now")),
-            ),
+            ("tailLines=0&limitBytes=1&sinceSeconds=1&follow=true", None),
             ("tailLines=0&limitBytes=1&sinceTime=2026-01-02T03:04:05Z", None),
             ("tailLines=-1", Some((422, "tailLines: Invalid value: -1: must be greater than or equal to 0"))),
             ("limitBytes=0", Some((422, "limitBytes: Invalid value: 0: must be greater than 0"))),
@@ -87,7 +78,7 @@ mod tests {
                     "PodLogOptions \"p\" is invalid: []: Forbidden: at most one of `sinceTime` or `sinceSeconds`",
                 )),
             ),
-            ("stream=stdout", Some((422, "stream: Unsupported value: \"stdout\": supported values:"))),
+            ("stream=Stdout", Some((422, "stream: Forbidden: may not be specified"))),
             ("tailLines=x", Some((400, "strconv.ParseInt: parsing \"x\": invalid syntax"))),
             ("sinceTime=yesterday", Some((400, "parsing time \"yesterday\""))),
         ] {
