@@ -8,6 +8,7 @@ mod apply;
 mod audit;
 mod bad_input;
 mod bootstrap;
+mod client_certificates;
 mod component_status;
 mod conversion;
 mod crud;

@@ -16,7 +16,8 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{CREDENTIAL_ID, UserInfo, authenticated};
+use super::{CREDENTIAL_ID, UserInfo, authenticated, x509_v1};
+use crate::server::tls::provider;
 
 /// Why a CA bundle cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +37,7 @@ const KNOWN_ENTRIES: usize = 1024;
 /// CA knows none.
 struct Trust {
     pem: String,
+    authorities: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
     known: RwLock<HashMap<Arc<[Vec<u8>]>, Known>>,
 }
@@ -78,10 +80,13 @@ impl Verifier {
         let intermediates: Vec<_> =
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
-        trust
-            .verifier
-            .verify_client_cert(&CertificateDer::from(leaf.as_slice()), &intermediates, time)
-            .map_err(|e| format!("verifying a client certificate: {e}"))?;
+        let verified = match x509_v1::Certificate::read(leaf) {
+            Some(old) => old.verify(&trust.authorities, &provider().signature_verification_algorithms, now),
+            None => {
+                trust.verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time).map(drop)
+            }
+        };
+        verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
         let (_, cert) =
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
         let Some(user) = user(&cert, leaf) else { return Ok(None) };
@@ -97,18 +102,23 @@ impl Verifier {
 }
 
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
-    let mut roots = RootCertStore::empty();
+    let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
     for certificate in CertificateDer::pem_slice_iter(ca_pem) {
         let certificate = certificate.map_err(|e| Error(e.to_string()))?;
+        authorities.push(certificate.clone());
         roots.add(certificate).map_err(|e| Error(e.to_string()))?;
     }
     if roots.is_empty() {
         return Err(Error("no certificate in it".into()));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
     let verifier = verifier.build().map_err(|e| Error(e.to_string()))?;
-    Ok(Trust { pem: String::from_utf8_lossy(ca_pem).into_owned(), verifier, known: RwLock::default() })
+    Ok(Trust {
+        pem: String::from_utf8_lossy(ca_pem).into_owned(),
+        authorities,
+        verifier,
+        known: RwLock::default(),
+    })
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.

@@ -14,6 +14,8 @@ use rustls::{
     },
 };
 
+use crate::authentication::x509_v1;
+
 /// A server configuration for [`super::serve`]. `certificates` is asked at every handshake, so that
 /// rotation needs no restart.
 ///
@@ -146,7 +148,10 @@ impl ClientCertVerifier for AnyClientCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        match x509_v1::Certificate::read(certificate) {
+            Some(old) => old.verify_tls12(message, signature, &self.algorithms),
+            None => verify_tls12_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn verify_tls13_signature(
@@ -155,7 +160,10 @@ impl ClientCertVerifier for AnyClientCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        match x509_v1::Certificate::read(certificate) {
+            Some(old) => old.verify_tls13(message, signature, &self.algorithms),
+            None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

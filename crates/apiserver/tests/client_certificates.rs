@@ -1,0 +1,64 @@
+//! Client certificates as people make them.
+
+use std::sync::Arc;
+
+use apiserver::{authentication::x509::Verifier, server::tls};
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
+    version::{TLS12, TLS13},
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::tls::Authority;
+
+const AUTHORITY: &[u8] = include_bytes!("../src/authentication/testdata/v1-authority.pem");
+/// From `openssl x509 -req`, for a year from 2026-12-25.
+const CLIENT: &[u8] = include_bytes!("../src/authentication/testdata/v1-client.pem");
+const KEY: &[u8] = include_bytes!("../src/authentication/testdata/ec-sec1.pem");
+
+/// Name and uid.
+fn who(authority: &[u8], certificate: &[u8], year: u32) -> Option<(String, String)> {
+    let now = format!("{year}-06-01T00:00:00Z").parse().unwrap();
+    let user =
+        Verifier::new(authority).unwrap().authenticate(&vec![certificate.to_vec()].into(), now).ok()??;
+    Some((user.name.clone(), user.uid.clone()))
+}
+
+#[test]
+fn version_1_is_checked_like_any() {
+    let mut der = CertificateDer::from_pem_slice(CLIENT).unwrap().to_vec();
+    assert_eq!(who(AUTHORITY, &der, 2027).unwrap().0, "jane");
+    assert_eq!((who(AUTHORITY, &der, 2026), who(AUTHORITY, &der, 2028)), (None, None));
+    assert_eq!(who(Authority::new().pem().as_bytes(), &der, 2027), None);
+    let name = der.windows(4).position(|bytes| bytes == b"jane").unwrap();
+    der[name] = b'k';
+    assert_eq!(who(AUTHORITY, &der, 2027), None);
+}
+
+fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Arc<SingleCertAndKey> {
+    let key = tls::provider().key_provider.load_private_key(key).unwrap();
+    Arc::new(CertifiedKey::new(chain, key).into())
+}
+
+#[tokio::test]
+async fn version_1_needs_its_key_in_a_handshake() {
+    let (chain, other) = Authority::new().certificate();
+    let acceptor = TlsAcceptor::from(tls::server_config(shown(chain, other.clone_key())).unwrap());
+    for version in [&TLS12, &TLS13] {
+        for (key, good) in [(PrivateKeyDer::from_pem_slice(KEY).unwrap(), true), (other.clone_key(), false)] {
+            let config = ClientConfig::builder_with_provider(tls::provider())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .dangerous()
+                .with_custom_certificate_verifier(tls::any_server())
+                .with_client_cert_resolver(shown(vec![CertificateDer::from_pem_slice(CLIENT).unwrap()], key));
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect =
+                TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
+            let (accepted, _) = tokio::join!(acceptor.accept(far), connect);
+            assert_eq!(accepted.is_ok(), good, "{version:?}");
+        }
+    }
+}
