@@ -62,3 +62,16 @@ async fn version_1_needs_its_key_in_a_handshake() {
         }
     }
 }
+
+#[test]
+fn a_subject_may_have_a_uid() {
+    let authority = Authority::new();
+    for (uid, expect) in [("7", Some(("jane".into(), "7".into()))), ("", None)] {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "jane");
+        params.distinguished_name.push(rcgen::DnType::from_oid(&[1, 3, 6, 1, 4, 1, 57683, 2]), uid);
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+        let certificate = params.signed_by(&rcgen::KeyPair::generate().unwrap(), &authority.issuer).unwrap();
+        assert_eq!(who(authority.pem().as_bytes(), certificate.der(), 2027), expect);
+    }
+}

@@ -25,7 +25,7 @@ use tree::{Value, json};
 use crate::{access, world::World};
 
 pub struct Authority {
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    pub issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Authority {

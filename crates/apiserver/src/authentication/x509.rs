@@ -89,7 +89,7 @@ impl Verifier {
         verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
         let (_, cert) =
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
-        let Some(user) = user(&cert, leaf) else { return Ok(None) };
+        let Some(user) = user(&cert, leaf, uid(&cert)?) else { return Ok(None) };
         let not_after = Timestamp::from_second(cert.validity().not_after.timestamp()).unwrap_or(now);
         let until = not_after.min(now + KNOWN_FOR);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
@@ -122,15 +122,29 @@ fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.
-fn user(cert: &X509Certificate<'_>, der: &[u8]) -> Option<Arc<UserInfo>> {
+fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInfo>> {
     let subject = cert.subject();
     let name = subject.iter_common_name().last()?.as_str().ok()?;
     if name.is_empty() {
         return None;
     }
     let mut user = UserInfo::new(name, &[]);
+    user.uid = uid.into();
     user.groups.extend(subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned));
     let fingerprint: String = Sha256::digest(der).iter().map(|b| format!("{b:02x}")).collect();
     user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={fingerprint}")]);
     Some(authenticated(user))
+}
+
+/// The user's uid, for which Kubernetes has an attribute of its own in the subject; empty without it.
+fn uid<'a>(cert: &'a X509Certificate<'_>) -> Result<&'a str, String> {
+    let mut all = cert
+        .subject()
+        .iter_attributes()
+        .filter(|one| one.attr_type().to_id_string() == "1.3.6.1.4.1.57683.2");
+    match (all.next().map(|one| one.as_str()), all.next()) {
+        (None, _) => Ok(""),
+        (Some(Ok(uid)), None) if !uid.is_empty() => Ok(uid),
+        _ => Err("a client certificate may have one uid, a text that is not empty".into()),
+    }
 }
