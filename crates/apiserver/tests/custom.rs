@@ -414,3 +414,22 @@ async fn routes_go_by_the_verb() {
     }
     assert_eq!(world.delete("/apis/example.com/v1/widgets").await.text, "404 page not found\n");
 }
+
+#[tokio::test]
+async fn what_is_published_is_there() {
+    let world = world().await;
+    let either = json!([{"op": "add", "path": "/spec/versions/1/schema/openAPIV3Schema/properties/either",
+        "value": {"x-kubernetes-int-or-string": true}}]);
+    world.patch("json", &format!("{DEFINITIONS}/widgets.example.com"), either).await.ok();
+    assert!(world.get("/openapi/v3").await.ok()["paths"]["apis/example.com"].is_null());
+    let document = world.get("/openapi/v3/apis/example.com/v1").await.ok();
+    assert_eq!(document["paths"].as_object().unwrap().len(), 5);
+    let schema = &document["components"]["schemas"]["com.example.v1.Widget"];
+    assert_eq!(schema["properties"]["either"]["anyOf"], json!([{"type": "integer"}, {"type": "string"}]));
+
+    let accept = ("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+    let all = world.send("GET", "/apis", &[accept], Vec::new()).await.ok();
+    let group =
+        all["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == "example.com");
+    assert_eq!(group.unwrap()["versions"][0]["resources"][0]["responseKind"]["group"], "example.com");
+}

@@ -82,10 +82,13 @@ fn strings(list: &[Name]) -> Value {
     list.iter().map(|s| Value::from(&**s)).collect()
 }
 
-/// The parent's group and version are left out, also of subresources.
+/// Of built-in kinds the parent's group and version are left out, also of subresources.
 fn kind(r: &Resource, group: &str, version: &str, kind: &str) -> Value {
-    let (group, version) =
-        if (group, version) == (&*r.group, &*r.version) { ("", "") } else { (group, version) };
+    let (group, version) = if (group, version) == (&*r.group, &*r.version) && custom::of(r).is_none() {
+        ("", "")
+    } else {
+        (group, version)
+    };
     json!({"group": group, "version": version, "kind": kind})
 }
 

@@ -98,10 +98,13 @@ fn with_metadata(schema: &mut Value) {
     properties.insert("metadata".into(), metadata);
 }
 
-/// Resources inside are resources, too.
+/// Says what the extensions mean, for readers that know none: resources inside are resources, too.
 fn embed(schema: &mut Value) {
     for inner in below(schema) {
         embed(inner);
+        if inner["x-kubernetes-int-or-string"] == true && inner["anyOf"].is_null() {
+            inner["anyOf"] = json!([{"type": "integer"}, {"type": "string"}]);
+        }
         if inner["x-kubernetes-embedded-resource"] == true {
             with_metadata(inner);
             let required = &mut inner["required"];

@@ -92,6 +92,7 @@ impl Documents {
             hash.update(include_str!("schemas.rs"));
             hash.update(include_str!("enums.txt"));
             for source in [
+                include_str!("custom.rs"),
                 include_str!("operations.rs"),
                 include_str!("others.rs"),
                 include_str!("parameters.rs"),
@@ -124,8 +125,6 @@ impl Documents {
         let mut all: Vec<String> = self.served.iter().map(path_of).chain(others).collect();
         let mut custom: BTreeMap<String, Vec<Arc<Resource>>> = BTreeMap::new();
         for resource in added {
-            let of_group = format!("apis/{}", resource.group);
-            custom.entry(of_group).or_default();
             custom.entry(path_of(resource)).or_default().push(resource.clone());
         }
         all.extend(custom.keys().cloned());

@@ -18,7 +18,7 @@ pub fn all<'a>(resources: &'a [&'a Resource]) -> impl Iterator<Item = (String, V
     let mut last = None;
     resources.iter().flat_map(move |r| {
         let version = (&*r.group, &*r.version);
-        let begins = last.replace(version) != Some(version);
+        let begins = last.replace(version) != Some(version) && custom::of(r).is_none();
         begins.then(|| of_version(r)).into_iter().chain(of(r))
     })
 }
@@ -116,7 +116,7 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
     for sub in &r.subresources {
         out.subresource(&format!("{base}{collection}/{{name}}/{}", sub.name), sub, scoped);
     }
-    if watches {
+    if watches && custom::of(r).is_none() {
         let get = |operation: Value| Map::from_iter([("get".to_owned(), operation)]);
         let many = about(format!("{scoped}{}List", r.kind));
         let place = In { namespaced: r.namespaced, ..In::default() };
