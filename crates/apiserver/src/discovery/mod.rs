@@ -180,7 +180,7 @@ enum Form {
     Aggregated(Format),
 }
 
-/// The first form in `Accept` that we have.
+/// The aggregated form if `Accept` has it, in whatever place.
 fn wanted(headers: &HeaderMap) -> Form {
     let accept = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
     for clause in accept.flat_map(|v| v.split(',')) {
@@ -200,10 +200,8 @@ fn wanted(headers: &HeaderMap) -> Form {
                 _ => {}
             }
         }
-        match (kind, group, version) {
-            ("", ..) => return Form::Legacy,
-            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") => return Form::Aggregated(format),
-            _ => {}
+        if (kind, group, version) == ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") {
+            return Form::Aggregated(format);
         }
     }
     Form::Legacy

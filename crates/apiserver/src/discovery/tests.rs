@@ -102,6 +102,10 @@ fn negotiated_form() {
     let table = [
         ("", Form::Legacy),
         ("*/*", Form::Legacy),
+        (
+            "*/*,application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+            Form::Aggregated(Format::Json),
+        ),
         ("application/json", Form::Legacy),
         (
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json",
