@@ -277,3 +277,17 @@ async fn a_service_does_not_lead_into_another_namespace() {
     // With an endpoint this would be a redirect.
     assert_eq!(w.get("/api/v1/namespaces/n/services/s/proxy").await.code, 503);
 }
+
+#[tokio::test]
+async fn rules_are_complete_though_a_role_is_missing() {
+    let w = World::new().await;
+    let binding = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "lost"},
+        "subjects": [{"kind": "User", "name": "admin"}]});
+    w.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding).await.ok();
+    let review = json!({"spec": {"namespace": "default"}});
+    let review = w.post("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", review).await.ok();
+    assert!(
+        review["status"]["incomplete"] == false && review["status"]["evaluationError"].is_string(),
+        "{review}"
+    );
+}

@@ -274,6 +274,15 @@ impl Authorizer {
         (rules, error)
     }
 
+    /// Whether the user may have rights that no rule tells. A binding to a role that is missing gives none.
+    pub fn has_untold_rights(&self, user: &UserInfo) -> bool {
+        self.asked.load().iter().any(|asked| match asked {
+            Asked::Webhook(_) => true,
+            Asked::Mode(Mode::Node) => node::identity(user).is_some(),
+            _ => false,
+        })
+    }
+
     /// Decides, and says why. About a microsecond: no allocation unless the answer is no. Where a webhook must be asked,
     /// the thread waits for it: [`Authorizer::ask`] does not.
     pub fn decide(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {

@@ -157,11 +157,12 @@ fn rules(scope: &Scope<'_>, mut object: Value) -> Value {
             urls.push(json!({"verbs": value["verbs"], "nonResourceURLs": value["nonResourceURLs"]}));
         }
     }
-    let mut status =
-        json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": error.is_some()});
+    let incomplete = scope.server.authorizer.has_untold_rights(scope.user);
+    let mut status = json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": incomplete});
     if let Some(error) = error {
         status["evaluationError"] = error.into();
     }
+    object["metadata"] = json!({});
     object["spec"] = json!({});
     object["status"] = status;
     object
