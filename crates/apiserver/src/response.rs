@@ -84,6 +84,13 @@ pub fn status(status: &Status, output: Output) -> Response<Body> {
     response
 }
 
+/// The authorizer's no. It quotes what was asked for, which a browser must not take for a page.
+pub fn refusal(why: &Status, output: Output) -> Response<Body> {
+    let mut response = status(why, output);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
 /// Upstream's answer to a path that nothing serves.
 pub fn not_found() -> Response<Body> {
     text(404, "404 page not found")

@@ -365,3 +365,11 @@ async fn kubelets_stay_on_their_node() {
     call(http::Method::GET, "/api/v1/pods?fieldSelector=spec.nodeName%3Done", None).await.unwrap();
     assert_eq!(call(http::Method::GET, "/api/v1/pods", None).await.unwrap_err().code, 403);
 }
+
+#[tokio::test]
+async fn headers_of_refusals_and_streams() {
+    let world = cluster(true).await;
+    let refused = get(&world, "/api/v1/namespaces/default/pods/p/log", "jane-token").await;
+    assert_eq!(refused.headers["x-content-type-options"], "nosniff");
+    assert!(!refused.headers.contains_key("x-kubernetes-pf-flowschema-uid"));
+}

@@ -111,7 +111,10 @@ impl ApiServer {
         output: negotiation::Output,
         patience: Option<Duration>,
     ) -> Result<Response<Body>, Status> {
-        let user = self.act_as(sender?, info, &request)?;
+        let user = match self.act_as(sender?, info, &request) {
+            Ok(user) => user,
+            Err(status) => return Ok(response::refusal(&status, output)),
+        };
         let admitted = match self.flow.admit(self.storage.store(), &user, info, query).await {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(flow::refused(&admitted)),
@@ -156,7 +159,9 @@ impl ApiServer {
             let path = field::quote(request.uri().path());
             return Ok(response::text(500, &format!("Internal Server Error: {path}: {why}")));
         }
-        self.check(user, &attributes, &decision)?;
+        if let Err(status) = self.check(user, &attributes, &decision) {
+            return Ok(response::refusal(&status, negotiation::for_error(request.headers(), query)));
+        }
         let store = self.storage.store();
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {

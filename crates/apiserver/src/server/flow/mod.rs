@@ -123,6 +123,10 @@ impl FlowControl {
         if !self.fair {
             return self.count(user, info).map_err(|refusal| (Admitted::default(), refusal));
         }
+        // A watch is like a list until it has begun; then it is nobody's work.
+        if info.is_long_running() && info.verb != "watch" {
+            return Ok(Admitted::default());
+        }
         self.catch_up(store);
         let rules = self.rules.load();
         let class = rules.classify(user, &Attributes::from(info));
@@ -131,10 +135,6 @@ impl FlowControl {
             priority_level_uid: class.level.uid.clone(),
             ..Admitted::default()
         };
-        // A watch is like a list until it has begun; then it is nobody's work.
-        if info.is_long_running() && info.verb != "watch" {
-            return Ok(admitted);
-        }
         let width = if class.level.limited.is_some() { self.sizes.estimate(store, info, query) } else { 1 };
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
