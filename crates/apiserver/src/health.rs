@@ -41,18 +41,22 @@ fn shutdown(server: &ApiServer) -> Result<(), String> {
 const FIRST: [(&str, Check); 3] = [("ping", good), ("log", good), ("etcd", good)];
 const READY: [(&str, Check); 3] =
     [("etcd-readiness", good), ("informer-sync", informers), ("shutdown", shutdown)];
+const REGISTERED: &str = "autoregister-completion";
 const HOOK: &str = "poststarthook/";
 
 /// The checks of `healthz`, `livez` or `readyz`, in upstream's order.
 fn names(root: &str) -> Vec<String> {
     let ready = |from: usize, to: usize| READY[from..to].iter().filter(|_| root == "readyz");
     let first = FIRST.iter().chain(ready(0, 2)).map(|(name, _)| name.to_string());
-    let hooks = HOOKS.iter().map(|name| format!("{HOOK}{name}"));
+    let hooks = HOOKS.iter().map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
     first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
 }
 
 fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) -> Result<(), String> {
-    let result = match name.strip_prefix(HOOK) {
+    // The step that registers the built-in groups ends only when all of them are.
+    let hook =
+        if name == REGISTERED { Some("kube-apiserver-autoregistration") } else { name.strip_prefix(HOOK) };
+    let result = match hook {
         None if matches!(name, "etcd" | "etcd-readiness") => etcd.clone(),
         Some(hook) if server.hook_is_finished(hook) => Ok(()),
         Some(_) => Err("not finished".into()),

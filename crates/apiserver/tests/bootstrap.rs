@@ -134,6 +134,7 @@ async fn ready_only_when_all_is_there() {
     let alive = world.get("/livez?verbose").await.text;
     assert!(!alive.contains("shutdown") && alive.ends_with("livez check passed\n"), "{alive}");
     assert_eq!(world.get("/readyz/etcd").await.text, "ok");
+    assert_eq!(world.get("/readyz/autoregister-completion").await.text, "ok");
     assert_eq!(world.get("/readyz/none").await.code, 404);
     // The end is announced before it comes.
     world.server.begin_shutdown();
