@@ -69,7 +69,8 @@ pub(super) fn parse(text: &'static str) -> Result<(Schema, Vec<(Gvk, TypeId)>), 
             order.push(name);
         } else if let Some(rest) = line.strip_prefix("string ") {
             let (name, values) = rest.split_once(' ').unwrap_or((rest, ""));
-            let values = values.split(',').filter(|v| !v.is_empty()).map(Name::new_static).collect();
+            // Among others the empty text is a value, too.
+            let values = values.split(',').filter(|_| !values.is_empty()).map(Name::new_static).collect();
             let id = reader.schema.add_named(Named { name: Name::new_static(name), values });
             reader.named.insert(name, id.ok_or_else(|| bad(line))?);
         } else {

@@ -262,9 +262,9 @@ impl About<'_> {
             self.subresource,
             self.resource.kind
         );
-        let verb = format!("connect{}", capital(method));
-        let kind = Kind { verb: &verb, action: "connect", about, codes: &["200"], parameters: &[] };
-        self.operation(&kind, &["*/*"], Some(&json!({"type": "string"})))
+        let kind = Kind { verb: "connect", action: "connect", about, codes: &["200"], parameters: &[] };
+        let by_method = About { id: format!("{}{}", capital(method), self.id), body: None, ..*self };
+        by_method.operation(&kind, &["*/*"], Some(&json!({"type": "string"})))
     }
 }
 

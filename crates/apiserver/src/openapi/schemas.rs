@@ -212,6 +212,7 @@ fn property(field: &Field, description: Option<&str>) -> Value {
         let list: Value = values.iter().map(|v| Value::from(*v)).collect();
         match &field.shape {
             Shape::List(_) => out["items"]["enum"] = list,
+            Shape::Map(_) => out["additionalProperties"]["enum"] = list,
             _ => out["enum"] = list,
         }
     }

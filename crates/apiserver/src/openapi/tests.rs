@@ -96,3 +96,16 @@ fn few_documents_are_kept() {
     drop(kept);
     assert!(documents.get("apis/none/v1", &[], true).unwrap().is_none());
 }
+
+#[test]
+fn what_validators_and_generators_go_by() {
+    let document = document("api/v1");
+    let exec = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}/exec"];
+    assert_eq!(exec["get"]["operationId"], "connectCoreV1GetNamespacedPodExec");
+    let schemas = &document["components"]["schemas"];
+    // The value that the server itself fills in.
+    assert_eq!(schemas["io.k8s.api.core.v1.HostPathVolumeSource"]["properties"]["type"]["enum"][0], "");
+    let map =
+        &schemas["io.k8s.api.core.v1.PersistentVolumeClaimStatus"]["properties"]["allocatedResourceStatuses"];
+    assert!(map["enum"].is_null() && map["additionalProperties"]["enum"].is_array());
+}

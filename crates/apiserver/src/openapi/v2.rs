@@ -187,6 +187,8 @@ pub fn older(schema: Value) -> Value {
                 let name = to.rsplit('/').next().unwrap_or_default();
                 out.insert("$ref".into(), format!("#/definitions/{name}").into());
             }
+            // Clients that are generated from v2 would send them as if they were meant.
+            ("default", _) => {}
             ("oneOf", _) => drop(out.insert("type".into(), "string".into())),
             ("properties", Value::Object(all)) => {
                 let all: Map = all.into_iter().map(|(k, v)| (k, older(v))).collect();
@@ -323,7 +325,7 @@ mod tests {
         let table = [
             (
                 json!({"allOf": [{"$ref": "#/components/schemas/a.B"}], "default": {}, "description": "d"}),
-                json!({"$ref": "#/definitions/a.B", "default": {}, "description": "d"}),
+                json!({"$ref": "#/definitions/a.B", "description": "d"}),
             ),
             (json!({"oneOf": [{"type": "string"}, {"type": "number"}]}), json!({"type": "string"})),
             (
@@ -353,6 +355,8 @@ mod tests {
         assert_eq!(document["swagger"], "2.0");
         let pod = &document["definitions"]["io.k8s.api.core.v1.Pod"];
         assert_eq!(pod["properties"]["spec"]["$ref"], "#/definitions/io.k8s.api.core.v1.PodSpec");
+        let patch = &document["paths"]["/api/v1/nodes/{name}"]["patch"];
+        assert_eq!(patch["consumes"][0], "application/json-patch+json");
         assert!(!document.to_string().contains("#/components/"));
         assert!(!make(&Served::default(), &[], &Specification::default(), true, true).unwrap().is_empty());
     }

@@ -32,7 +32,13 @@ fn parameters(v3: Value) -> Value {
 }
 
 fn media_types(content: &Value) -> Value {
-    content.as_object().into_iter().flatten().map(|(name, _)| Value::from(name.as_str())).collect()
+    let mut all: Vec<&str> =
+        content.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    // In upstream's order: generated clients take the first.
+    all.sort_by_key(|name| {
+        (*name != "text/plain", name.contains("stream"), name.contains("protobuf"), name.contains("apply"))
+    });
+    all.into_iter().map(Value::from).collect()
 }
 
 /// The schema of a body: the same in all its media types.
