@@ -109,8 +109,17 @@ async fn begin(
         }),
         kubelet_address_types: Vec::new(),
     };
+    // For `/flagz`: what a cluster's settings decide, as a server by itself would have been told it.
+    let flags = [
+        ("advertise-address", settings.advertise_address.to_string()),
+        ("anonymous-auth", options.anonymous.to_string()),
+        ("secure-port", settings.secure_port.to_string()),
+        ("service-account-issuer", format!("[{}]", options.issuers.join(","))),
+        ("service-cluster-ip-range", options.service_cidrs.clone()),
+    ];
     let server = api_server::build_with(options, opened.store.clone(), &world, |config| {
         config.whole = true;
+        config.flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         config.admission = Chain::new(&[], &[], Configuration::default());
         // To the endpoints: cluster IPs need not lead anywhere from where this runs.
         config.aggregator.to_endpoints = true;
