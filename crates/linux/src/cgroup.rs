@@ -96,7 +96,10 @@ const DEFAULT_PERIOD_US: u64 = 100_000;
 impl Cgroups {
     /// Finds the hierarchies in this process's mount table. An error when none is mounted.
     pub fn discover() -> Result<Self> {
-        Self::from_mounts(&mount::list_mounts()?).ok_or_else(|| {
+        let mut mounts = mount::list_mounts()?;
+        // The table also has what a later mount covers.
+        mounts.retain(|m| m.fs_type.starts_with("cgroup") && m.target.join("cgroup.procs").exists());
+        Self::from_mounts(&mounts).ok_or_else(|| {
             Error::new(
                 "looking for control groups",
                 io::Error::new(io::ErrorKind::NotFound, "no cgroup or cgroup2 file system is mounted"),
