@@ -418,8 +418,12 @@ async fn routes_go_by_the_verb() {
 #[tokio::test]
 async fn what_is_published_is_there() {
     let world = world().await;
-    let either = json!([{"op": "add", "path": "/spec/versions/1/schema/openAPIV3Schema/properties/either",
-        "value": {"x-kubernetes-int-or-string": true}}]);
+    // Versions with the same selectable fields must have the same schema, upstream too.
+    let add = |version: u8| {
+        json!({"op": "add", "path": format!("/spec/versions/{version}/schema/openAPIV3Schema/properties/either"),
+            "value": {"x-kubernetes-int-or-string": true}})
+    };
+    let either = json!([add(0), add(1)]);
     world.patch("json", &format!("{DEFINITIONS}/widgets.example.com"), either).await.ok();
     assert!(world.get("/openapi/v3").await.ok()["paths"]["apis/example.com"].is_null());
     let document = world.get("/openapi/v3/apis/example.com/v1").await.ok();
