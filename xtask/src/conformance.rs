@@ -150,7 +150,8 @@ fn render(
         names.iter().filter(|name| outcomes.get(**name).is_some_and(|ran| ran.passed == passed)).count()
     };
     let mut text =
-        "# Conformance\n\nWhat upstream's unmodified `e2e.test` v1.36 said of Corten. Made by `cargo \
+        "# Conformance\n\nWhat upstream's `e2e.test` said of Corten, built without a change from the v1.36.2 of a \
+                    distribution (OpenShift's, which has patched some tests). Made by `cargo \
                     xtask conformance REPORT.xml...` from its JUnit reports; a test that did not run has not \
                     passed. The column \"own tests\" names tests of this repository that show the same \
                     behaviour (`docs/own-tests.tsv`).\n\n| SIG | tests | passed | failed | not run |\n| --- | --- | --- | --- | --- |\n"
