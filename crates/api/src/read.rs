@@ -1,8 +1,8 @@
 //! Reading objects from JSON, in one place.
 
 use crate::{
-    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
-    coordination, core, discovery, dynamic_resources, networking, policy, rbac, storage,
+    admissionregistration, apiserverinternal, apps, authentication, authorization, autoscaling, batch,
+    certificates, coordination, core, discovery, dynamic_resources, networking, policy, rbac, storage,
 };
 
 /// What reads from JSON.
@@ -57,6 +57,7 @@ read! {
     core::v1::Service,
     core::v1::ServiceAccount,
     admissionregistration::v1::ValidatingAdmissionPolicy,
+    apiserverinternal::v1alpha1::StorageVersion,
     apps::v1::ControllerRevision,
     apps::v1::DaemonSet,
     apps::v1::Deployment,

@@ -64,6 +64,8 @@ pub struct Config {
     pub concurrency: Concurrency,
     /// The feature MaxUnavailableStatefulSet.
     pub max_unavailable_stateful_set: bool,
+    /// The feature StorageVersionAPI: API servers say in which versions they write.
+    pub storage_version_api: bool,
     /// Where CronJobs that name no time zone read the clock.
     pub time_zone: TimeZone,
     /// What the autoscaler needs to know.
@@ -99,6 +101,7 @@ impl Default for Config {
             resource_quota_sync_period: Duration::from_secs(300),
             concurrency: Concurrency::default(),
             max_unavailable_stateful_set: false,
+            storage_version_api: false,
             time_zone: TimeZone::UTC,
             autoscaler: AutoscalerConfig::default(),
             endpoints: EndpointsConfig::default(),

@@ -6,8 +6,8 @@
 //! folder per controller, under upstream's names. `owners`, `pods`, `pod_control` and `history` are what
 //! several share.
 //!
-//! What is not here: the cloud provider's controllers, those whose features are off, and controllers that later issues
-//! bring (`names()` lists what is built).
+//! What is not here: the cloud provider's controllers, and most of those whose features are off (`names()` lists what is
+//! built).
 
 mod bootstrap;
 mod certificates;
@@ -50,6 +50,7 @@ mod slices;
 mod slow_start;
 mod start;
 mod statefulset;
+mod storageversiongc;
 mod subsets;
 mod tainteviction;
 mod ttl;

@@ -5,8 +5,8 @@ use crate::{
     ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
     devicetainteviction, disruption, endpoint, endpointslice, endpointslicemirroring, garbagecollector, job,
     namespace, nodeipam, nodelifecycle, podautoscaler, podgc, replicaset, resourceclaim, resourcequota,
-    rootcacertpublisher, serviceaccount, servicecidrs, statefulset, tainteviction, ttl, ttlafterfinished,
-    validatingadmissionpolicystatus, volume,
+    rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc, tainteviction, ttl,
+    ttlafterfinished, validatingadmissionpolicystatus, volume,
 };
 
 /// A controller: upstream's name, upstream's older name, its service account in kube-system, and how it begins.
@@ -230,6 +230,12 @@ const ALL: &[Entry] = &[
         start: rootcacertpublisher::start,
     },
     Entry {
+        name: "storageversion-garbage-collector-controller",
+        alias: "storage-version-gc",
+        account: "storage-version-garbage-collector",
+        start: storageversiongc::start,
+    },
+    Entry {
         name: "resourceclaim-controller",
         alias: "resource-claim-controller",
         account: "resource-claim-controller",
@@ -281,7 +287,6 @@ const GATED: &[(&str, &str)] = &[
     ("resourcepoolstatusrequest-controller", "resourcepoolstatusrequest-controller"),
     ("service-lb-controller", "service"),
     ("storage-version-migrator-controller", "svm"),
-    ("storageversion-garbage-collector-controller", "storage-version-gc"),
 ];
 const TRUST: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
 

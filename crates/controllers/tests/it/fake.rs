@@ -40,6 +40,7 @@ const KINDS: &[(&str, &str, &str, &str, bool)] = &[
     ("autoscaling", "v2", "horizontalpodautoscalers", "HorizontalPodAutoscaler", true),
     ("coordination.k8s.io", "v1", "leases", "Lease", true),
     ("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", true),
+    ("internal.apiserver.k8s.io", "v1alpha1", "storageversions", "StorageVersion", false),
     ("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true),
     ("storage.k8s.io", "v1", "storageclasses", "StorageClass", false),
     ("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false),

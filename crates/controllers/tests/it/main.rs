@@ -9,6 +9,7 @@ mod policies;
 mod quotas;
 mod roles;
 mod scaling;
+mod storage_versions;
 mod tokens;
 mod volumes;
 mod workloads;

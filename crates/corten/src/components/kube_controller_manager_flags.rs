@@ -14,6 +14,7 @@ use super::duration;
 const SCALE_TO_ZERO: &str = "HPAScaleToZero";
 const TOLERANCE: &str = "HPAConfigurableTolerance";
 const MAX_UNAVAILABLE: &str = "MaxUnavailableStatefulSet";
+const STORAGE_VERSIONS: &str = "StorageVersionAPI";
 
 #[derive(Args, Clone, Debug)]
 pub struct Features {
@@ -102,7 +103,7 @@ impl Controllers {
     pub fn apply(&self, config: Config) -> Result<Config> {
         let Controllers { features, autoscaler, endpoints, nodes } = self;
         let text = features.feature_gates.join(",");
-        let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE];
+        let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
         let gates = Gates::parse_among(&text, &changeable).context("--feature-gates")?;
         let workers = [
             (
@@ -145,6 +146,7 @@ impl Controllers {
                 mirroring_max_endpoints_per_subset: endpoints.mirroring_max_endpoints_per_subset,
             },
             max_unavailable_stateful_set: gates.enabled(MAX_UNAVAILABLE),
+            storage_version_api: gates.enabled(STORAGE_VERSIONS),
             node_startup_grace_period: nodes.node_startup_grace_period,
             secondary_node_eviction_rate: nodes.secondary_node_eviction_rate,
             large_cluster_size_threshold: nodes.large_cluster_size_threshold,
@@ -185,6 +187,7 @@ mod tests {
         assert!(zero("Nonsense=true").is_err());
         let several = config(&["--feature-gates", "MaxUnavailableStatefulSet=true"]).unwrap();
         assert!(several.max_unavailable_stateful_set);
+        assert!(config(&["--feature-gates", "StorageVersionAPI=true"]).unwrap().storage_version_api);
         assert!(config(&["--max-endpoints-per-slice=0"]).is_err());
     }
 }

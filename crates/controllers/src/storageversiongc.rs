@@ -1,0 +1,194 @@
+//! Takes API servers that are gone out of the StorageVersions, where each says in which version it writes a resource
+//! (KEP-2339). A server is there as long as it has a Lease in kube-system (KEP-1965).
+
+use std::sync::Arc;
+
+use api::apiserverinternal::v1alpha1::{
+    ServerStorageVersion, StorageVersion, StorageVersionCondition, StorageVersionStatus,
+};
+use api::coordination::v1::Lease;
+use api::meta::v1::{DeleteOptions, Preconditions, Time};
+use client::{Event, Key, Store, WorkQueue, key_of};
+
+use crate::Result;
+use crate::context::{Context, namespace};
+use crate::error::Doing;
+
+const SYSTEM: &str = "kube-system";
+const AGREED: &str = "AllEncodingVersionsEqual";
+
+pub(crate) fn start(context: &Context) {
+    if !context.config.storage_version_api {
+        return;
+    }
+    let (versions, leases) = (context.informers.get::<StorageVersion>(), context.informers.get::<Lease>());
+    let controller = Arc::new(Controller {
+        context: context.clone(),
+        versions: versions.store().clone(),
+        leases: leases.store().clone(),
+        queue: WorkQueue::new(),
+    });
+    let this = controller.clone();
+    versions.add_handler(move |event| this.queue.add(key_of(&**event.object())));
+    let this = controller.clone();
+    leases.add_handler(move |event| {
+        if matches!(event, Event::Deleted(lease) if is_of_a_server(lease)) {
+            this.versions.keys().into_iter().for_each(|key| this.queue.add(key));
+        }
+    });
+    let queue = controller.queue.clone();
+    context.work("storage_version_garbage_collector_storageversions", &queue, 1, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync(key).await }
+    });
+}
+
+struct Controller {
+    context: Context,
+    versions: Store<StorageVersion>,
+    leases: Store<Lease>,
+    queue: WorkQueue<Key>,
+}
+
+impl Controller {
+    async fn sync(&self, key: Key) -> Result<()> {
+        let Some(version) = self.versions.get_key(&key) else { return Ok(()) };
+        let mut gone = Vec::new();
+        for server in servers(&version) {
+            if !self.is_there(&server.api_server_id).await? {
+                gone.push(&*server.api_server_id);
+            }
+        }
+        let client = &self.context.client;
+        let answer = match plan(&version, &gone, self.context.now()) {
+            Plan::Nothing => return Ok(()),
+            Plan::Write(status) => {
+                let wanted = StorageVersion { status: Some(status), ..StorageVersion::clone(&version) };
+                client.update_status(&wanted).await.map(drop)
+            }
+            Plan::Delete => {
+                // A server that has just started may have put itself in.
+                let resource_version = version.metadata.resource_version.clone();
+                let preconditions = Some(Preconditions { uid: None, resource_version });
+                let options = DeleteOptions { preconditions, ..DeleteOptions::default() };
+                client.delete::<StorageVersion>("", &key.name, &options).await
+            }
+        };
+        match answer {
+            Err(error) if error.is_not_found() => Ok(()),
+            answer => answer.doing(|| format!("taking servers that are gone out of StorageVersion {key}")),
+        }
+    }
+
+    /// Only the API server can say no: the informer may not have heard of a new server yet.
+    async fn is_there(&self, id: &str) -> Result<bool> {
+        if self.leases.get(SYSTEM, id).is_some_and(|lease| is_of_a_server(&lease)) {
+            return Ok(true);
+        }
+        match self.context.client.get::<Lease>(SYSTEM, id).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            answer => answer.map(|lease| is_of_a_server(&lease)).doing(|| format!("looking for Lease {id}")),
+        }
+    }
+}
+
+fn is_of_a_server(lease: &Lease) -> bool {
+    let labels = lease.metadata.labels.as_ref();
+    let component = labels.and_then(|labels| labels.get("apiserver.kubernetes.io/identity"));
+    namespace(lease) == SYSTEM && component.is_some_and(|component| component == "kube-apiserver")
+}
+
+fn servers(version: &StorageVersion) -> &[ServerStorageVersion] {
+    version.status.as_ref().and_then(|status| status.storage_versions.as_deref()).unwrap_or_default()
+}
+
+#[derive(Debug, PartialEq)]
+enum Plan {
+    Nothing,
+    Write(StorageVersionStatus),
+    /// No server is left.
+    Delete,
+}
+
+/// What becomes of a StorageVersion without the servers that are `gone`.
+fn plan(version: &StorageVersion, gone: &[&str], now: Time) -> Plan {
+    let stays = |server: &&ServerStorageVersion| !gone.contains(&&*server.api_server_id);
+    let left: Vec<_> = servers(version).iter().filter(stays).cloned().collect();
+    if left.len() == servers(version).len() {
+        return Plan::Nothing;
+    }
+    let Some(first) = left.first().map(|server| &server.encoding_version) else { return Plan::Delete };
+    let common = left.iter().all(|server| server.encoding_version == *first).then(|| first.clone());
+    let (status, reason, message) = match common {
+        Some(_) => ("True", "CommonEncodingVersionSet", "Common encoding version set"),
+        None => ("False", "CommonEncodingVersionUnset", "Common encoding version unset"),
+    };
+    let before = version.status.clone().unwrap_or_default();
+    let mut conditions = before.conditions.unwrap_or_default();
+    let at = conditions.iter().position(|condition| condition.type_ == AGREED);
+    // Agreeing on another version is a transition, too.
+    let same = at.filter(|at| conditions[*at].status == status && before.common_encoding_version == common);
+    let condition = StorageVersionCondition {
+        type_: AGREED.into(),
+        status: status.into(),
+        reason: reason.into(),
+        message: message.into(),
+        observed_generation: version.metadata.generation,
+        last_transition_time: same.map_or(Some(now), |at| conditions[at].last_transition_time.clone()),
+    };
+    match at {
+        Some(at) => conditions[at] = condition,
+        None => conditions.push(condition),
+    }
+    Plan::Write(StorageVersionStatus {
+        common_encoding_version: common,
+        conditions: Some(conditions),
+        storage_versions: Some(left),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    /// Servers are `id=version`; `since` is in seconds, and now is 9.
+    fn check(all: &str, common: Option<&str>, gone: &[&str], expect: &str) {
+        let server = |text: &str| {
+            let (id, version) = text.split_once('=').unwrap();
+            json!({"apiServerID": id, "encodingVersion": version, "decodableVersions": [version]})
+        };
+        let agreed = json!({"type": AGREED, "status": if common.is_some() { "True" } else { "False" },
+            "reason": "", "message": "", "lastTransitionTime": "1970-01-01T00:00:01Z"});
+        let all: Vec<_> = all.split_whitespace().map(server).collect();
+        let version = json!({"metadata": {},
+            "status": {"storageVersions": all, "commonEncodingVersion": common, "conditions": [agreed]}});
+        let now = Time(jiff::Timestamp::from_second(9).unwrap());
+        let got = match plan(&tree::from_value(version).unwrap(), gone, now) {
+            Plan::Write(status) => {
+                let left: String =
+                    status.storage_versions.iter().flatten().map(|s| &*s.api_server_id).collect();
+                let [agreed] = status.conditions.as_deref().unwrap() else { panic!("{status:?}") };
+                let since = agreed.last_transition_time.as_ref().unwrap().0.as_second();
+                let common = status.common_encoding_version.as_deref().unwrap_or("-");
+                format!("{left} {common} {} since {since}", agreed.status)
+            }
+            other => format!("{other:?}"),
+        };
+        assert_eq!(got, expect);
+    }
+
+    /// The subjects of upstream's `Test_StorageVersionUpdatedWithAllEncodingVersionsEqualOnLeaseDeletion`,
+    /// `…WithDifferentEncodingVersionsOnLeaseDeletion` and `Test_StorageVersionDeletedOnLeaseDeletion`.
+    #[test]
+    fn servers_that_are_gone() {
+        check("a=v1 b=v2", None, &[], "Nothing");
+        check("", None, &[], "Nothing");
+        check("a=v1 b=v2 c=v2", None, &["a"], "bc v2 True since 9");
+        check("a=v1 b=v2 c=v2", None, &["b"], "ac - False since 1");
+        check("a=v1 b=v1", Some("v1"), &["b"], "a v1 True since 1");
+        check("a=v1 b=v2", Some("v1"), &["a"], "b v2 True since 9");
+        check("a=v1 b=v2", None, &["a", "b"], "Delete");
+    }
+}
