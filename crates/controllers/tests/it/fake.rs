@@ -71,6 +71,8 @@ struct Inner {
     /// Kinds that are not served now, by plural.
     hidden: Vec<String>,
     refused: usize,
+    /// Kinds whose watches tell nothing any more, by plural.
+    muted: Vec<String>,
     /// `example.com` has a version v2 beside v1, and prefers it.
     newer: bool,
     /// Answers of other servers, by path.
@@ -128,6 +130,11 @@ impl Fake {
         }
     }
 
+    /// From now on informers of a kind are behind.
+    pub fn mute(&self, plural: &str) {
+        self.inner.lock().unwrap().muted.push(plural.into());
+    }
+
     /// Serves `example.com/v2` beside v1, and before it, or does so no longer.
     pub fn serve_newer(&self, serve: bool) {
         self.inner.lock().unwrap().newer = serve;
@@ -156,6 +163,9 @@ impl Fake {
 
 impl Inner {
     fn emit(&mut self, plural: &str, kind: &str, object: &Value) {
+        if self.muted.iter().any(|muted| muted == plural) {
+            return;
+        }
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
         let line = Bytes::from(format!("{}\n", json!({"type": kind, "object": object})));
         self.watchers.retain(|(p, ns, sender)| {

@@ -111,3 +111,21 @@ async fn a_kind_is_followed_in_the_version_that_is_preferred() {
     assert!(!world.has("c"), "{:#?}", world.fake.log());
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_of_a_node_that_is_gone_is_collected_and_not_its_successor() {
+    let pod = |name: &str, node: &str, phase: &str| {
+        json!({"metadata": {"name": name, "namespace": "n"},
+            "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}})
+    };
+    let fake = World::cluster();
+    fake.put("pods", pod("db-0", "gone", "Failed"));
+    fake.put("pods", pod("db-1", "gone", "Failed"));
+    let world = World::over(fake, &["podgc"]).await;
+    world.fake.mute("pods");
+    world.fake.delete("pods", "n", "db-0", json!({}));
+    world.fake.put("pods", pod("db-0", "node", "Running"));
+    tokio::time::sleep(std::time::Duration::from_secs(90)).await;
+    assert_eq!(["db-0", "db-1"].map(|name| world.fake.get("pods", "n", name).is_some()), [true, false]);
+    world.stop().await;
+}

@@ -359,6 +359,20 @@ async fn cron_jobs_keep_their_policy_and_their_history() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cron_job_that_is_gone_starts_nothing_though_its_informer_has_it() {
+    let fake = World::cluster();
+    fake.put("cronjobs", cron_job(json!({})));
+    let world = World::over(fake, &["cronjob"]).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(made(&world.fake).len(), 1);
+    world.fake.mute("cronjobs");
+    world.fake.delete("cronjobs", "n", "c", json!({}));
+    tokio::time::sleep(Duration::from_secs(180)).await;
+    assert_eq!(made(&world.fake).len(), 1);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_ended_job_goes_when_its_time_is_over() {
     let world = World::start().await;
     world.fake.put("jobs", job(json!({"ttlSecondsAfterFinished": 100, "completions": 1, "parallelism": 1})));

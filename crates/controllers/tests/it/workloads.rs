@@ -213,3 +213,20 @@ async fn a_deployment_whose_hash_is_taken_finds_another() {
     assert!(world.fake.get("replicasets", "n", &taken).unwrap()["metadata"]["ownerReferences"].is_null());
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rollout_goes_on_from_a_set_that_has_the_new_size_already() {
+    let world = World::quiet().await;
+    world.fake.put("deployments", deployment(3, "one"));
+    world.settle().await;
+    let set = world.fake.list("replicasets")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    // Both at once: the set was made for three, and nothing is to be scaled.
+    world.fake.edit("replicasets", "n", &set, |set| set["spec"]["replicas"] = json!(5));
+    world.fake.edit("deployments", "n", "d", |d| d["spec"] = deployment(5, "two")["spec"].take());
+    let world = world.again().await;
+    world.settle().await;
+    let pods = world.fake.list("pods");
+    assert!(pods.iter().all(|pod| pod["spec"]["containers"][0]["image"] == "two"), "{pods:?}");
+    assert_eq!(pods.len(), 5);
+    world.stop().await;
+}
