@@ -170,16 +170,28 @@ impl<K: Object> Informer<K> {
         }
     }
 
-    /// Runs until `shutdown`. A second run of the same informer returns at once.
+    /// Runs until `shutdown`, and lets go of its handlers then. A second run of the same informer returns at once.
     pub async fn run(&self, shutdown: CancellationToken) {
         if self.inner.running.swap(true, Ordering::SeqCst) {
             return;
         }
+        let _running = Running(&self.inner.kept.handlers);
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
             () = self.inner.reflector.follow(&self.inner.kept) => {}
         }
+    }
+}
+
+/// Drops the handlers with the run, however that ends. Most of them hold a controller that holds the informer, so neither
+/// would ever go.
+struct Running<'a, K>(&'a Mutex<Vec<Handler<K>>>);
+
+impl<K> Drop for Running<'_, K> {
+    fn drop(&mut self) {
+        let handlers = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        drop(handlers);
     }
 }
 

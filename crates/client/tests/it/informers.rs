@@ -56,6 +56,7 @@ async fn check_stream(answers: Vec<Answer>, seen: &[&str], asked: &[&str]) {
     shutdown.cancel();
     run.await.unwrap();
     assert_eq!(*log.lock().unwrap(), seen);
+    assert_eq!(Arc::strong_count(&log), 1, "the handler goes with the run");
     let base = "GET /api/v1/configmaps?";
     let got = script.asked();
     let got: Vec<_> = got.iter().map(|uri| uri.strip_prefix(base).unwrap()).collect();
