@@ -215,7 +215,7 @@ fn deprecation(version: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             ));
         }
     }
-    messages(faults, &warning.into(), path, errors);
+    messages(faults, warning, path, errors);
 }
 
 /// Subresources and columns of a version, if they are asked for.
@@ -363,7 +363,8 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
             errors.push(Error::invalid(&at, version.clone(), "duplicate version"));
             continue;
         }
-        messages(names::is_dns1035_label(version.as_str().unwrap_or_default()), version, &at, errors);
+        let version = version.as_str().unwrap_or_default();
+        messages(names::is_dns1035_label(version), version, &at, errors);
     }
     if wants_known && !versions.iter().any(is_known) {
         let why = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));

@@ -52,9 +52,9 @@ fn service(object: &Value, errors: &mut ErrorList) {
         errors.push(Error::required(&path.child("group"), why));
     }
     if !group.is_empty() {
-        messages(names::is_dns1123_subdomain(group), &group.into(), &path.child("group"), errors);
+        messages(names::is_dns1123_subdomain(group), group, &path.child("group"), errors);
     }
-    messages(names::is_dns1035_label(version), &version.into(), &path.child("version"), errors);
+    messages(names::is_dns1035_label(version), version, &path.child("version"), errors);
     for (field, most) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1_000)] {
         let priority = int(spec, field).unwrap_or(0);
         if !(1..=most).contains(&priority) {

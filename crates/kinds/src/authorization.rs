@@ -104,7 +104,7 @@ fn requirement(requirement: &Value, label: bool, path: &Path<'_>, errors: &mut E
         errors.extend(validate_label_name(key, &path.child("key")));
         for (index, value) in texts(requirement, "values").enumerate() {
             let faults = names::is_label_value(value);
-            crate::check::messages(faults, &value.into(), &values.index(index), errors);
+            crate::check::messages(faults, value, &values.index(index), errors);
         }
     }
 }

@@ -34,16 +34,21 @@ pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a T
 }
 
 /// Every message about a value as an `Invalid`.
-pub fn messages(faults: Vec<String>, value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    errors.extend(faults.into_iter().map(|fault| Error::invalid(path, value.clone(), fault)));
+pub fn messages(
+    faults: Vec<String>,
+    value: impl Into<Value> + Copy,
+    path: &Path<'_>,
+    errors: &mut ErrorList,
+) {
+    errors.extend(faults.into_iter().map(|fault| Error::invalid(path, value, fault)));
 }
 
 pub fn label(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    messages(names::is_dns1123_label(value), &value.into(), path, errors);
+    messages(names::is_dns1123_label(value), value, path, errors);
 }
 
 pub fn subdomain(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    messages(names::is_dns1123_subdomain(value), &value.into(), path, errors);
+    messages(names::is_dns1123_subdomain(value), value, path, errors);
 }
 
 /// One of the values that upstream names in its answer; empty is "required".
@@ -76,10 +81,10 @@ pub fn not_negative(object: &Value, field: &str, path: &Path<'_>, errors: &mut E
 /// A port's number or its name.
 pub fn port(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     match value {
-        Value::String(name) => messages(names::is_port_name(name), value, path, errors),
+        Value::String(name) => messages(names::is_port_name(name), name, path, errors),
         other => {
             let number = other.as_i64().unwrap_or(0);
-            messages(names::is_port_number(number), &number.into(), path, errors);
+            messages(names::is_port_number(number), number, path, errors);
         }
     }
 }
@@ -126,7 +131,7 @@ pub fn immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLi
 
 /// A qualified name such as a resource's or an annotation's.
 pub fn qualified(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    messages(names::is_qualified_name(value), &value.into(), path, errors);
+    messages(names::is_qualified_name(value), value, path, errors);
 }
 
 /// Annotations of an object's or a template's metadata: qualified names in any case, 256 KiB in all.
@@ -134,7 +139,7 @@ pub fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const MOST: usize = 256 * 1024;
     let mut size = 0;
     for (key, value) in entries(metadata, "annotations") {
-        messages(names::is_qualified_name(&key.to_lowercase()), &key.as_str().into(), path, errors);
+        messages(names::is_qualified_name(&key.to_lowercase()), key, path, errors);
         size += key.len() + value.as_str().unwrap_or_default().len();
     }
     if size > MOST {

@@ -205,7 +205,7 @@ fn hints(hints: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             if !seen.insert(name) {
                 errors.push(Error::duplicate(&at, name));
             }
-            messages(rule(name), &name.into(), &at, errors);
+            messages(rule(name), name, &at, errors);
         }
     }
 }

@@ -246,7 +246,7 @@ fn resource_rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         for (index, namespace) in namespaces.iter().enumerate() {
             let told = |fault| format!("each member of this list must be '*' or a DNS-1123 label; {fault}");
             let faults = names::is_dns1123_label(namespace).into_iter().map(told).collect();
-            messages(faults, &namespace.as_str().into(), &at.index(index), errors);
+            messages(faults, namespace, &at.index(index), errors);
         }
     }
 }

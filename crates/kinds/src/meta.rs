@@ -88,7 +88,7 @@ pub fn csi_driver_name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if name.len() > 63 {
         errors.push(Error::too_long(path, 63));
     }
-    messages(names::is_dns1123_subdomain(&name.to_lowercase()), &name.into(), path, errors);
+    messages(names::is_dns1123_subdomain(&name.to_lowercase()), name, path, errors);
 }
 
 /// The name of a signer of certificates, `example.com/signer-name` (upstream's `ValidateSignerName`).

@@ -112,7 +112,7 @@ fn binding(binding: &Value, namespaced: bool, errors: &mut ErrorList) {
     }
     match text(role, "name") {
         "" => errors.push(Error::required(&path.child("name"), "")),
-        name => messages(names::is_path_segment_name(name), &name.into(), &path.child("name"), errors),
+        name => messages(names::is_path_segment_name(name), name, &path.child("name"), errors),
     }
     let list = Path::new("subjects");
     for (index, subject) in items(binding, "subjects").iter().enumerate() {
@@ -129,7 +129,7 @@ fn subject(subject: &Value, namespaced: bool, path: &Path<'_>, errors: &mut Erro
         "ServiceAccount" => {
             let name = text(subject, "name");
             if !name.is_empty() {
-                messages(names::is_dns1123_subdomain(name), &name.into(), &path.child("name"), errors);
+                messages(names::is_dns1123_subdomain(name), name, &path.child("name"), errors);
             }
             if !group.is_empty() {
                 errors.push(Error::not_supported(&path.child("apiGroup"), group, [""]));

@@ -105,8 +105,8 @@ pub fn always(spec: &Value, kind: &str, path: &Path<'_>, errors: &mut ErrorList)
 /// A number or a percentage, not negative.
 pub fn int_or_percent(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     match object.get(field) {
-        Some(value @ Value::String(percent)) => {
-            messages(names::is_percent(percent), value, &path.child(field), errors);
+        Some(Value::String(percent)) => {
+            messages(names::is_percent(percent), percent, &path.child(field), errors);
         }
         Some(Value::Number(_)) => not_negative(object, field, path, errors),
         _ => {}

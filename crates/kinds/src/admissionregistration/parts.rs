@@ -224,7 +224,7 @@ fn named_rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let list = path.child("resourceNames");
     let mut seen = BTreeSet::new();
     for (index, name) in texts(rule, "resourceNames").enumerate() {
-        messages(names::is_path_segment_name(name), &name.into(), &list.index(index), errors);
+        messages(names::is_path_segment_name(name), name, &list.index(index), errors);
         if !seen.insert(name) {
             errors.push(Error::duplicate(&list.index(index), name));
         }

@@ -281,7 +281,7 @@ fn param_ref(reference: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
     let (name, chosen) = (text(reference, "name"), present(reference, "selector"));
     if !name.is_empty() {
-        messages(names::is_path_segment_name(name), &name.into(), &path.child("name"), errors);
+        messages(names::is_path_segment_name(name), name, &path.child("name"), errors);
         if chosen.is_some() {
             errors.push(Error::forbidden(&path.child("name"), EXCLUSIVE));
         }

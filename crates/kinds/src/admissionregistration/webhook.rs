@@ -129,7 +129,7 @@ fn review_versions(hook: &Value, demands: &Demands, path: &Path<'_>, errors: &mu
             errors.push(Error::invalid(&path.index(index), *version, "duplicate version"));
             continue;
         }
-        messages(names::is_dns1035_label(version), &(*version).into(), &path.index(index), errors);
+        messages(names::is_dns1035_label(version), *version, &path.index(index), errors);
     }
     if demands.known_version && !has_known_version(hook) {
         let why = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));

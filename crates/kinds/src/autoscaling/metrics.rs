@@ -73,7 +73,7 @@ fn source(field: &str, source: &Value, objects: Reference, path: &Path<'_>, erro
         let at = path.child("metric");
         match text(&source["metric"], "name") {
             "" => errors.push(Error::required(&at.child("name"), "must specify a metric name")),
-            name => messages(names::is_path_segment_name(name), &name.into(), &at.child("name"), errors),
+            name => messages(names::is_path_segment_name(name), name, &at.child("name"), errors),
         }
     }
     let (at, target) = (path.child("target"), &source["target"]);

@@ -144,7 +144,7 @@ fn reference(reference: &Value, version: Reference, path: &Path<'_>, errors: &mu
     for field in ["kind", "name"] {
         match text(reference, field) {
             "" => errors.push(Error::required(&path.child(field), "")),
-            value => messages(names::is_path_segment_name(value), &value.into(), &path.child(field), errors),
+            value => messages(names::is_path_segment_name(value), value, &path.child(field), errors),
         }
     }
     if let Some(why) = version_fault(reference, version) {

@@ -18,7 +18,7 @@ pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let (name, signer) = (text(&object["metadata"], "name"), text(spec, "signerName"));
     let metadata = Path::new("metadata");
-    messages(name_faults(name, signer), &name.into(), &metadata.child("name"), errors);
+    messages(name_faults(name, signer), name, &metadata.child("name"), errors);
     let path = Path::new("spec");
     if !signer.is_empty() {
         signer_name(signer, &path.child("signerName"), errors);

@@ -32,7 +32,7 @@ fn config_map(map: &Value, errors: &mut ErrorList) {
         let path = Path::new(field);
         for (key, value) in entries(map, field) {
             let at = path.key(key);
-            messages(names::is_config_map_key(key), &key.as_str().into(), &at, errors);
+            messages(names::is_config_map_key(key), key, &at, errors);
             let length = value.as_str().unwrap_or_default();
             size += if field == "data" { length.len() } else { decoded_length(length) };
             if field == "data" && map["binaryData"].get(key).is_some() {
@@ -70,7 +70,7 @@ fn secret(secret: &Value, errors: &mut ErrorList) {
     let path = Path::new("data");
     let mut size = 0;
     for (key, value) in entries(secret, "data") {
-        messages(names::is_config_map_key(key), &key.as_str().into(), &path.key(key), errors);
+        messages(names::is_config_map_key(key), key, &path.key(key), errors);
         size += decoded_length(value.as_str().unwrap_or_default());
     }
     if size > MOST_BYTES {

@@ -65,7 +65,7 @@ fn port(port: &Value, named: bool, path: &Path<'_>, errors: &mut ErrorList) {
         name => label(name, &path.child("name"), errors),
     }
     let number = int(port, "port").unwrap_or(0);
-    messages(names::is_port_number(number), &number.into(), &path.child("port"), errors);
+    messages(names::is_port_number(number), number, &path.child("port"), errors);
     one_of(text(port, "protocol"), &["SCTP", "TCP", "UDP"], &path.child("protocol"), errors);
     if let Some(protocol) = present(port, "appProtocol").and_then(Value::as_str) {
         qualified(protocol, &path.child("appProtocol"), errors);

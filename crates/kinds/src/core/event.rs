@@ -137,7 +137,7 @@ fn common(event: &Value, group: &str, errors: &mut ErrorList) {
         }
         at_most(text(event, "message"), NOTE_BYTES, &Path::new("message"), errors);
     }
-    messages(names::is_dns1123_subdomain(namespace), &namespace.into(), &Path::new("namespace"), errors);
+    messages(names::is_dns1123_subdomain(namespace), namespace, &Path::new("namespace"), errors);
 }
 
 fn at_most(value: &str, most: usize, path: &Path<'_>, errors: &mut ErrorList) {

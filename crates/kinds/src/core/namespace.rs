@@ -49,7 +49,7 @@ fn label_with_name(object: &mut Value) {
 
 fn finalizer(name: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let name = name.as_str().unwrap_or_default();
-    messages(names::is_qualified_name(name), &name.into(), path, errors);
+    messages(names::is_qualified_name(name), name, path, errors);
     if !name.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&name) {
         let why = "name is neither a standard finalizer name nor is it fully qualified";
         errors.push(Error::invalid(path, name, why));

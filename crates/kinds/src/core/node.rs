@@ -255,7 +255,7 @@ fn config_source(source: &Value, in_status: bool, path: &Path<'_>, errors: &mut 
         ("namespace", label as fn(&str, &Path<'_>, &mut ErrorList)),
         ("name", subdomain),
         ("kubeletConfigKey", |key, path, errors| {
-            messages(names::is_config_map_key(key), &key.into(), path, errors);
+            messages(names::is_config_map_key(key), key, path, errors);
         }),
     ] {
         match text(map, field) {

@@ -163,7 +163,7 @@ pub fn is_divisible(name: &str, amount: &Quantity) -> bool {
 /// The name that a claim's status can use: of Kubernetes' own only storage.
 pub fn claim_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) -> bool {
     let before = errors.len();
-    messages(names::is_qualified_name(resource), &resource.into(), path, errors);
+    messages(names::is_qualified_name(resource), resource, path, errors);
     if errors.len() == before && is_native(resource) && resource != "storage" {
         errors.push(Error::not_supported(path, resource, ["storage"]));
     }

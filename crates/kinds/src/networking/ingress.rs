@@ -95,7 +95,7 @@ fn spec(spec: &Value, old: Rules, errors: &mut ErrorList) {
 fn host(host: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let rule =
         if host.contains('*') { names::is_wildcard_dns1123_subdomain } else { names::is_dns1123_subdomain };
-    messages(rule(host), &host.into(), path, errors);
+    messages(rule(host), host, path, errors);
 }
 
 fn tls(list: &[Value], old: Rules, path: &Path<'_>, errors: &mut ErrorList) {

@@ -33,7 +33,7 @@ fn required_segment(object: &Value, field: &str, path: &Path<'_>, errors: &mut E
 }
 
 fn segment(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    messages(names::is_path_segment_name(value), &value.into(), path, errors);
+    messages(names::is_path_segment_name(value), value, path, errors);
 }
 
 /// Group, kind and name of an object somewhere else.

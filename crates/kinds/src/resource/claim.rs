@@ -88,7 +88,7 @@ fn template_metadata(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     let mut size = 0;
     for (key, value) in entries(metadata, "annotations") {
         let faults = names::is_qualified_name(&key.to_lowercase());
-        crate::check::messages(faults, &key.as_str().into(), &at, errors);
+        crate::check::messages(faults, key, &at, errors);
         size += key.len() + value.as_str().unwrap_or_default().len();
     }
     if size > MOST_ANNOTATIONS {

@@ -141,7 +141,7 @@ fn identifier(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if name.len() > IDENTIFIER_MAX {
         errors.push(Error::too_long(path, IDENTIFIER_MAX));
     }
-    messages(names::is_c_identifier(name), &name.into(), path, errors);
+    messages(names::is_c_identifier(name), name, path, errors);
 }
 
 /// A UUID in lower case with its dashes.
@@ -246,7 +246,7 @@ pub fn taint(taint: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
 }
 
 pub fn label_value(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    messages(names::is_label_value(value), &value.into(), path, errors);
+    messages(names::is_label_value(value), value, path, errors);
 }
 
 /// Conditions of a device that have to be met, or must not come up, before a pod is bound.

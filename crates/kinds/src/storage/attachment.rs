@@ -25,7 +25,7 @@ pub fn attachment(object: &Value, errors: &mut ErrorList) {
     status(&object["status"], &Path::new("status"), errors);
     if let Some(name) = present(&spec["source"], "persistentVolumeName").and_then(Value::as_str) {
         let path = Path::new("spec.source.persistentVolumeName");
-        messages(names::is_dns1123_subdomain(name), &name.into(), &path, errors);
+        messages(names::is_dns1123_subdomain(name), name, &path, errors);
     }
 }
 

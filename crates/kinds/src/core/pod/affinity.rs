@@ -100,7 +100,7 @@ fn node_term(term: &Value, lenient: bool, path: &Path<'_>, errors: &mut ErrorLis
         errors.extend(validate_label_name(text(requirement, "key"), &at.child("key")));
         let values = at.child("values");
         for (index, value) in meta::texts(requirement, "values").enumerate().filter(|_| !lenient) {
-            messages(names::is_label_value(value), &value.into(), &values.index(index), errors);
+            messages(names::is_label_value(value), value, &values.index(index), errors);
         }
     }
     let list = path.child("matchFields");

@@ -247,16 +247,14 @@ fn ports(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
             if faults.is_empty() && !seen.insert(name) {
                 errors.push(Error::duplicate(&path.child("name"), name));
             }
-            messages(faults, &name.into(), &path.child("name"), errors);
+            messages(faults, name, &path.child("name"), errors);
         }
         match int(port, "containerPort").unwrap_or(0) {
             0 => errors.push(Error::required(&path.child("containerPort"), "")),
-            number => {
-                messages(names::is_port_number(number), &number.into(), &path.child("containerPort"), errors)
-            }
+            number => messages(names::is_port_number(number), number, &path.child("containerPort"), errors),
         }
         if let Some(number) = int(port, "hostPort").filter(|number| *number != 0) {
-            messages(names::is_port_number(number), &number.into(), &path.child("hostPort"), errors);
+            messages(names::is_port_number(number), number, &path.child("hostPort"), errors);
         }
         one_of(text(port, "protocol"), &["SCTP", "TCP", "UDP"], &path.child("protocol"), errors);
     }

@@ -14,7 +14,7 @@ pub fn env(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
         let path = path.index(index);
         match text(variable, "name") {
             "" => errors.push(Error::required(&path.child("name"), "")),
-            name => messages(names::is_relaxed_env_var_name(name), &name.into(), &path.child("name"), errors),
+            name => messages(names::is_relaxed_env_var_name(name), name, &path.child("name"), errors),
         }
         if let Some(source) = present(variable, "valueFrom") {
             value_from(source, text(variable, "value"), &path.child("valueFrom"), errors);
@@ -66,10 +66,10 @@ fn value_from(source: &Value, value: &str, path: &Path<'_>, errors: &mut ErrorLi
 
 fn key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let name = text(selector, "name");
-    messages(names::is_dns1123_subdomain(name), &name.into(), &path.child("name"), errors);
+    messages(names::is_dns1123_subdomain(name), name, &path.child("name"), errors);
     match text(selector, "key") {
         "" => errors.push(Error::required(&path.child("key"), "")),
-        key => messages(names::is_config_map_key(key), &key.into(), &path.child("key"), errors),
+        key => messages(names::is_config_map_key(key), key, &path.child("key"), errors),
     }
 }
 
@@ -80,7 +80,7 @@ fn file_key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) 
         (
             "key",
             (|key: &str, path: &Path<'_>, errors: &mut ErrorList| {
-                messages(names::is_relaxed_env_var_name(key), &key.into(), path, errors);
+                messages(names::is_relaxed_env_var_name(key), key, path, errors);
             }) as fn(&str, &Path<'_>, &mut ErrorList),
         ),
         ("volumeName", label),
@@ -210,7 +210,7 @@ pub fn env_from(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
         let at = path.index(index);
         let prefix = text(source, "prefix");
         if !prefix.is_empty() {
-            messages(names::is_relaxed_env_var_name(prefix), &prefix.into(), &at.child("prefix"), errors);
+            messages(names::is_relaxed_env_var_name(prefix), prefix, &at.child("prefix"), errors);
         }
         let mut sources = 0;
         for name in ["configMapRef", "secretRef"] {
@@ -220,7 +220,7 @@ pub fn env_from(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
             match text(reference, "name") {
                 "" => errors.push(Error::required(&at.child("name"), "")),
                 // Upstream lets the name end with a dash here.
-                name => messages(strategy::subdomain(name, true), &name.into(), &at.child("name"), errors),
+                name => messages(strategy::subdomain(name, true), name, &at.child("name"), errors),
             }
         }
         // Upstream reports these two at the whole list.

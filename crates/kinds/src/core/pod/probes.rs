@@ -187,6 +187,6 @@ fn http_get(action: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
     for header in items(action, "httpHeaders") {
         let name = text(header, "name");
-        messages(names::is_http_header_name(name), &name.into(), &path.child("httpHeaders"), errors);
+        messages(names::is_http_header_name(name), name, &path.child("httpHeaders"), errors);
     }
 }

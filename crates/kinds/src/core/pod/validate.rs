@@ -271,7 +271,7 @@ fn dns_config(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     for (index, search) in searches.iter().enumerate().filter(|(_, search)| **search != ".") {
         let name = search.strip_suffix('.').unwrap_or(search);
         let faults = names::is_dns1123_subdomain_with_underscore(name);
-        messages(faults, &name.into(), &at.index(index), errors);
+        messages(faults, name, &at.index(index), errors);
     }
     let at = path.child("options");
     for (index, option) in items(config, "options").iter().enumerate() {

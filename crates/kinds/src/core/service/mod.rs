@@ -191,7 +191,7 @@ fn check_ports(ports: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
             }
         }
         let number = int(entry, "port").unwrap_or(0);
-        messages(names::is_port_number(number), &number.into(), &at.child("port"), errors);
+        messages(names::is_port_number(number), number, &at.child("port"), errors);
         one_of(text(entry, "protocol"), &["SCTP", "TCP", "UDP"], &at.child("protocol"), errors);
         port(entry.get("targetPort").unwrap_or(&Value::Null), &at.child("targetPort"), errors);
         if let Some(protocol) = present(entry, "appProtocol").and_then(Value::as_str) {
@@ -311,7 +311,7 @@ fn traffic(spec: &Value, kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
             errors.push(Error::invalid(&at, port, why));
         }
         (true, 0) => errors.push(Error::required(&at, "")),
-        (true, port) => messages(names::is_port_number(port), &port.into(), &at, errors),
+        (true, port) => messages(names::is_port_number(port), port, &at, errors),
     }
     let internal = present(spec, "internalTrafficPolicy");
     if internal.is_none() && matches!(kind, "NodePort" | "LoadBalancer" | "ClusterIP") {
