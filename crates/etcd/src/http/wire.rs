@@ -5,6 +5,7 @@
 //! gathered once the connection has nothing more to say for now.
 
 use std::{
+    cell::Cell,
     io,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -17,6 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const LIMIT: usize = 64 << 10;
 /// A buffer of this size stays with an idle connection.
 const KEEP: usize = 4 << 10;
+
+thread_local! {
+    /// The buffer of the last long answer, for the next one of any connection. The allocator keeps none of this size at hand.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A stream whose writes gather. A clone is the same stream: one is with hyper, one with the task that
 /// drives hyper.
@@ -71,10 +77,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> State<S> {
             self.unflushed = true;
         }
         self.sent = 0;
-        if self.buffer.capacity() > KEEP {
-            self.buffer = Vec::new();
-        } else {
-            self.buffer.clear();
+        self.buffer.clear();
+        match self.buffer.capacity() {
+            ..=KEEP => {}
+            capacity if (LIMIT..=2 * LIMIT).contains(&capacity) => {
+                SPARE.set(std::mem::take(&mut self.buffer))
+            }
+            _ => self.buffer = Vec::new(),
         }
         Poll::Ready(Ok(()))
     }
@@ -113,7 +122,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         let length = parts.iter().map(|part| part.len()).sum();
         if state.buffer.capacity() < state.buffer.len() + length && length >= KEEP {
             // One allocation for a long answer.
-            state.buffer.reserve(LIMIT + length);
+            if state.buffer.capacity() <= KEEP {
+                let short = std::mem::replace(&mut state.buffer, SPARE.take());
+                state.buffer.extend_from_slice(&short);
+            }
+            let room = LIMIT.saturating_sub(state.buffer.len()) + length;
+            state.buffer.reserve(room);
         }
         parts.iter().for_each(|part| state.buffer.extend_from_slice(part));
         // Nobody promises a flush behind the last word of a tunnel.
