@@ -148,7 +148,7 @@ fn round(schema: &Schema, v: &Vector) -> Result<(), String> {
             raw.iter().zip(sealed.raw).position(|(a, b)| a != b).unwrap_or(raw.len().min(sealed.raw.len()));
         return Err(format!("protobuf differs at byte {at} of {} ({} written)", sealed.raw.len(), raw.len()));
     }
-    let whole = protobuf::encode_enveloped(schema, v.ty, sealed.api_version, sealed.kind, &read.value);
+    let whole = protobuf::encode_enveloped(schema, v.ty, sealed.api_version, sealed.kind, &read.value, None);
     if envelope::wrap(sealed.api_version, sealed.kind, sealed.raw) != v.pb || whole.as_ref() != Ok(&v.pb) {
         return Err("the envelope differs".into());
     }
@@ -291,6 +291,7 @@ fn zero_empty_sparse_and_full_objects_survive_protobuf() {
             ("sparse", made::object(schema, &message, made::How::Sparse, 0)),
             ("full", made::object(schema, &message, made::How::Full, 0)),
         ];
+        let mut states = Vec::new();
         for (how, object) in objects {
             let text = serde_json::to_vec(&object).unwrap();
             let read = json::decode(schema, id, &text).unwrap_or_else(|e| panic!("{} {how}: {e}", ty.name));
@@ -311,9 +312,38 @@ fn zero_empty_sparse_and_full_objects_survive_protobuf() {
             same(&format!("{} {how}", ty.name), &parse(&out), &normal).unwrap();
             assert_eq!(out, json::to_vec(schema, id, &normal), "{} {how}: order of fields", ty.name);
             seen += 1;
+            states.push((normal, raw));
+        }
+        // Whatever an object was before, its bytes are the same.
+        for ((value, message), (next, raw)) in states.iter().flat_map(|a| states.iter().map(move |b| (a, b)))
+        {
+            let earlier = Some(protobuf::Earlier { value, message });
+            let bytes = protobuf::encode_enveloped(schema, id, "v", "K", next, earlier).unwrap();
+            assert_eq!(bytes, protobuf::envelope::wrap("v", "K", raw), "{}: {value} to {next}", ty.name);
         }
     }
     assert!(seen > 900, "{seen}");
+}
+
+#[test]
+fn what_has_not_changed_is_copied() {
+    let (schema, ty) = (api::schema(), api::object_type("", "v1", "Pod").unwrap());
+    let pod = |names: &[&str], node: &str| {
+        let containers: Vec<Value> = names.iter().map(|name| tree::json!({"name": name})).collect();
+        tree::json!({"spec": {"containers": containers, "nodeName": node}})
+    };
+    // Bytes that say something else than their value show what was taken from them.
+    let (value, message) =
+        (pod(&["a", "b"], "n"), protobuf::encode(schema, ty, &pod(&["A", "B"], "N")).unwrap());
+    let check = |next: Value, expect: Value| {
+        let earlier = Some(protobuf::Earlier { value: &value, message: &message });
+        let bytes = protobuf::encode_enveloped(schema, ty, "v1", "Pod", &next, earlier);
+        assert_eq!(bytes, protobuf::encode_enveloped(schema, ty, "v1", "Pod", &expect, None), "{next}");
+    };
+    check(pod(&["a", "b"], "n"), pod(&["A", "B"], "N"));
+    check(pod(&["a", "b"], "m"), pod(&["A", "B"], "m"));
+    check(pod(&["c", "b", "a"], "n"), pod(&["c", "B", "a"], "n"));
+    check(pod(&["a"], "n"), pod(&["A"], "n"));
 }
 
 #[test]

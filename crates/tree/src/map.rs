@@ -46,6 +46,14 @@ impl Map {
         self.len() == 0
     }
 
+    /// The fields in their order, if there are 64 at most.
+    pub fn few(&self) -> Option<&[(Text, Value)]> {
+        match &self.0 {
+            Few(fields) => Some(fields),
+            Many(_) => None,
+        }
+    }
+
     pub fn contains_key(&self, name: &(impl AsRef<str> + ?Sized)) -> bool {
         self.get(name).is_some()
     }

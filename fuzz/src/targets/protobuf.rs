@@ -25,7 +25,7 @@ pub fn run(bytes: &[u8]) {
     splice::Message::new(opened.raw, 7).write(&mut spliced);
 
     let Ok(value) = decoded else { return };
-    assert_eq!(transcoded, Ok(()), "what is decoded is transcoded");
+    assert_eq!(transcoded, Ok(None), "what is decoded is transcoded");
 
     let message = protobuf::encode(schema, ty, &value).expect("what was decoded is encoded");
     text.clear();

@@ -8,14 +8,14 @@ use tree::Value;
 
 use super::check::faults;
 use super::compare::{compare, set_of};
+use super::configured::fields_of;
 use super::conflict::{Conflict, conflicts, status};
 use super::entries::{Entry, Operation};
 use super::merge::{Merged, merge};
-use super::recorded::is_set_of;
+use super::recorded::same_set;
 use super::remove::{prune, remove, with_named};
 use super::set::FieldSet;
 use super::slot::{Slot, into_values};
-use super::text::Tree;
 use super::update::{Others, into_list};
 use super::{Reset, UNOWNED, Writer, equal_but_for_owners, last_applied, take_managed};
 use crate::gvk;
@@ -95,17 +95,31 @@ impl Writer<'_> {
             .iter()
             .position(|slot| slot.is_of(self.manager, Operation::Apply, self.api_version, self.subresource));
         let before = at.map(|at| slots.remove(at));
-        let recorded = before.as_ref().is_some_and(|slot| self.is_recorded(slot, config));
-        if !recorded {
+        let fields = self.fields_of(config);
+        if fields.is_none() {
             self.check_type(config)?;
         }
 
         let Merged { changed, mut normal } = merge(self.schema, self.ty, &mut object, config);
         let mut changed = changed || live.is_none();
         normal &= live.is_some();
-        let mut entry = match before {
-            Some(slot) if recorded => slot,
-            mut before => {
+        let entry = |fields, time| Entry {
+            manager: self.manager.to_owned(),
+            operation: Operation::Apply,
+            api_version: self.api_version.to_owned(),
+            subresource: self.subresource.to_owned(),
+            time,
+            fields,
+        };
+        // Nearly always there is nothing to take back: the manager is new, or applies the very fields of the last time.
+        let mut entry = match (before, fields) {
+            (None, Some(fields)) => Slot::of(&entry(FieldSet::new(), None)).recording(fields),
+            (Some(slot), Some(fields))
+                if slot.text("apiVersion") == self.api_version && same_set(slot.recorded(), &fields) =>
+            {
+                slot
+            }
+            (mut before, _) => {
                 let mut mine = set_of(self.schema, self.ty, config);
                 self.reset.filter(&mut mine);
                 let last = before.as_mut().and_then(|slot| self.last(slot, &mine));
@@ -115,15 +129,8 @@ impl Writer<'_> {
                     changed = live.is_none_or(|live| !equal_but_for_owners(live, &object));
                 }
                 mine.subtract(&UNOWNED);
-                Slot::of(&Entry {
-                    manager: self.manager.to_owned(),
-                    operation: Operation::Apply,
-                    api_version: self.api_version.to_owned(),
-                    subresource: self.subresource.to_owned(),
-                    // a write that changes nothing leaves the time as it was, also where there was none
-                    time: before.as_ref().and_then(|slot| slot.text("time").parse().ok()),
-                    fields: mine,
-                })
+                // a write that changes nothing leaves the time as it was, also where there was none
+                Slot::of(&entry(mine, before.and_then(|slot| slot.text("time").parse().ok())))
             }
         };
         match live {
@@ -168,12 +175,17 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether the manager applies the very fields that it applied the last time, with values of their types.
-    fn is_recorded(&self, slot: &Slot, config: &Value) -> bool {
-        let Reset::Fields(reset) = self.reset else { return false };
-        let Some(recorded) = Tree::read(slot.recorded()) else { return false };
-        slot.text("apiVersion") == self.api_version
-            && is_set_of(self.schema, self.ty, config, [reset, &UNOWNED], &recorded)
+    /// FieldsV1 of what a configuration owns; `None`: it may not be of the type, or it takes a set to tell.
+    fn fields_of(&self, config: &Value) -> Option<String> {
+        let Reset::Fields(reset) = self.reset else { return None };
+        let text = fields_of(self.schema, self.ty, config, [reset, &UNOWNED])?;
+        if cfg!(debug_assertions) {
+            let mut set = set_of(self.schema, self.ty, config);
+            self.reset.filter(&mut set);
+            set.subtract(&UNOWNED);
+            assert_eq!((&text, self.check_type(config)), (&set.to_text(), Ok(())));
+        }
+        Some(text)
     }
 
     /// What was applied the last time, if part of it is not applied this time.

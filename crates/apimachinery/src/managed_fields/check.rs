@@ -172,7 +172,7 @@ impl<'a> Fit<'a> {
     }
 
     /// Whether every element is known by something, and each by something else unless that does not matter.
-    fn distinct(&self, list: &'a List, values: &[Value]) -> bool {
+    pub fn distinct(&self, list: &'a List, values: &[Value]) -> bool {
         let compare = |a: &Value, b: &Value| self.walk.compare_elements(list, a, b);
         if values.iter().any(|value| compare(value, value).is_none()) {
             return false;

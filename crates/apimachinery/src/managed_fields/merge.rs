@@ -42,6 +42,7 @@ impl<'a> Merge<'a> {
     /// What becomes of the object, if anything changes. What does not change stays shared with it.
     fn merge(&self, plan: Plan<'a>, object: &Value, config: &Value) -> Option<Value> {
         match (plan, object, config) {
+            _ if object.is(config) => None,
             (Plan::List(_), ..) if object == config => None,
             (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(into), Value::Object(from)) => {
                 self.merge_maps(plan, into, from).map(Value::Object)

@@ -12,6 +12,7 @@
 mod apply;
 mod check;
 mod compare;
+mod configured;
 mod conflict;
 mod entries;
 mod last_applied;

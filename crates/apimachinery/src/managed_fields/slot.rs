@@ -31,6 +31,12 @@ impl Slot {
         Slot::new(entry.to_value())
     }
 
+    /// The same entry with other FieldsV1.
+    pub fn recording(mut self, fields: String) -> Slot {
+        self.value["fieldsV1"] = Value::String(fields.into());
+        Slot::new(self.value)
+    }
+
     pub fn text(&self, key: &str) -> &str {
         self.value[key].as_str().unwrap_or_default()
     }

@@ -112,14 +112,13 @@ impl<'t> Tree<'t> {
 }
 
 /// What is below one element, for who asks for one after the other.
-pub(super) struct Children<'x, 't> {
+struct Children<'x, 't> {
     tree: &'x Tree<'t>,
     first: usize,
     end: usize,
     /// Behind the one that was found last: nearly always it is the next that is asked for.
     at: usize,
-    pub count: usize,
-    pub has_dot: bool,
+    count: usize,
     /// By name, once there has been a search among many.
     sorted: Vec<usize>,
 }
@@ -128,32 +127,14 @@ pub(super) struct Children<'x, 't> {
 const FEW: usize = 64;
 
 impl<'x, 't> Children<'x, 't> {
-    pub fn of(tree: &'x Tree<'t>, at: usize) -> Children<'x, 't> {
-        let (mut count, mut has_dot) = (0, false);
-        for child in tree.children(at) {
-            count += 1;
-            has_dot |= tree.name(child) == ".";
-        }
+    fn of(tree: &'x Tree<'t>, at: usize) -> Children<'x, 't> {
         let (first, end) = (at + 1, tree.next(at));
-        Children { tree, first, end, at: first, count, has_dot, sorted: Vec::new() }
+        Children { tree, first, end, at: first, count: tree.children(at).count(), sorted: Vec::new() }
     }
 
-    /// The one behind that which was found last, if its name is the wanted one.
-    pub fn next_if(&mut self, wanted: impl FnOnce(&str) -> bool) -> Option<usize> {
+    fn find(&mut self, name: &str) -> Option<usize> {
         let tree = self.tree;
-        if self.at < self.end && tree.name(self.at) == "." {
-            self.at = tree.next(self.at);
-        }
-        let found = (self.at < self.end && wanted(tree.name(self.at))).then_some(self.at)?;
-        self.at = tree.next(found);
-        Some(found)
-    }
-
-    pub fn find(&mut self, name: &str) -> Option<usize> {
-        let tree = self.tree;
-        let found = if let Some(found) = self.next_if(|next| next == name) {
-            found
-        } else if self.count <= FEW {
+        let found = if self.count <= FEW {
             // onwards, then from the front: most lists are nearly in order
             let onwards = |at: usize, end: usize| {
                 let step = |at: &usize| Some(tree.next(*at));
@@ -180,7 +161,7 @@ pub(super) fn is_word(text: &str) -> bool {
 }
 
 /// The name of an element as it stands in a text, from its plain form; `room` is for what has to be written anew.
-pub(super) fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
+fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
     if is_word(plain) {
         return plain;
     }

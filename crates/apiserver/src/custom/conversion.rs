@@ -151,6 +151,7 @@ impl ApiServer {
         &self,
         resource: &Resource,
         object: &mut Value,
+        replaced: Option<crate::storage::Replaced<'_>>,
     ) -> Result<bytes::Bytes, Status> {
         if let Some((custom, webhook)) = webhook_of(resource)
             && custom.definition.storage != custom.version
@@ -164,7 +165,7 @@ impl ApiServer {
             stored.coerce(&mut converted).map_err(Status::internal)?;
             return stored.encode(&converted);
         }
-        crate::storage::encode(resource, object)
+        crate::storage::encode_after(resource, object, replaced)
     }
 
     async fn convert(

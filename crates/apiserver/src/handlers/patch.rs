@@ -44,8 +44,8 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
         if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
             return call.respond(200, outcome, output);
         }
-        let config = Configuration::parse(&bytes)?;
         let change = |old: Option<&Value>| {
+            let config = Configuration::parse(&bytes, old)?;
             let (mut object, changed) = scope.apply_to(old, &config.value, &options)?;
             config.complain(options.field_validation, &call.warnings)?;
             let uid = meta::text(&object, "uid");
@@ -148,10 +148,12 @@ pub(super) struct Configuration {
 }
 
 impl Configuration {
-    /// Reads YAML, of which JSON is a part.
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, Status> {
+    /// Reads YAML, of which JSON is a part. Most of a configuration is as the object that it is applied to has it, `live`.
+    pub(super) fn parse(bytes: &[u8], live: Option<&Value>) -> Result<Self, Status> {
         let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
-            Some(b'{') => codec::json::parse(bytes).ok().filter(|(_, duplicates)| duplicates.is_empty()),
+            Some(b'{') => {
+                codec::json::parse_like(bytes, live).ok().filter(|(_, duplicates)| duplicates.is_empty())
+            }
             _ => None,
         };
         let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
@@ -172,7 +174,10 @@ impl Configuration {
                 )));
             }
         }
-        whole(&mut value);
+        // Asked first, so that what is shared stays so.
+        if has_doubles(&value) {
+            whole(&mut value);
+        }
         Ok(Self { value, duplicate })
     }
 
@@ -189,6 +194,14 @@ impl Configuration {
                 Err(Status::bad_request(format!("error strict decoding YAML: {said}")))
             }
         }
+    }
+}
+
+fn has_doubles(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(has_doubles),
+        Value::Object(map) => map.values().any(has_doubles),
+        scalar => scalar.is_f64(),
     }
 }
 

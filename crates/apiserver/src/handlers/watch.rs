@@ -130,35 +130,36 @@ fn too_old(wanted: i64, oldest: i64) -> Status {
 #[derive(Default)]
 struct Out {
     one: Bytes,
-    more: Vec<u8>,
+    /// With the first.
+    several: Vec<Bytes>,
+    length: usize,
 }
 
 impl Out {
     fn push(&mut self, frame: Bytes) {
-        if self.is_empty() {
+        let first = self.is_empty();
+        self.length += frame.len();
+        if first {
             self.one = frame;
             return;
         }
-        if self.more.is_empty() {
-            self.more.extend_from_slice(&std::mem::take(&mut self.one));
+        if self.several.is_empty() {
+            self.several.push(std::mem::take(&mut self.one));
         }
-        self.more.extend_from_slice(&frame);
+        self.several.push(frame);
     }
 
     fn is_empty(&self) -> bool {
-        self.one.is_empty() && self.more.is_empty()
+        self.length == 0
     }
 
     fn length(&self) -> usize {
-        self.one.len() + self.more.len()
+        self.length
     }
 
     fn take(&mut self) -> Bytes {
-        if self.more.is_empty() {
-            std::mem::take(&mut self.one)
-        } else {
-            std::mem::take(&mut self.more).into()
-        }
+        let Out { one, several, .. } = std::mem::take(self);
+        if several.is_empty() { one } else { several.concat().into() }
     }
 }
 

@@ -64,7 +64,7 @@ impl Scope<'_> {
             let (mut last, mut revision, mut kv_now) = (old, kv.mod_revision, None);
             if let Some((mut object, remove)) = marked {
                 if !options.dry_run {
-                    let value = self.server.encode(self.resource, &mut object).await?;
+                    let value = self.server.encode(self.resource, &mut object, Some((&kv, &last))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
                         Ok(written) => {
                             storage::encoding::overwritten(&kv);

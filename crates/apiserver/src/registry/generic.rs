@@ -434,7 +434,7 @@ impl Scope<'_> {
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
-        let value = self.server.encode(self.resource, &mut object).await?;
+        let value = self.server.encode(self.resource, &mut object, None).await?;
         match self.server.storage.put_with(self.resource, key, value, 0, beside).await? {
             Ok(kv) => {
                 self.server.storage.note_written(self.resource, &kv, object);
@@ -515,7 +515,7 @@ impl Scope<'_> {
             if dry_run {
                 return Ok(());
             }
-            let value = self.server.encode(self.resource, &mut new).await?;
+            let value = self.server.encode(self.resource, &mut new, Some((&kv, &old))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
                 storage::encoding::overwritten(&kv);
@@ -606,7 +606,7 @@ impl Scope<'_> {
                 false => Ok(Some(Outcome::Object(new))),
             };
         }
-        let value = self.server.encode(self.resource, &mut new).await?;
+        let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
         if value == kv.value {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {

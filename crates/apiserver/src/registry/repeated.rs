@@ -26,15 +26,18 @@ const RULES: [&str; 6] = [
     "validatingadmissionpolicybindings",
 ];
 
-/// An apply, told apart from all others by a hash, and the object as it found it.
-pub struct Repeated {
-    request: [u8; 32],
+/// An apply, and the object as it found it.
+pub struct Repeated<'a> {
+    options: &'a WriteOptions,
+    config: &'a [u8],
+    /// The revisions of what else it may look at.
+    around: Vec<i64>,
     object: Arc<KeyValue>,
 }
 
 impl Scope<'_> {
     /// `None`: the apply has to be looked at, whatever became of it before.
-    pub fn repeated(&self, options: &WriteOptions, config: &[u8]) -> Option<Repeated> {
+    pub fn repeated<'a>(&self, options: &'a WriteOptions, config: &'a [u8]) -> Option<Repeated<'a>> {
         if hooks(self.resource).looks_around || custom::needs_webhook(self.resource) {
             return None;
         }
@@ -54,27 +57,31 @@ impl Scope<'_> {
             // No revision: what follows is of the next kind.
             around.push(0);
         }
+        Some(Repeated { options, config, around, object })
+    }
+
+    /// What tells an apply apart from all others. One that changes something mostly does without.
+    fn hash(&self, Repeated { options, config, around, .. }: &Repeated<'_>) -> [u8; 32] {
         let version = (self.resource.api_version(), custom::of(self.resource).map(|custom| custom.tag));
         // Texts are quoted in it, so that no two of them look alike.
         let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
-        let request = Sha256::new().chain_update(about).chain_update(config).finalize();
-        Some(Repeated { request: request.into(), object })
+        Sha256::new().chain_update(about).chain_update(config).finalize().into()
     }
 
     /// The answer, if the same apply has changed nothing before. What it was warned of, it is warned of again.
-    pub fn answer_again(&self, apply: &Repeated) -> Option<Outcome> {
-        let warnings = self.server.storage.unchanged_by(&apply.object, &apply.request)?;
+    pub fn answer_again(&self, apply: &Repeated<'_>) -> Option<Outcome> {
+        let warnings = self.server.storage.unchanged_by(&apply.object, || self.hash(apply))?;
         warnings.iter().for_each(|warning| self.warnings.add(warning.as_str()));
         Some(Outcome::Stored(apply.object.clone()))
     }
 
     /// Remembers an apply that changed nothing, unless it might another time while the object stays as it is.
-    pub fn remember(&self, apply: &Repeated, outcome: &Outcome) {
+    pub fn remember(&self, apply: &Repeated<'_>, outcome: &Outcome) {
         let Outcome::Stored(now) = outcome else { return };
         if now.mod_revision == apply.object.mod_revision
             && let Some(warnings) = self.warnings.lasting()
         {
-            self.server.storage.note_unchanged(&apply.object, apply.request, warnings);
+            self.server.storage.note_unchanged(&apply.object, self.hash(apply), warnings);
         }
     }
 }

@@ -1,9 +1,11 @@
 //! `apimachinery::codec` over the built-in types, with errors as text.
 
+use std::ops::Range;
+
 use apimachinery::{
     codec::{
         json, normal,
-        protobuf::{self, Head},
+        protobuf::{self, Earlier, Head},
     },
     schema::TypeId,
 };
@@ -27,11 +29,22 @@ pub fn message(ty: TypeId, object: &Value) -> Result<Vec<u8>, String> {
 
 /// A value as it is stored: the envelope around the message.
 pub fn encode(ty: TypeId, api_version: &str, kind: &str, object: &Value) -> Result<Bytes, String> {
-    let bytes = protobuf::encode_enveloped(api::schema(), ty, api_version, kind, object);
+    encode_after(ty, api_version, kind, object, None)
+}
+
+/// [`encode`] for less, if most of the object is as it was `earlier`.
+pub fn encode_after(
+    ty: TypeId,
+    api_version: &str,
+    kind: &str,
+    object: &Value,
+    earlier: Option<Earlier<'_>>,
+) -> Result<Bytes, String> {
+    let bytes = protobuf::encode_enveloped(api::schema(), ty, api_version, kind, object, earlier);
     Ok(bytes.map_err(|e| e.to_string())?.into())
 }
 
-/// A stored message as JSON, without a value in between.
+/// A stored message as JSON, without a value in between; where its metadata lie.
 pub fn transcode(
     ty: TypeId,
     kind: &str,
@@ -39,7 +52,7 @@ pub fn transcode(
     raw: &[u8],
     revision: i64,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> Result<Option<Range<usize>>, String> {
     let revision = revision.to_string();
     let head = Head { kind, api_version, resource_version: Some(&revision) };
     protobuf::to_json(api::schema(), ty, raw, &head, out).map_err(|e| e.to_string())

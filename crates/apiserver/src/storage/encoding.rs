@@ -46,15 +46,15 @@ pub enum Error {
 
 impl Frame {
     /// Builds the frame around what `write` appends: the object's JSON with its resourceVersion, beginning with
-    /// `{` and `head` (`"kind":"…","apiVersion":"…",`).
+    /// `{` and `head` (`"kind":"…","apiVersion":"…",`). If it knows where the metadata lie, they need not be looked for.
     pub fn build(
         event: &str,
         head: &str,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Range<usize>>, Error>,
     ) -> Result<Self, Error> {
         let mut out = Vec::with_capacity(8 << 10);
         let start = prefix(&mut out, event);
-        write(&mut out)?;
+        let metadata = write(&mut out)?;
         let rest = start + 1 + head.len();
         if out.get(start + 1..rest) != Some(head.as_bytes()) {
             return Err(Error::Head);
@@ -62,7 +62,7 @@ impl Frame {
         let end = out.len();
         out.extend_from_slice(b"}\n");
         out.shrink_to_fit();
-        let metadata = metadata_in(&out, rest);
+        let metadata = metadata.unwrap_or_else(|| metadata_in(&out, rest));
         Ok(Self { bytes: out.into(), object: start..end, rest, metadata })
     }
 
@@ -201,10 +201,11 @@ impl Drop for Cell {
 }
 
 /// What an apply was warned of that changed nothing; `None`: it may change something.
-pub fn unchanged_by(kv: &KeyValue, apply: &[u8; 32]) -> Option<Vec<String>> {
-    let cell = kv.derived.get::<Cell>()?;
+pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> [u8; 32]) -> Option<Vec<String>> {
+    let cell = kv.derived.get::<Cell>().filter(|cell| !lock(&cell.unchanged).is_empty())?;
+    let apply = apply();
     let unchanged = lock(&cell.unchanged);
-    unchanged.iter().find(|(known, _)| known == apply).map(|(_, warnings)| warnings.clone())
+    unchanged.iter().find(|(known, _)| *known == apply).map(|(_, warnings)| warnings.clone())
 }
 
 /// Lets go of what was kept for the next write, which has happened.
@@ -461,7 +462,7 @@ mod tests {
     fn frame(rest: &str) -> Result<Frame, Error> {
         Frame::build("ADDED", HEAD, |out| {
             out.extend_from_slice(format!("{{{HEAD}{rest}").as_bytes());
-            Ok(())
+            Ok(None)
         })
     }
 
@@ -486,7 +487,7 @@ mod tests {
         }
         let broken = Frame::build("ADDED", HEAD, |out| {
             out.extend_from_slice(b"{}");
-            Ok(())
+            Ok(None)
         });
         assert!(broken.is_err());
     }

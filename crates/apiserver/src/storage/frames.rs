@@ -57,7 +57,7 @@ impl Storage {
             return Frame::build(event, &head, |out| {
                 let object = self.decode(resource, kv).map_err(|s| encoding::Error::Decode(s.message))?;
                 custom::write(&object, out);
-                Ok(())
+                Ok(None)
             });
         }
         let head = format!("\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",", resource.kind);
@@ -72,7 +72,7 @@ impl Storage {
                 let value =
                     self.decode(resource, kv).map_err(|status| encoding::Error::Decode(status.message))?;
                 codec::write_json(resource.object, &value, out);
-                Ok(())
+                Ok(None)
             }
         })
     }

@@ -141,8 +141,9 @@ impl Storage {
         })
     }
 
-    /// What an apply was warned of that changed nothing about this version; `None`: it may change something.
-    pub fn unchanged_by(&self, kv: &KeyValue, apply: &[u8; 32]) -> Option<Vec<String>> {
+    /// What an apply was warned of that changed nothing about this version; `None`: it may change something. The
+    /// apply's hash is asked for only if there was any such.
+    pub fn unchanged_by(&self, kv: &KeyValue, apply: impl FnOnce() -> [u8; 32]) -> Option<Vec<String>> {
         encoding::unchanged_by(kv, apply)
     }
 
@@ -341,6 +342,18 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
 /// A value in the resource's version as bytes to store. Its resourceVersion is taken out: what is stored knows
 /// no revision.
 pub fn encode(resource: &Resource, object: &mut Value) -> Result<Bytes, Status> {
+    encode_after(resource, object, None)
+}
+
+/// What is written over: the stored version, and what [`Storage::decode`] has made of it.
+pub type Replaced<'a> = (&'a KeyValue, &'a Value);
+
+/// [`encode`] of an object that takes the place of another. What has not changed is not encoded again.
+pub fn encode_after(
+    resource: &Resource,
+    object: &mut Value,
+    replaced: Option<Replaced<'_>>,
+) -> Result<Bytes, Status> {
     meta::set(object, "resourceVersion", None);
     if let Some(custom) = custom::of(resource) {
         return custom.encode(object);
@@ -350,7 +363,12 @@ pub fn encode(resource: &Resource, object: &mut Value) -> Result<Bytes, Status> 
     let broken = |why: String| Status::internal(format_args!("unable to encode an object: {why}"));
     let stored = at_version(at);
     if is_plain(resource, at) {
-        return codec::encode(at.object, &stored, &resource.kind, object).map_err(broken);
+        // Of some kinds more is shown than was stored.
+        let replaced = replaced.filter(|_| strategy::of(resource).complete.is_none());
+        let earlier = replaced.and_then(|(kv, value)| {
+            Some(protobuf::Earlier { value, message: frames::stored_message(resource, kv)? })
+        });
+        return codec::encode_after(at.object, &stored, &resource.kind, object, earlier).map_err(broken);
     }
     let mut converted = object.clone();
     let from = (&*resource.group, &*resource.version);

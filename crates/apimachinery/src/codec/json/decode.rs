@@ -5,7 +5,7 @@ use tree::{Map, Value};
 use super::super::normal::{self, Misfit, Scalar, Step, Trail};
 use super::super::{Decoded, Error};
 use super::lex::{Lexer, Token};
-use super::{Any, At, name_of};
+use super::{Any, name_of};
 use crate::schema::{Schema, Shape, Type, TypeId};
 
 pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
@@ -261,7 +261,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
 
     /// What a type keeps without knowing it: duplicates count there too.
     fn preserved(&mut self, key: &str, token: Token<'a>) -> Result<Value, Error> {
-        let mut any = Any { path: vec![At::Key(self.trail.strict(key).into())], duplicates: Vec::new() };
+        let mut any = Any::at(self.trail.strict(key));
         let value = any.value(&mut self.lexer, token)?;
         for text in any.duplicates {
             self.note(false, text);

@@ -348,7 +348,9 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
                 (b'}', _) => {
                     (at, depth, closed) = (at + 1, depth - 1, true);
                     if depth == 0 {
-                        return Some(at);
+                        // All at once, many bytes in a step.
+                        let odd = |byte: &u8| matches!(byte, b'<' | b'>' | b'&' | 0x7f..);
+                        return (!bytes[..at].iter().fold(false, |any, byte| any | odd(byte))).then_some(at);
                     }
                 }
                 (b',', true) if bytes.get(at + 1) == Some(&b'"') => (at, closed) = (at + 1, false),
@@ -358,11 +360,10 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
         }
         at += 1;
         loop {
-            let byte = *bytes.get(at)?;
-            match byte {
+            at += super::skim::plain(bytes.get(at..)?);
+            match *bytes.get(at)? {
                 b'"' => break,
                 b'\\' if matches!(bytes.get(at + 1), Some(b'"' | b'\\')) => at += 2,
-                _ if SETTLED[byte as usize] => at += 1,
                 _ => return None,
             }
         }

@@ -1,17 +1,17 @@
 //! JSON over a field plan: strict reading with the words of `sigs.k8s.io/json`, writing in Go's field order.
 
-use std::borrow::Cow;
-
-use tree::{List, Map, Number, Value};
+use tree::{Number, Value};
 
 use super::{Decoded, Error};
 use crate::schema::{Schema, TypeId};
 
+mod any;
 mod decode;
 mod encode;
 mod lex;
 pub mod skim;
 
+use any::Any;
 pub use encode::{to_vec, write, write_string, write_value};
 pub(super) use encode::{write_double, write_int, write_plain};
 use lex::{Lexer, Token};
@@ -27,10 +27,16 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Erro
 /// Reads any JSON, as upstream reads unstructured content: a number without a point that fits is an int64, any
 /// other a double. The second part lists duplicate fields (`duplicate field "spec.x"`).
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
+    parse_like(bytes, None)
+}
+
+/// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
+/// take no memory, and are seen to be equal at a glance.
+pub fn parse_like(bytes: &[u8], like: Option<&Value>) -> Result<(Value, Vec<String>), Error> {
     let mut lexer = Lexer::new(bytes)?;
     let mut any = Any::default();
     let token = lexer.value()?;
-    let value = any.value(&mut lexer, token)?;
+    let value = any.value_like(&mut lexer, token, like)?;
     lexer.end()?;
     Ok((value, any.duplicates))
 }
@@ -160,88 +166,6 @@ fn name_of(token: &Token) -> &'static str {
         Token::Number(_) => "number",
         Token::Bool(_) => "bool",
         Token::Null => "null",
-    }
-}
-
-/// Builds values without a plan.
-#[derive(Default)]
-struct Any<'a> {
-    /// The way to where it is, for what is said of duplicates.
-    path: Vec<At<'a>>,
-    duplicates: Vec<String>,
-}
-
-enum At<'a> {
-    Key(Cow<'a, str>),
-    Index(usize),
-}
-
-impl<'a> Any<'a> {
-    fn value(&mut self, lexer: &mut Lexer<'a>, token: Token<'a>) -> Result<Value, Error> {
-        Ok(match token {
-            Token::Object => {
-                let mut object = Map::new();
-                let mut first = true;
-                while let Some(key) = lexer.key(first)? {
-                    if std::mem::take(&mut first) {
-                        // Else it grows from one, which few objects stay at.
-                        object = Map::with_capacity(2);
-                    }
-                    let token = lexer.value()?;
-                    let nested = matches!(token, Token::Object | Token::Array);
-                    if nested {
-                        self.path.push(At::Key(key.clone()));
-                    }
-                    let value = self.value(lexer, token)?;
-                    if nested {
-                        self.path.pop();
-                    }
-                    let before = object.len();
-                    match object.insert((&*key).into(), value) {
-                        None => lexer.budget.entry(before)?,
-                        Some(_) => self.duplicate(&key),
-                    }
-                }
-                Value::Object(object)
-            }
-            Token::Array => {
-                let mut list = List::new();
-                while lexer.element(list.is_empty())? {
-                    lexer.budget.element(list.len())?;
-                    let token = lexer.value()?;
-                    let nested = matches!(token, Token::Object | Token::Array);
-                    if nested {
-                        self.path.push(At::Index(list.len()));
-                    }
-                    list.push(self.value(lexer, token)?);
-                    if nested {
-                        self.path.pop();
-                    }
-                }
-                Value::Array(list)
-            }
-            Token::String(text) => Value::String(text.into()),
-            Token::Number(text) => number(text)?,
-            Token::Bool(flag) => Value::Bool(flag),
-            Token::Null => Value::Null,
-        })
-    }
-
-    fn duplicate(&mut self, key: &str) {
-        let mut path = String::new();
-        for step in self.path.iter().chain([&At::Key(key.into())]) {
-            match step {
-                At::Index(at) => path.push_str(&format!("[{at}]")),
-                At::Key(key) => {
-                    path.push_str(if path.is_empty() { "" } else { "." });
-                    path.push_str(key);
-                }
-            }
-        }
-        let text = format!("duplicate field {path:?}");
-        if self.duplicates.len() < 100 && !self.duplicates.contains(&text) {
-            self.duplicates.push(text);
-        }
     }
 }
 

@@ -84,15 +84,24 @@ pub fn encode(schema: &Schema, ty: TypeId, value: &Value) -> Result<Vec<u8>, Err
     value::to_vec(schema, ty, value)
 }
 
-/// [`encode`] with the [`envelope`] around it, as objects are stored; the vector has no room to spare.
+/// An earlier state of an object: a message, and what [`decode`] makes of it.
+#[derive(Debug, Clone, Copy)]
+pub struct Earlier<'a> {
+    pub value: &'a Value,
+    pub message: &'a [u8],
+}
+
+/// [`encode`] with the [`envelope`] around it, as objects are stored; the vector has no room to spare. Messages inside
+/// that are as they were `earlier` are copied from there.
 pub fn encode_enveloped(
     schema: &Schema,
     ty: TypeId,
     api_version: &str,
     kind: &str,
     value: &Value,
+    earlier: Option<Earlier<'_>>,
 ) -> Result<Vec<u8>, Error> {
-    value::enveloped(schema, ty, api_version, kind, value)
+    value::enveloped(schema, ty, api_version, kind, value, earlier)
 }
 
 /// Writes any struct that serde writes as the object's JSON.

@@ -159,6 +159,17 @@ impl<'a> Fields<'a> {
         }
         Ok(found)
     }
+
+    /// The contents of every field with a tag; `None` if the bytes are damaged, or one is a number.
+    pub(super) fn all(bytes: &'a [u8], wanted: u32) -> Option<Vec<&'a [u8]>> {
+        let (mut fields, mut found) = (Fields::new(bytes), Vec::new());
+        while let Some((tag, datum)) = fields.next().ok()? {
+            if tag == wanted {
+                found.push(datum.bytes().ok()?);
+            }
+        }
+        Some(found)
+    }
 }
 
 /// A known field of a message: its position among the type's JSON fields, and its value.

@@ -1,5 +1,7 @@
 //! Protobuf straight to JSON text, in Go's field order: what a LIST of thousands of objects goes through.
 
+use std::ops::Range;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -24,17 +26,21 @@ pub struct Head<'a> {
 ///
 /// The result is `json::to_vec` of `protobuf::decode`, without the detour, for messages that [`super::encode`] made:
 /// quantities are not looked into. On an error `out` may hold a part.
+///
+/// # Returns
+/// Where in `out` the metadata lie, if they were given a resource version.
 pub fn to_json(
     schema: &Schema,
     ty: TypeId,
     bytes: &[u8],
     head: &Head,
     out: &mut Vec<u8>,
-) -> Result<(), Error> {
+) -> Result<Option<Range<usize>>, Error> {
     out.reserve(bytes.len() + bytes.len() / 2 + 256);
     let room = read::room(bytes.len());
-    let mut writer = Writer { schema, out, stack: Vec::with_capacity(96), room, depth: 0 };
-    writer.message(&schema[ty], bytes, Some(head), None)
+    let mut writer = Writer { schema, out, stack: Vec::with_capacity(96), room, depth: 0, metadata: None };
+    writer.message(&schema[ty], bytes, Some(head), None)?;
+    Ok(writer.metadata)
 }
 
 struct Writer<'s, 'o, 'a> {
@@ -43,6 +49,7 @@ struct Writer<'s, 'o, 'a> {
     stack: Vec<Found<'a>>,
     room: usize,
     depth: usize,
+    metadata: Option<Range<usize>>,
 }
 
 impl<'s, 'a> Writer<'s, '_, 'a> {
@@ -87,7 +94,9 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
                             true => self.stack[next - 1].datum.bytes()?,
                             false => &[],
                         };
+                        let begin = self.out.len();
                         self.message(&self.schema[id], bytes, None, head.resource_version)?;
+                        self.metadata = Some(begin..self.out.len());
                         continue;
                     }
                     _ => "",

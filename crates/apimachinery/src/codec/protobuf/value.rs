@@ -7,16 +7,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tree::{Map, Number, Value};
 
-use super::Error;
 use super::envelope::MAGIC;
+use super::read::Fields;
+use super::{Earlier, Error};
 use crate::codec::{self, MAX_DEPTH};
 use crate::schema::{Field, Schema, Shape, Type, TypeId, Wire, WirePlan};
 use crate::time::{self, Moment};
 
 /// A message, without an envelope.
 pub(super) fn to_vec(schema: &Schema, ty: TypeId, value: &Value) -> Result<Vec<u8>, Error> {
-    let mut writer = Writer::new(schema);
-    writer.root(ty, value)?;
+    let mut writer = Writer::new(schema, 0);
+    writer.root(ty, value, None)?;
     Ok(writer.out.bytes().to_vec())
 }
 
@@ -27,12 +28,13 @@ pub(super) fn enveloped(
     api_version: &str,
     kind: &str,
     value: &Value,
+    earlier: Option<Earlier<'_>>,
 ) -> Result<Vec<u8>, Error> {
-    let mut writer = Writer::new(schema);
+    let mut writer = Writer::new(schema, earlier.map_or(0, |earlier| earlier.message.len()));
     writer.out.text(4, b"");
     writer.out.text(3, b"");
     let end = writer.out.len();
-    writer.root(ty, value)?;
+    writer.root(ty, value, earlier)?;
     let out = &mut writer.out;
     out.close(2, end);
     let end = out.len();
@@ -135,13 +137,15 @@ fn misfit(found: &str, shape: &Shape) -> Error {
 }
 
 impl<'a> Writer<'a> {
-    fn new(schema: &'a Schema) -> Self {
-        Writer { schema, out: Out { buffer: vec![0; 4096], start: 4096 }, fields: Vec::with_capacity(160) }
+    /// `length`: about so many bytes are to come, if that is known.
+    fn new(schema: &'a Schema, length: usize) -> Self {
+        let room = (length + 1024).max(4096);
+        Writer { schema, out: Out { buffer: vec![0; room], start: room }, fields: Vec::with_capacity(160) }
     }
 
-    fn root(&mut self, ty: TypeId, value: &'a Value) -> Result<(), Error> {
+    fn root(&mut self, ty: TypeId, value: &'a Value, earlier: Option<Earlier<'_>>) -> Result<(), Error> {
         let found = match value {
-            Value::Object(map) => return self.message(ty, map, 0),
+            Value::Object(map) => return self.message_after(ty, map, 0, earlier),
             Value::Null => return Ok(()),
             Value::Bool(_) => "a bool",
             Value::Number(_) => "a number",
@@ -153,8 +157,23 @@ impl<'a> Writer<'a> {
 
     /// The contents of a message, without tag and length.
     fn message(&mut self, id: TypeId, map: &'a Map, depth: usize) -> Result<(), Error> {
+        self.message_after(id, map, depth, None)
+    }
+
+    /// [`Writer::message`], of which an earlier state may be known.
+    fn message_after(
+        &mut self,
+        id: TypeId,
+        map: &'a Map,
+        depth: usize,
+        earlier: Option<Earlier<'_>>,
+    ) -> Result<(), Error> {
         if depth >= MAX_DEPTH {
             return Err(Error::Depth);
+        }
+        if let Some(earlier) = earlier.filter(|earlier| earlier.value.as_object() == Some(map)) {
+            self.out.put(earlier.message);
+            return Ok(());
         }
         let ty = &self.schema[id];
         let base = self.fields.len();
@@ -164,20 +183,30 @@ impl<'a> Writer<'a> {
                 self.fields[base + at] = Some(value);
             }
         }
-        self.entries(ty, ty.wire(), base, depth)?;
+        self.entries(ty, ty.wire(), base, depth, earlier)?;
         self.fields.truncate(base);
         Ok(())
     }
 
     /// The fields of a plan, whose values are those from `base` on.
-    fn entries(&mut self, ty: &'a Type, plan: &'a WirePlan, base: usize, depth: usize) -> Result<(), Error> {
+    fn entries(
+        &mut self,
+        ty: &'a Type,
+        plan: &'a WirePlan,
+        base: usize,
+        depth: usize,
+        earlier: Option<Earlier<'_>>,
+    ) -> Result<(), Error> {
         for entry in plan.entries().iter().rev() {
             match entry {
                 Wire::Field { tag, at } => {
                     let field = &ty.fields[*at as usize];
                     let before = self.out.len();
                     if let Some(Some(value)) = self.fields.get(base + *at as usize) {
-                        self.field(field, value, depth + 1)?;
+                        match earlier {
+                            Some(earlier) => self.field_after(field, value, depth + 1, earlier)?,
+                            None => self.field(field, value, depth + 1)?,
+                        }
                     }
                     if self.out.len() == before && field.always_on_wire() {
                         self.zero(*tag, &field.shape, depth)?;
@@ -186,7 +215,7 @@ impl<'a> Writer<'a> {
                 // Embedded by value in Go, so it is always there.
                 Wire::Inline { tag, plan } => {
                     let end = self.out.len();
-                    self.entries(ty, plan, base, depth)?;
+                    self.entries(ty, plan, base, depth, None)?;
                     self.out.close(*tag, end);
                 }
             }
@@ -199,6 +228,38 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         self.value(field.tag, &field.shape, value, depth)
+    }
+
+    /// [`Writer::field`] of a message that was `earlier`. Messages in it are held against those that were in their places.
+    fn field_after(
+        &mut self,
+        field: &'a Field,
+        value: &'a Value,
+        depth: usize,
+        earlier: Earlier<'_>,
+    ) -> Result<(), Error> {
+        let (id, values, before, inner) = match (&field.shape, value, &earlier.value[&*field.name]) {
+            (Shape::Message(id), Value::Object(_), before @ Value::Object(_)) => {
+                (*id, std::slice::from_ref(value), std::slice::from_ref(before), depth)
+            }
+            (Shape::List(list), Value::Array(values), Value::Array(before)) if !list.wrapped => {
+                match list.element.message().filter(|_| values.iter().all(Value::is_object)) {
+                    Some(id) => (id, values.as_slice(), before.as_slice(), depth + 1),
+                    None => return self.field(field, value, depth),
+                }
+            }
+            _ => return self.field(field, value, depth),
+        };
+        // Others may have left out a message that is always there.
+        let messages = Fields::all(earlier.message, field.tag.into()).filter(|all| all.len() == before.len());
+        let messages = messages.unwrap_or_default();
+        for (at, map) in values.iter().enumerate().rev().filter_map(|(at, it)| Some((at, it.as_object()?))) {
+            let earlier = messages.get(at).map(|message| Earlier { value: &before[at], message });
+            let end = self.out.len();
+            self.message_after(id, map, inner, earlier)?;
+            self.out.close(field.tag, end);
+        }
+        Ok(())
     }
 
     /// A value with its tag; nothing for null.
@@ -418,7 +479,7 @@ impl<'a> Writer<'a> {
                     return Err(Error::Depth);
                 }
                 let (ty, end, nothing) = (&self.schema[*id], self.out.len(), self.fields.len());
-                self.entries(ty, ty.wire(), nothing, depth + 1)?;
+                self.entries(ty, ty.wire(), nothing, depth + 1, None)?;
                 self.out.close(tag, end);
             }
             // text, bytes, times and JSON: empty

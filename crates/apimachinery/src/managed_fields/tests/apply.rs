@@ -787,14 +787,15 @@ proptest! {
         let entries = decode(two["metadata"].get("managedFields")).unwrap();
         let owned = entries.into_iter().next().map(|e| e.fields).unwrap_or_default();
         prop_assert_eq!(&owned, &wanted);
-        let text = wanted.to_json();
-        let recorded = text::Tree::read(&text).unwrap();
+        // In upstream's order.
+        let recorded = wanted.to_json();
         let none = FieldSet::new();
         for other in [&first, &second] {
             let mut set = set_of(&schema, ty, &config(other.clone()));
             set.subtract(&UNOWNED);
-            let same = recorded::is_set_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED], &recorded);
-            prop_assert_eq!(same, set == wanted && !set.is_empty());
+            let text = configured::fields_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED]).unwrap();
+            prop_assert_eq!(&text, &set.to_text());
+            prop_assert_eq!(recorded::same_set(&recorded, &text), set == wanted);
         }
         // nobody else wrote, so that nothing is there that is not owned, but keys and empty parts
         let mut there = set_of(&schema, ty, &two);

@@ -1,0 +1,211 @@
+//! Builds values without a plan. What reads like a value that is at hand is not built again: it is that value's.
+
+use std::borrow::Cow;
+
+use tree::{List, Map, Text, Value, same_name};
+
+use super::lex::{Lexer, Token};
+use super::{Error, number};
+
+#[derive(Default)]
+pub(super) struct Any<'a> {
+    /// The way to where it is, for what is said of duplicates.
+    path: Vec<At<'a>>,
+    pub duplicates: Vec<String>,
+}
+
+enum At<'a> {
+    Key(Cow<'a, str>),
+    Index(usize),
+}
+
+/// What was read.
+enum Read<'l> {
+    /// Equal to what it was held against.
+    Same(&'l Value),
+    Own(Value),
+}
+
+impl Read<'_> {
+    fn into_value(self) -> Value {
+        match self {
+            Read::Same(value) => value.clone(),
+            Read::Own(value) => value,
+        }
+    }
+}
+
+impl<'a> Any<'a> {
+    /// For what is at this path of a larger text.
+    pub fn at(path: String) -> Any<'a> {
+        Any { path: vec![At::Key(path.into())], duplicates: Vec::new() }
+    }
+
+    /// The value that begins with `token`.
+    pub fn value(&mut self, lexer: &mut Lexer<'a>, token: Token<'a>) -> Result<Value, Error> {
+        self.value_like(lexer, token, None)
+    }
+
+    /// [`Any::value`], sharing with `like` whatever is equal in the same place.
+    pub fn value_like(
+        &mut self,
+        lexer: &mut Lexer<'a>,
+        token: Token<'a>,
+        like: Option<&Value>,
+    ) -> Result<Value, Error> {
+        match token {
+            Token::Object => self.object(lexer, like),
+            Token::Array => self.list(lexer, like),
+            scalar => read_scalar(scalar, like),
+        }
+        .map(Read::into_value)
+    }
+
+    /// The next value, which is at this place in what is being read.
+    #[inline(always)]
+    fn inner<'l>(
+        &mut self,
+        lexer: &mut Lexer<'a>,
+        at: impl FnOnce() -> At<'a>,
+        like: Option<&'l Value>,
+    ) -> Result<Read<'l>, Error> {
+        let token = lexer.value()?;
+        if !matches!(token, Token::Object | Token::Array) {
+            return read_scalar(token, like);
+        }
+        self.path.push(at());
+        let read = if let Token::Object = token { self.object(lexer, like) } else { self.list(lexer, like) };
+        self.path.pop();
+        read
+    }
+
+    fn object<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+        let map = like.and_then(Value::as_object);
+        let known = map.and_then(Map::few).unwrap_or_default();
+        // Nothing is made as long as all that has come is among those known: a bit for each of them says which.
+        let (mut seen, mut own, mut count) = (0_u64, None, 0);
+        while let Some(key) = lexer.key(count == 0)? {
+            let at = known.iter().position(|(name, _)| same_name(name, &key));
+            let read = self.inner(lexer, || At::Key(key.clone()), at.map(|at| &known[at].1))?;
+            match (&mut own, at, read) {
+                (None, Some(at), Read::Same(_)) if seen >> at & 1 == 0 => seen |= 1 << at,
+                (own, _, read) => {
+                    let name = at.map_or_else(|| Text::new(&*key), |at| known[at].0.clone());
+                    let own = own.get_or_insert_with(|| part(known, seen, 2));
+                    if own.insert(name, read.into_value()).is_some() {
+                        self.duplicate(&key);
+                        continue;
+                    }
+                }
+            }
+            lexer.budget.entry(count)?;
+            count += 1;
+        }
+        Ok(match (own, like) {
+            (None, Some(like)) if map.is_some_and(|map| map.len() == count) => Read::Same(like),
+            (own, _) => Read::Own(Value::Object(own.unwrap_or_else(|| part(known, seen, 0)))),
+        })
+    }
+
+    fn list<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+        let list = like.and_then(Value::as_array);
+        let known = list.map(List::as_slice).unwrap_or_default();
+        let first = |count: usize| known.iter().take(count).cloned().collect::<List>();
+        let (mut own, mut count) = (None, 0);
+        while lexer.element(count == 0)? {
+            lexer.budget.element(count)?;
+            match (&mut own, self.inner(lexer, || At::Index(count), known.get(count))?) {
+                (None, Read::Same(_)) => {}
+                (own, read) => own.get_or_insert_with(|| first(count)).push(read.into_value()),
+            }
+            count += 1;
+        }
+        Ok(match (own, like) {
+            (None, Some(like)) if list.is_some_and(|list| list.len() == count) => Read::Same(like),
+            (own, _) => Read::Own(Value::Array(own.unwrap_or_else(|| first(count)))),
+        })
+    }
+
+    fn duplicate(&mut self, key: &str) {
+        let mut path = String::new();
+        for step in self.path.iter().chain([&At::Key(key.into())]) {
+            match step {
+                At::Index(at) => path.push_str(&format!("[{at}]")),
+                At::Key(key) => {
+                    path.push_str(if path.is_empty() { "" } else { "." });
+                    path.push_str(key);
+                }
+            }
+        }
+        let text = format!("duplicate field {path:?}");
+        if self.duplicates.len() < 100 && !self.duplicates.contains(&text) {
+            self.duplicates.push(text);
+        }
+    }
+}
+
+#[inline(always)]
+fn read_scalar<'l>(token: Token<'_>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+    let value = match (token, like) {
+        (Token::String(text), Some(like @ Value::String(known))) if same_name(&text, known) => {
+            return Ok(Read::Same(like));
+        }
+        (Token::String(text), _) => return Ok(Read::Own(Value::String(text.into()))),
+        (Token::Number(text), _) => number(text)?,
+        (Token::Bool(flag), _) => Value::Bool(flag),
+        (Token::Null | Token::Object | Token::Array, _) => Value::Null,
+    };
+    // Of doubles none: -0.0 equals 0.0, and is written otherwise.
+    Ok(like.filter(|like| **like == value && !value.is_f64()).map_or(Read::Own(value), Read::Same))
+}
+
+/// The fields whose bits are set, and room for `more`.
+fn part(known: &[(Text, Value)], bits: u64, more: usize) -> Map {
+    let mut map = Map::with_capacity(bits.count_ones() as usize + more);
+    map.extend(
+        known.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1).map(|(_, field)| field.clone()),
+    );
+    map
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tree::json;
+
+    use super::super::{parse, parse_like};
+
+    #[test]
+    fn what_is_equal_is_shared() {
+        let like =
+            json!({"a": [{"b": 1}, {"c": [true]}], "d": {"e": "f", "g": null}, "h": {"i": [], "j": 1}});
+        let text = br#"{"h": {"i": []}, "d": {"g": null, "e": "\u0066"}, "a": [{"b": 2}, {"c": [true]}]}"#;
+        let (value, _) = parse_like(text, Some(&like)).unwrap();
+        assert_eq!(value, parse(text).unwrap().0);
+        let shared = |pointer| value.pointer(pointer).unwrap().is(like.pointer(pointer).unwrap());
+        assert_eq!(["/d", "/a/1", "/a/0", "/a", "/h"].map(shared), [true, true, false, false, false]);
+    }
+
+    /// Of so few names and values that two texts have much in common, and many have a name twice.
+    fn text() -> impl Strategy<Value = String> {
+        let scalar = prop::sample::select(vec!["1", "1.0", "-0.0", "0.0", "\"a\"", "null", "true"]);
+        scalar.prop_map(String::from).prop_recursive(3, 16, 3, |inner| {
+            let field = ("[abc]", inner.clone()).prop_map(|(name, value)| format!("\"{name}\":{value}"));
+            prop_oneof![
+                prop::collection::vec(inner, 0..3).prop_map(|all| format!("[{}]", all.join(","))),
+                prop::collection::vec(field, 0..4).prop_map(|all| format!("{{{}}}", all.join(","))),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn what_it_is_held_against_changes_nothing(text in text(), other in text()) {
+            let (value, duplicates) = parse(text.as_bytes()).unwrap();
+            for like in [value.clone(), parse(other.as_bytes()).unwrap().0] {
+                let read = parse_like(text.as_bytes(), Some(&like)).unwrap();
+                prop_assert_eq!((read.0.to_string(), &read.1), (value.to_string(), &duplicates));
+            }
+        }
+    }
+}
