@@ -125,7 +125,7 @@ async fn a_pod_of_a_node_that_is_gone_is_collected_and_not_its_successor() {
     world.fake.mute("pods");
     world.fake.delete("pods", "n", "db-0", json!({}));
     world.fake.put("pods", pod("db-0", "node", "Running"));
-    tokio::time::sleep(std::time::Duration::from_secs(90)).await;
+    tokio::time::sleep(Duration::from_secs(90)).await;
     assert_eq!(["db-0", "db-1"].map(|name| world.fake.get("pods", "n", name).is_some()), [true, false]);
     world.stop().await;
 }

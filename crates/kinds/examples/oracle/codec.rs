@@ -125,7 +125,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
         let head = Head { kind: theirs.kind, api_version: theirs.api_version, resource_version: None };
         let mut out = Vec::new();
         let done = protobuf::to_json(schema, ty, theirs.raw, &head, &mut out).map_err(|e| e.to_string());
-        let ours = done.map_or_else(|e| e, |()| String::from_utf8_lossy(&out).into_owned());
+        let ours = done.map_or_else(|e| e, |_| String::from_utf8_lossy(&out).into_owned());
         found.extend(same("transcoded", text(answer, "again").trim_end(), &ours));
     }
     found
