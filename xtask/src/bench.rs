@@ -46,6 +46,12 @@ impl Report {
     }
 }
 
+/// Builds the program and the load generator. Always together: alone, each would have all that it depends on built again,
+/// with other features.
+pub fn build() -> Result<()> {
+    execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
+}
+
 /// Runs the named measures, or all; after `etcd`, those of [`etcd`]. With `--no-build`, of the programs in `target/release`
 /// as they are; with `--dist`, of the program that [`crate::dist`] has made.
 pub fn run(words: &[String]) -> Result<()> {
@@ -67,9 +73,7 @@ pub fn run(words: &[String]) -> Result<()> {
     let wanted = |name: &str| names.is_empty() || names.iter().any(|wanted| *wanted == name);
     step("packages", || packages::install(&[packages::CLUSTER]))?;
     if !has("--no-build") {
-        step("build (release)", || {
-            execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
-        })?;
+        step("build (release)", build)?;
     }
     println!("{}", bed::machine()?);
     if wanted("decision") {

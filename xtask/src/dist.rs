@@ -54,7 +54,7 @@ fn count(host: &str, llvm: &str, counts: &Path) -> Result<()> {
         _ => {}
     }
     step("packages", || packages::install(&[packages::CLUSTER]))?;
-    step("load generator", || execute(&mut command("cargo", &["build", "--release", "-p", "testkit"])))?;
+    step("load generator", crate::bench::build)?;
     let flags = format!("-Cprofile-generate={}", raw.display());
     let program = step("a program that counts", || build("counting", host, &flags))?;
     step("it works", || train(&program))?;
