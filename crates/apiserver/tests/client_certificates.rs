@@ -37,6 +37,37 @@ fn version_1_is_checked_like_any() {
     assert_eq!(who(AUTHORITY, &der, 2027), None);
 }
 
+#[test]
+fn one_that_is_marked_as_an_authority_is_checked_like_any() {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let authority = |name: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(2028, 1, 1);
+        (params, rcgen::KeyPair::generate().unwrap())
+    };
+    // Both have one name.
+    let (trusted, stranger) = (authority("root"), authority("root"));
+    let root = trusted.0.self_signed(&trusted.1).unwrap();
+    let name = |der: &[u8], year| who(root.pem().as_bytes(), der, year).map(|(name, _)| name);
+    let jane = |by: &(_, _), change: &dyn Fn(&mut rcgen::CertificateParams), year| {
+        let (mut params, key) = authority("jane");
+        change(&mut params);
+        name(params.signed_by(&key, &rcgen::Issuer::from_params(&by.0, &by.1)).unwrap().der(), year).is_some()
+    };
+    assert_eq!(name(root.der(), 2027).as_deref(), Some("root"));
+    assert_eq!(name(stranger.0.self_signed(&stranger.1).unwrap().der(), 2027), None);
+    assert!(jane(&trusted, &|_| (), 2027));
+    assert!(jane(&trusted, &|it| it.extended_key_usages = vec![ServerAuth, ClientAuth], 2027));
+    assert!(!jane(&trusted, &|_| (), 2029));
+    assert!(!jane(&stranger, &|_| (), 2027));
+    assert!(!jane(&trusted, &|it| it.extended_key_usages = vec![ServerAuth], 2027));
+    let mut unknown = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+    unknown.set_criticality(true);
+    assert!(!jane(&trusted, &|it| it.custom_extensions = vec![unknown.clone()], 2027));
+}
+
 fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Arc<SingleCertAndKey> {
     let key = tls::provider().key_provider.load_private_key(key).unwrap();
     Arc::new(CertifiedKey::new(chain, key).into())

@@ -17,7 +17,7 @@ pub mod service_account;
 pub mod token_file;
 pub mod token_webhook;
 pub mod x509;
-pub(crate) mod x509_v1;
+pub(crate) mod x509_direct;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

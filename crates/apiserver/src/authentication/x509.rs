@@ -16,7 +16,7 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{CREDENTIAL_ID, UserInfo, authenticated, x509_v1};
+use super::{CREDENTIAL_ID, UserInfo, authenticated, x509_direct};
 use crate::server::tls::provider;
 
 /// Why a CA bundle cannot be used.
@@ -80,8 +80,11 @@ impl Verifier {
         let intermediates: Vec<_> =
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
-        let verified = match x509_v1::Certificate::read(leaf) {
-            Some(old) => old.verify(&trust.authorities, &provider().signature_verification_algorithms, now),
+        let direct = x509_direct::Certificate::of_version_1(leaf);
+        let verified = match direct.or_else(|| x509_direct::Certificate::of_an_authority(leaf)) {
+            Some(direct) => {
+                direct.verify(&trust.authorities, &provider().signature_verification_algorithms, now)
+            }
             None => {
                 trust.verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time).map(drop)
             }

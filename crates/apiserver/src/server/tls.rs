@@ -14,7 +14,7 @@ use rustls::{
     },
 };
 
-use crate::authentication::x509_v1;
+use crate::authentication::x509_direct;
 
 /// A server configuration for [`super::serve`]. `certificates` is asked at every handshake, so that
 /// rotation needs no restart.
@@ -148,7 +148,7 @@ impl ClientCertVerifier for AnyClientCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match x509_v1::Certificate::read(certificate) {
+        match x509_direct::Certificate::of_version_1(certificate) {
             Some(old) => old.verify_tls12(message, signature, &self.algorithms),
             None => verify_tls12_signature(message, certificate, signature, &self.algorithms),
         }
@@ -160,7 +160,7 @@ impl ClientCertVerifier for AnyClientCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match x509_v1::Certificate::read(certificate) {
+        match x509_direct::Certificate::of_version_1(certificate) {
             Some(old) => old.verify_tls13(message, signature, &self.algorithms),
             None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
         }

@@ -1,6 +1,6 @@
-//! Client certificates of version 1, which have no extensions. `openssl x509 -req` made them until 3.2, so many users
-//! have one; Go takes them, and webpki does not even read them. Here they count if a trusted authority has signed them
-//! itself, with the algorithms that count for all others.
+//! Client certificates that Go takes and webpki does not. `openssl x509 -req` made those of version 1 until 3.2, and
+//! `openssl req -x509` marks what it makes as an authority, so many users have one or the other. Here they count if a trusted
+//! authority has signed them itself, with the algorithms that count for all others.
 
 use jiff::Timestamp;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -8,7 +8,7 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::der_parser::asn1_rs::Any;
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer, ParsedExtension, SubjectPublicKeyInfo, X509Certificate, X509Version};
 
 pub struct Certificate<'a> {
     parsed: X509Certificate<'a>,
@@ -17,11 +17,27 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// `None` for any other version.
-    pub fn read(der: &'a [u8]) -> Option<Self> {
+    fn read(der: &'a [u8]) -> Option<Self> {
         let (rest, parsed) = X509Certificate::from_der(der).ok()?;
-        let plain = rest.is_empty() && parsed.version() == X509Version::V1 && parsed.extensions().is_empty();
-        plain.then_some(Self { parsed, algorithm: element(der, 1)? })
+        rest.is_empty().then_some(Self { parsed, algorithm: element(der, 1)? })
+    }
+
+    /// `None` for any other version. These have no extensions, and webpki does not even read them.
+    pub fn of_version_1(der: &'a [u8]) -> Option<Self> {
+        Self::read(der)
+            .filter(|it| it.parsed.version() == X509Version::V1 && it.parsed.extensions().is_empty())
+    }
+
+    /// `None` unless it is marked as an authority, may be a client's, and demands nothing else to be understood.
+    pub fn of_an_authority(der: &'a [u8]) -> Option<Self> {
+        let it = Self::read(der).filter(|it| it.parsed.is_ca())?;
+        let allows = it.parsed.extensions().iter().all(|extension| match extension.parsed_extension() {
+            ParsedExtension::ExtendedKeyUsage(usage) => usage.client_auth || usage.any,
+            ParsedExtension::BasicConstraints(_) | ParsedExtension::KeyUsage(_) => true,
+            ParsedExtension::ParseError { .. } => false,
+            _ => !extension.critical,
+        });
+        allows.then_some(it)
     }
 
     /// That it is valid now, and that one of `roots` has signed it.
