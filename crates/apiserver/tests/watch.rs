@@ -253,7 +253,7 @@ async fn every_form_tells_the_same() {
         assert_eq!(shown["object"]["rows"][0]["object"], reduced);
         assert_eq!(shown["object"]["metadata"]["resourceVersion"], object["metadata"]["resourceVersion"]);
         // Columns are told once.
-        assert_eq!(shown["object"]["columnDefinitions"].as_array().unwrap().is_empty(), number > 0);
+        assert_eq!(shown["object"]["columnDefinitions"].is_null(), number > 0);
     }
     w.store.compact(w.store.revision()).await.unwrap();
     let mut late = Frames::open(&w, &format!("{MAPS}?watch=1&resourceVersion=2"), media).await;

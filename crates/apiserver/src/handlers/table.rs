@@ -66,9 +66,10 @@ impl Shown {
         }
     }
 
-    fn definitions(&self, options: Options) -> List {
-        match self {
-            _ if !options.headers => List::new(),
+    /// Null without headers, as Go writes a list that is not there.
+    fn definitions(&self, options: Options) -> Value {
+        let all: List = match self {
+            _ if !options.headers => return Value::Null,
             Self::BuiltIn(columns) => {
                 columns.definitions.iter().map(kinds::columns::Column::to_value).collect()
             }
@@ -76,7 +77,8 @@ impl Shown {
                 .custom()
                 .map(|custom| custom.columns.definitions().iter().cloned().collect())
                 .unwrap_or_default(),
-        }
+        };
+        all.into()
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> List {
@@ -130,7 +132,7 @@ pub(super) fn build(
 
 /// The columns' definitions as JSON.
 pub(super) fn definitions(shown: &Shown, options: Options) -> String {
-    Value::Array(shown.definitions(options)).to_string()
+    shown.definitions(options).to_string()
 }
 
 /// When a second look at the cells is taken, to see which of them move with time.

@@ -191,16 +191,19 @@ fn object(ty: &Type, words: &mut Descriptions, any: Option<&Description>) -> Val
     Value::Object(out)
 }
 
-/// The Go types that upstream marks as enumerations, sorted: their constants are all the values that there are.
+/// The Go types that upstream marks as enumerations, sorted: their constants are all the values that there are. Where
+/// the field plan has none, since they are written as conversions, they follow the name.
 const ENUMS: &str = include_str!("enums.txt");
 
 /// What a field may hold, sorted, if upstream says so in its schema.
 fn values(field: &Field) -> Vec<&'static str> {
     let Some(named) = field.named.and_then(|id| api::schema().named(id)) else { return Vec::new() };
-    if !ENUMS.lines().any(|name| name == &*named.name) {
-        return Vec::new();
-    }
-    let mut values: Vec<&str> = named.values.iter().map(|value| &**value).collect();
+    let listed = ENUMS.lines().find_map(|line| {
+        let mut words = line.split(' ');
+        (words.next() == Some(&named.name)).then_some(words)
+    });
+    let Some(listed) = listed else { return Vec::new() };
+    let mut values: Vec<&str> = named.values.iter().map(|value| &**value).chain(listed).collect();
     values.sort_unstable();
     values
 }

@@ -108,4 +108,10 @@ fn what_validators_and_generators_go_by() {
     let map =
         &schemas["io.k8s.api.core.v1.PersistentVolumeClaimStatus"]["properties"]["allocatedResourceStatuses"];
     assert!(map["enum"].is_null() && map["additionalProperties"]["enum"].is_array());
+    let networking = self::document("apis/networking.k8s.io/v1");
+    let path = &networking["components"]["schemas"]["io.k8s.api.networking.v1.HTTPIngressPath"];
+    assert_eq!(
+        path["properties"]["pathType"]["enum"],
+        tree::json!(["Exact", "ImplementationSpecific", "Prefix"])
+    );
 }
