@@ -191,6 +191,28 @@ async fn quotas_of_one_server_are_exact() {
     assert_eq!(used(&w, "cpu").await, json!({"requests.cpu": "4"}));
 }
 
+/// The quota controller reads a quota, lists, and writes what it has counted.
+#[tokio::test]
+async fn a_list_has_all_that_a_quota_was_charged_for() {
+    let w = World::new().await;
+    quota(&w, "count", json!({"hard": {"pods": "100"}})).await;
+    let write = async {
+        for i in 0..40 {
+            assert_eq!(post(&w.server, PODS, &pod(&format!("p{i}"), "100m")).await, 201);
+        }
+    };
+    let count = async {
+        let mut charged = 0;
+        while charged < 40 {
+            charged = used(&w, "count").await["pods"].as_str().unwrap().parse().unwrap();
+            let listed = w.get(PODS).await.ok()["items"].as_array().unwrap().len();
+            assert!(listed >= charged, "{listed} listed, {charged} charged");
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::join!(write, count);
+}
+
 #[tokio::test]
 async fn pod_security() {
     let w = World::new().await;

@@ -107,3 +107,23 @@ async fn namespaces_go_in_phases() {
     w.put(&format!("{path}/finalize"), finalized).await.ok();
     assert_eq!(w.get(path).await.fault().0, 404);
 }
+
+/// A kubelet deletes a pod that has ended whenever it hears of it.
+#[tokio::test]
+async fn deleting_what_finalizers_hold_once_more_writes_nothing() {
+    let w = World::new().await;
+    let metadata = json!({"name": "a", "finalizers": ["example.com/held"]});
+    let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
+    for (plural, object) in
+        [("configmaps", json!({"metadata": metadata})), ("pods", json!({"metadata": metadata, "spec": spec}))]
+    {
+        let all = format!("/api/v1/namespaces/default/{plural}");
+        w.post(&all, object).await.ok();
+        let at_once = format!("{all}/a?gracePeriodSeconds=0");
+        let marked = w.delete(&at_once).await.ok();
+        assert!(marked["metadata"]["deletionTimestamp"].is_string(), "{marked}");
+        w.advance(5);
+        assert_eq!(w.delete(&at_once).await.ok(), marked);
+        assert_eq!(w.get(&format!("{all}/a")).await.ok(), marked);
+    }
+}

@@ -217,18 +217,28 @@ impl Chain {
     }
 
     /// Takes from the namespace's quotas what the write will use: the last thing before it.
-    pub async fn charge(
-        &self,
-        scope: &Scope<'_>,
+    pub async fn charge<'a>(
+        &'a self,
+        scope: &Scope<'a>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
-    ) -> Result<(), Status> {
+    ) -> Result<Charged<'a>, Status> {
         match &self.ledger {
             Some(ledger) => ledger.charge(scope, a, object, &self.configuration.limited_resources).await,
-            None => Ok(()),
+            None => Ok(None),
+        }
+    }
+
+    /// Waits until all objects of a resource are stored for which the quotas of a namespace were charged by now.
+    pub async fn charged_are_written(&self, resource: &apimachinery::schema::Resource, namespace: &str) {
+        if let Some(ledger) = &self.ledger {
+            ledger.written(resource, namespace).await;
         }
     }
 }
+
+/// Is kept from the charge of a write until that is over.
+pub type Charged<'a> = Option<resource_quota::Place<'a>>;
 
 impl Default for Chain {
     fn default() -> Self {

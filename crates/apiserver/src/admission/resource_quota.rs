@@ -6,6 +6,10 @@
 //! order in which they came: one write of a quota for all of them. The quota is compared and swapped, so several
 //! servers share it. A write that fails after its charge keeps it until the quota controller counts anew: giving it
 //! back here could give it back twice.
+//!
+//! Between its charge and its write an object is in the quota and not in the store. A controller that counted then would
+//! give back what is in use, so a list waits for such writes ([`Ledger::written`]). Upstream's does not, and those of
+//! another server are not known here.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +19,7 @@ use apimachinery::schema::Resource;
 use apimachinery::status::Status;
 use etcd::KeyValue;
 use kinds::quota::{self, Limited, Object, Quota, Refusal, Request, Write};
+use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, forbidden};
@@ -26,6 +31,8 @@ pub const NAME: &str = "ResourceQuota";
 const ATTEMPTS: usize = 10;
 /// How long a request waits to be charged.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a list waits for writes that are charged. One of them may wait for a webhook that waits for the list.
+const WRITING: Duration = Duration::from_secs(2);
 
 /// Who waits to be charged, by namespace.
 #[derive(Default)]
@@ -39,6 +46,8 @@ struct Line {
     /// Held by who charges for all.
     turn: tokio::sync::Mutex<()>,
     waiting: Mutex<Vec<Arc<Charge>>>,
+    /// Those who wait, and those who are charged and have not written yet.
+    unwritten: Mutex<Vec<Arc<Charge>>>,
 }
 
 /// A request that waits.
@@ -50,6 +59,8 @@ struct Charge {
     is_status: bool,
     dry_run: bool,
     answer: Mutex<Option<Answer>>,
+    /// Cancelled once its write is over, however that ended.
+    over: CancellationToken,
 }
 
 type Answer = Result<(), Refused>;
@@ -65,31 +76,32 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Ledger {
-    /// Charges a write to the quotas of its namespace; with nothing to charge it costs a look at a range of keys.
+    /// Charges a write to the quotas of its namespace; with nothing to charge it costs a look at a range of keys. The
+    /// place is to be kept until the write is over.
     ///
     /// # Errors
     /// 403 when a quota has no room, or cannot say so yet.
-    pub(super) async fn charge(
-        &self,
-        scope: &Scope<'_>,
+    pub(super) async fn charge<'a>(
+        &'a self,
+        scope: &Scope<'a>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
         limited: &[Limited],
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Place<'a>>, Status> {
         let write = match a.operation {
             Operation::Create => Write::Create,
             Operation::Update => Write::Update,
-            Operation::Delete | Operation::Connect => return Ok(()),
+            Operation::Delete | Operation::Connect => return Ok(None),
         };
         if a.namespace.is_empty()
             || !matches!(a.subresource, "" | "resize" | "status")
             || quota::is_ignored(a.group, a.resource)
         {
-            return Ok(());
+            return Ok(None);
         }
-        let Some(quotas) = api::resource("", "v1", "resourcequotas") else { return Ok(()) };
+        let Some(quotas) = api::resource("", "v1", "resourcequotas") else { return Ok(None) };
         if limited.is_empty() && !scope.server.storage.has_any(quotas, a.namespace) {
-            return Ok(());
+            return Ok(None);
         }
         let read = |value: &Value| {
             let object =
@@ -98,7 +110,7 @@ impl Ledger {
         };
         let (new, old) = (read(object)?, a.old.map(read).transpose()?);
         if !new.is_charged(write, a.subresource, old.as_ref()) {
-            return Ok(());
+            return Ok(None);
         }
         scope.warnings.depend();
         let charge = Arc::new(Charge {
@@ -109,26 +121,44 @@ impl Ledger {
             is_status: a.subresource == "status",
             dry_run: a.dry_run,
             answer: Mutex::new(None),
+            over: CancellationToken::new(),
         });
-        let place = self.enter(a.namespace, charge);
+        let place = self.enter(scope.namespace, charge);
         let answer = tokio::time::timeout(PATIENCE, place.wait(scope, quotas, limited)).await;
         match answer.map_err(|_| Status::internal("resource quota evaluation timed out"))? {
-            Ok(()) => Ok(()),
+            Ok(()) => Ok(Some(place)),
             Err(Refused::ByQuota(Refusal::Forbidden(why))) => Err(forbidden(a, object, why)),
             Err(Refused::ByQuota(Refusal::Plain(why))) => Err(Status::failure(500, "", why)),
             Err(Refused::ByStore(status)) => Err(*status),
         }
     }
 
+    /// Waits for the writes of a resource that are charged in a namespace by now.
+    pub(super) async fn written(&self, resource: &Resource, namespace: &str) {
+        let Some(line) = lock(&self.namespaces).get(namespace).map(|line| lock(&line.unwritten).clone())
+        else {
+            return;
+        };
+        let all = async {
+            for charge in
+                line.iter().filter(|it| it.group == resource.group && it.resource == resource.plural)
+            {
+                charge.over.cancelled().await;
+            }
+        };
+        let _ = tokio::time::timeout(WRITING, all).await;
+    }
+
     fn enter<'a>(&'a self, namespace: &'a str, charge: Arc<Charge>) -> Place<'a> {
         let line = lock(&self.namespaces).entry(namespace.to_owned()).or_default().clone();
+        lock(&line.unwritten).push(charge.clone());
         lock(&line.waiting).push(charge.clone());
         Place { ledger: self, namespace, line, charge }
     }
 }
 
 /// A place in a line, left when dropped.
-struct Place<'a> {
+pub struct Place<'a> {
     ledger: &'a Ledger,
     namespace: &'a str,
     line: Arc<Line>,
@@ -137,7 +167,10 @@ struct Place<'a> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        lock(&self.line.waiting).retain(|other| !Arc::ptr_eq(other, &self.charge));
+        for list in [&self.line.waiting, &self.line.unwritten] {
+            lock(list).retain(|other| !Arc::ptr_eq(other, &self.charge));
+        }
+        self.charge.over.cancel();
         let mut all = lock(&self.ledger.namespaces);
         // The map's and ours: nobody else waits.
         if Arc::strong_count(&self.line) == 2 {

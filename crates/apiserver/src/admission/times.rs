@@ -72,14 +72,14 @@ impl Chain {
 
 impl Stopwatch<'_> {
     /// The plugin of this name, if it is on, has answered; the answer is passed on.
-    pub fn lap(&mut self, name: &str, answer: Result<(), Status>) -> Result<(), Status> {
+    pub fn lap<T>(&mut self, name: &str, answer: Result<T, Status>) -> Result<T, Status> {
         match self.chain.plugins.iter().rposition(|plugin| plugin.name == name) {
             Some(at) => self.lap_at(at, answer),
             None => answer,
         }
     }
 
-    pub(super) fn lap_at(&mut self, at: usize, answer: Result<(), Status>) -> Result<(), Status> {
+    pub(super) fn lap_at<T>(&mut self, at: usize, answer: Result<T, Status>) -> Result<T, Status> {
         let now = Instant::now();
         self.laps.push((at, now - self.last));
         (self.last, self.labels.2) = (now, answer.is_err());

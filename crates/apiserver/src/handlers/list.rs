@@ -41,6 +41,9 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     options.select_name(&call.info.name)?;
     let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let shape = Shape::new(call, output)?;
+    if call.query.get("resourceVersion").is_none_or(str::is_empty) {
+        call.server.admission.charged_are_written(call.resource, call.namespace()).await;
+    }
     let found = find(call, name.as_deref(), &options).await?;
     respond(call, shape, output, found)
 }

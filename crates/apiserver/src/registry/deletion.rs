@@ -63,7 +63,8 @@ impl Scope<'_> {
             };
             let (mut last, mut revision, mut kv_now) = (old, kv.mod_revision, None);
             if let Some((mut object, remove)) = marked {
-                if !options.dry_run {
+                // One that is marked so already stays as it is: else whoever deletes it at each of its events would never end.
+                if !options.dry_run && object != last {
                     let value = self.server.encode(self.resource, &mut object, Some((&kv, &last))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
                         Ok(written) => {
@@ -107,7 +108,7 @@ impl Scope<'_> {
     /// Both kinds of admission see a deletion with the old object and no new one.
     async fn check_deletion(&self, old: &Value, options: Options<'_>) -> Result<(), Status> {
         self.admit(Operation::Delete, &mut Value::Null, Some(old), options).await?;
-        self.check(Operation::Delete, &Value::Null, Some(old), options).await
+        self.check(Operation::Delete, &Value::Null, Some(old), options).await.map(drop)
     }
 
     fn plan_deletion(&self, old: &Value, options: &mut DeleteOptions, hooks: &super::Hooks) -> Deletion {

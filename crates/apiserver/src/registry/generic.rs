@@ -207,7 +207,7 @@ impl Scope<'_> {
         object: &Value,
         old: Option<&Value>,
         options: Options<'_>,
-    ) -> Result<(), Status> {
+    ) -> Result<admission::Charged<'_>, Status> {
         let attributes = AdmissionAttributes {
             name: if self.name.is_empty() { meta::name(object) } else { self.name },
             ..self.attributes(operation, old, options)
@@ -402,7 +402,7 @@ impl Scope<'_> {
             return Err(self.invalid(meta::name(&object), &errors));
         }
         strategy::warnings(self.resource, self.subresource, &object, None, self.warnings);
-        self.check(Operation::Create, &object, None, options.into()).await?;
+        let _charged = self.check(Operation::Create, &object, None, options.into()).await?;
         if !options.dry_run
             && meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0)
         {
@@ -582,7 +582,7 @@ impl Scope<'_> {
         if managed_fields::equal_but_for_times(&new, &old) {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
         }
-        self.check(Operation::Update, &new, Some(&old), options.into()).await?;
+        let _charged = self.check(Operation::Update, &new, Some(&old), options.into()).await?;
         if meta::deletes_itself(&new, &old) && (hooks.may_delete_on_update)(&new) {
             if !options.dry_run {
                 let beside = (hooks.beside_delete)(&old);
