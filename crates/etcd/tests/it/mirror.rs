@@ -1,6 +1,6 @@
 //! A store that mirrors a real etcd, where one is installed; `CORTEN_TEST_ETCD_PROGRAM` names another than Debian's.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -35,11 +35,20 @@ impl Etcd {
             eprintln!("{} is not there: nothing was tested", program.display());
             return None;
         }
-        let directory = tempfile::tempdir().expect("a directory");
-        let port = || TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
-        let ports = [port(), port()];
-        let process = run(&program, &directory, ports);
-        Some(Etcd { process, program, directory, ports })
+        // A port that was free a moment ago may have been taken by another test's connection.
+        for _ in 0..5 {
+            let directory = tempfile::tempdir().expect("a directory");
+            let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+            let ports = free.map(|listener| listener.local_addr().expect("its address").port());
+            let mut process = run(&program, &directory, ports);
+            while process.try_wait().expect("looking at etcd").is_none() {
+                if TcpStream::connect(("127.0.0.1", ports[0])).is_ok() {
+                    return Some(Etcd { process, program, directory, ports });
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+        panic!("{} ends as soon as it is started", program.display());
     }
 
     fn restart(&mut self, while_it_is_down: impl FnOnce()) {
