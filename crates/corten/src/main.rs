@@ -12,10 +12,12 @@ mod wiring;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use linux::allocator::MovesSmall;
+use tikv_jemallocator::Jemalloc;
 
 /// Why not glibc's: docs/decisions/0008-allocator.md.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
 
 #[derive(Parser)]
 #[command(name = "corten", version, about = "Kubernetes in one binary", max_term_width = 100)]

@@ -7,6 +7,7 @@
 //!
 //! It knows no Kubernetes: no pods, no Services, no quality-of-service classes.
 
+pub mod allocator;
 pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
