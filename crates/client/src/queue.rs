@@ -61,8 +61,9 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
 
     /// Adds an item, unless it waits in the queue already.
     pub fn add(&self, item: T) {
-        self.core().add(item);
-        self.inner.changed.notify_one();
+        if self.core().add(item) {
+            self.inner.changed.notify_one();
+        }
     }
 
     /// Adds an item after a delay; the earlier of two delays holds.
@@ -107,7 +108,8 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
                 let mut core = self.core();
                 core.advance(Instant::now());
                 if let Some(item) = core.take() {
-                    if !core.queue.is_empty() {
+                    // This may have been the only one who waited for what is delayed.
+                    if !core.queue.is_empty() || !core.delayed.is_empty() {
                         self.inner.changed.notify_one();
                     }
                     return Some(item);
@@ -133,8 +135,9 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
 
     /// Says that an item was processed.
     pub fn done(&self, item: &T) {
-        self.core().done(item);
-        self.inner.changed.notify_one();
+        if self.core().done(item) {
+            self.inner.changed.notify_one();
+        }
     }
 
     /// Items that wait for a worker, without those that are delayed.
@@ -194,17 +197,20 @@ impl<T> Default for Core<T> {
 }
 
 impl<T: Ord + Clone> Core<T> {
-    fn add(&mut self, item: T) {
-        if self.closed || !self.dirty.insert(item.clone()) {
-            return;
+    /// Whether there is more to take now.
+    fn add(&mut self, item: T) -> bool {
+        if self.closed || self.dirty.contains(&item) {
+            return false;
         }
-        let key = self.meter.is_some().then(|| item.clone());
-        if !self.processing.contains(&item) {
-            self.queue.push_back(item);
+        let queued = !self.processing.contains(&item);
+        if queued {
+            self.queue.push_back(item.clone());
         }
-        if let (Some(meter), Some(key)) = (&mut self.meter, key) {
-            meter.added(&key, self.queue.len());
+        if let Some(meter) = &mut self.meter {
+            meter.added(&item, self.queue.len());
         }
+        self.dirty.insert(item);
+        queued
     }
 
     fn add_at(&mut self, item: T, at: Instant) {
@@ -255,13 +261,16 @@ impl<T: Ord + Clone> Core<T> {
         Some(item)
     }
 
-    fn done(&mut self, item: &T) {
-        if self.processing.remove(item) && self.dirty.contains(item) {
+    /// Whether there is more to take now.
+    fn done(&mut self, item: &T) -> bool {
+        let again = self.processing.remove(item) && self.dirty.contains(item);
+        if again {
             self.queue.push_back(item.clone());
         }
         if let Some(meter) = &mut self.meter {
             meter.done(item, self.queue.len());
         }
+        again
     }
 }
 
@@ -326,6 +335,40 @@ mod tests {
         assert_eq!(start.elapsed().as_secs(), 3);
         assert_eq!(queue.get().await, Some("late"));
         assert_eq!(start.elapsed().as_secs(), 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_worker_holds_up_nothing_that_is_delayed() {
+        let queue = WorkQueue::new();
+        let (begin, (taken, mut times)) = (Instant::now(), tokio::sync::mpsc::unbounded_channel());
+        for _ in 0..3 {
+            let (queue, taken) = (queue.clone(), taken.clone());
+            // Each takes one item and is never done with it.
+            tokio::spawn(async move { taken.send((queue.get().await, begin.elapsed().as_secs())) });
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        queue.add_after("first", Duration::from_secs(1));
+        queue.core().add_at("second", begin + Duration::from_secs(3));
+        for expect in [(Some("first"), 2), (Some("second"), 3)] {
+            assert_eq!(tokio::time::timeout(Duration::from_secs(60), times.recv()).await, Ok(Some(expect)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_is_woken_for_what_cannot_be_taken() {
+        let queue = WorkQueue::new();
+        queue.add("a");
+        assert_eq!(queue.get().await, Some("a"));
+        let woken = || futures::FutureExt::now_or_never(queue.inner.changed.notified()).is_some();
+        woken();
+        queue.add("a");
+        queue.add("a");
+        assert!(!woken());
+        queue.done(&"a");
+        assert!(woken());
+        assert_eq!(queue.get().await, Some("a"));
+        queue.done(&"a");
+        assert!(!woken());
     }
 
     #[tokio::test(start_paused = true)]

@@ -143,7 +143,7 @@ impl PartialOrd for dyn Place + '_ {
 
 impl Ord for dyn Place + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        order(self.place(), other.place())
     }
 }
 
@@ -184,9 +184,14 @@ impl<K: Object> PartialOrd for Ordered<K> {
 
 impl<K: Object> Ord for Ordered<K> {
     fn cmp(&self, other: &Self) -> Ordering {
-        let (one, other) = (self.place(), other.place());
-        if tree::same_name(one.0, other.0) { one.1.cmp(other.1) } else { one.0.cmp(other.0) }
+        order(self.place(), other.place())
     }
+}
+
+/// By namespace, which is mostly the same, and name.
+#[inline]
+fn order(one: (&str, &str), other: (&str, &str)) -> Ordering {
+    if tree::same_name(one.0, other.0) { one.1.cmp(other.1) } else { one.0.cmp(other.0) }
 }
 
 /// The synchronous heart of a store.

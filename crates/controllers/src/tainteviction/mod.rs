@@ -59,8 +59,19 @@ pub(crate) fn start(context: &Context) {
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| {
-        let same = matches!(event, Event::Updated { old, new } if old.node_name == new.node_name && tolerations(old) == tolerations(new));
-        if !same && !pods::node_name(event.object()).is_empty() {
+        let node = pods::node_name(event.object());
+        let matters = match event {
+            _ if node.is_empty() => false,
+            Event::Deleted(_) => true,
+            Event::Updated { old, new }
+                if old.node_name == new.node_name && tolerations(old) == tolerations(new) =>
+            {
+                false
+            }
+            // A taint that comes later finds the pod, which is in the store by now.
+            _ => this.nodes.get("", node).is_none_or(|node| !no_execute(&node).is_empty()),
+        };
+        if matters {
             this.queue.add(key_of(&**event.object()));
         }
     });

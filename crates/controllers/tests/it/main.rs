@@ -308,3 +308,23 @@ async fn pods_leave_a_silent_node() {
     assert!(other["spec"]["taints"].is_null(), "{other}");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_evicted_whether_it_or_the_taint_came_first() {
+    let world = World::over(World::cluster(), &["taint-eviction-controller"]).await;
+    let put = |name: &str| {
+        let spec = json!({"nodeName": "node", "containers": []});
+        world.fake.put("pods", json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec}));
+    };
+    put("early");
+    world.settle().await;
+    assert_eq!(world.count("pods"), 1);
+    let taint = json!([{"key": "k", "effect": "NoExecute"}]);
+    world.fake.edit("nodes", "", "node", |node| node["spec"]["taints"] = taint);
+    world.settle().await;
+    assert_eq!(world.count("pods"), 0);
+    put("late");
+    world.settle().await;
+    assert_eq!(world.count("pods"), 0);
+    world.stop().await;
+}
