@@ -65,9 +65,9 @@ fn count(host: &str, llvm: &str, counts: &Path) -> Result<()> {
 fn build(name: &str, host: &str, flags: &str) -> Result<PathBuf> {
     let directory = target().join("dist").join(name);
     let mut cargo =
-        command("cargo", &["build", "--release", "-p", "corten", "--target", host, "--target-dir"]);
+        command("cargo", &["build", "--profile", "dist", "-p", "corten", "--target", host, "--target-dir"]);
     execute(cargo.arg(&directory).env("RUSTFLAGS", flags))?;
-    Ok(directory.join(host).join("release/corten"))
+    Ok(directory.join(host).join("dist/corten"))
 }
 
 /// Some of everything that clusters do: requests of all sorts, watches, rollouts, a lost node, a namespace that goes.
