@@ -51,3 +51,10 @@ pub mod webhook;
 mod zpages;
 
 pub use handlers::options;
+
+/// A future that is made in a frame of its own and lives in a box. Whoever awaits a future has room for it at every request,
+/// and so has whoever boxes it, on the stack: some are 10 KiB, for what few requests come to.
+#[inline(never)]
+fn apart<F: Future>(make: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
+    Box::pin(make())
+}

@@ -153,7 +153,7 @@ async fn post(server: &Arc<ApiServer>, path: &str, object: &Value) -> u16 {
     let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
     let request = Request::post(path).header("content-type", "application/json");
     let request = request.body(body(object.to_string().into_bytes())).unwrap();
-    server.handle(Peer::Identity(admin), request).await.status().as_u16()
+    server.handle(Peer::Identity(admin.into()), request).await.status().as_u16()
 }
 
 /// Many writers at once never get more than there is, and get all of it.

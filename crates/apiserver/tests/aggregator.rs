@@ -345,7 +345,7 @@ impl Extension {
     }
 
     fn handle(&self, user: UserInfo, request: Request<Body>) -> Boxed<'_, Response<Body>> {
-        Box::pin(self.world.server.handle(Peer::Identity(user), request))
+        Box::pin(self.world.server.handle(Peer::Identity(user.into()), request))
     }
 
     fn last(&self, beginning: &str) -> HeaderMap {
@@ -363,7 +363,7 @@ impl Extension {
                 async move {
                     let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
                     let request = request.map(response::incoming);
-                    Ok::<_, Infallible>(server.handle(Peer::Identity(admin), request).await)
+                    Ok::<_, Infallible>(server.handle(Peer::Identity(admin.into()), request).await)
                 }
             });
             let http = hyper::server::conn::http1::Builder::new();

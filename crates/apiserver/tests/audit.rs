@@ -44,7 +44,7 @@ async fn websocket(w: &World, path: &str) -> TokioIo<hyper::upgrade::Upgraded> {
             async move {
                 let admin = UserInfo::new("admin", &["system:masters"]);
                 Ok::<_, Infallible>(
-                    server.handle(Peer::Identity(admin), request.map(response::incoming)).await,
+                    server.handle(Peer::Identity(admin.into()), request.map(response::incoming)).await,
                 )
             }
         });
@@ -150,7 +150,8 @@ async fn stages_and_people() {
         w.server.handle(peer, request.body(body("")).unwrap())
     };
     let admin = UserInfo::new("admin", &["system:masters"]);
-    let as_jane = ask(Peer::Identity(admin), &[("impersonate-user", "jane"), ("x-forwarded-for", "1.2.3.4")]);
+    let as_jane =
+        ask(Peer::Identity(admin.into()), &[("impersonate-user", "jane"), ("x-forwarded-for", "1.2.3.4")]);
     let denied = as_jane.await;
     assert_eq!(denied.status(), 403);
     denied.into_body().collect().await.unwrap();

@@ -121,7 +121,7 @@ async fn versions_that_are_off() {
 async fn ask(world: &World, path: &str) -> (u16, Value, String) {
     let user = apiserver::request::UserInfo::new("jane", &["system:authenticated"]);
     let request = Request::get(path).body(body("")).unwrap();
-    let response = world.server.handle(Peer::Identity(user), request).await;
+    let response = world.server.handle(Peer::Identity(user.into()), request).await;
     let text = |name: &str| response.headers().get(name).map(|v| v.to_str().unwrap().to_owned());
     let headers = json!({"schema": text("x-kubernetes-pf-flowschema-uid"),
         "level": text("x-kubernetes-pf-prioritylevel-uid"), "retry": text("retry-after")});
@@ -172,7 +172,7 @@ async fn two_limits_without_fairness() {
     });
     let slow = http_body_util::BodyExt::boxed_unsync(http_body_util::StreamBody::new(slow));
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let jane = || Peer::Identity(apiserver::request::UserInfo::new("jane", &["system:authenticated"]));
+    let jane = || Peer::Identity(apiserver::request::UserInfo::new("jane", &["system:authenticated"]).into());
     let held = {
         let (world, peer) = (world.clone(), jane());
         tokio::spawn(async move {

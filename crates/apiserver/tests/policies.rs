@@ -587,7 +587,7 @@ async fn parameters_that_the_author_may_not_read() {
         let bob = UserInfo::new("bob", &["system:authenticated"]);
         let request = Request::post(format!("{GROUP}/{plural}")).header("content-type", "application/json");
         let request = request.body(body(object.into_bytes())).unwrap();
-        let answer = w.server.handle(Peer::Identity(bob), request).await;
+        let answer = w.server.handle(Peer::Identity(bob.into()), request).await;
         let code = answer.status().as_u16();
         let bytes = answer.into_body().collect().await.unwrap().to_bytes();
         let answer: Value = serde_json::from_slice(&bytes).unwrap();

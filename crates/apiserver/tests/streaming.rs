@@ -161,7 +161,7 @@ impl Streams {
                 async move {
                     let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
                     let request = request.map(response::incoming);
-                    Ok::<_, Infallible>(server.handle(Peer::Identity(admin), request).await)
+                    Ok::<_, Infallible>(server.handle(Peer::Identity(admin.into()), request).await)
                 }
             });
             let _ = hyper::server::conn::http1::Builder::new()

@@ -174,7 +174,7 @@ impl World {
             request = request.header(*name, *value);
         }
         let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
-        self.server.handle(Peer::Identity(admin), request.body(body(bytes)).unwrap()).await
+        self.server.handle(Peer::Identity(admin.into()), request.body(body(bytes)).unwrap()).await
     }
 
     pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], bytes: Vec<u8>) -> Answer {

@@ -66,7 +66,7 @@ struct Bound {
 impl Transport for Line {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
         let (server, peer, bound) =
-            (self.server.clone(), Peer::Identity(self.user.clone()), self.bound.clone());
+            (self.server.clone(), Peer::Identity(self.user.clone().into()), self.bound.clone());
         Box::pin(async move {
             let binds = request.uri().path().ends_with("/binding");
             let answer = server.handle(peer, request.map(body)).await;
@@ -172,7 +172,7 @@ async fn make(
                     .uri(path)
                     .header(http::header::CONTENT_TYPE, "application/json")
                     .body(body(Bytes::from(object(number).to_string())))?;
-                let answer = server.handle(Peer::Identity(user.clone()), request).await;
+                let answer = server.handle(Peer::Identity(user.clone().into()), request).await;
                 if !answer.status().is_success() {
                     let why =
                         answer.into_body().collect().await.map(|all| all.to_bytes()).unwrap_or_default();

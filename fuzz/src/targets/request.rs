@@ -154,7 +154,7 @@ impl World {
         let (server, writer) = (&self.server, &mut self.writer);
         self.runtime.block_on(async move {
             let answer = async {
-                let response: Response<Body> = server.handle(Peer::Identity(admin), request).await;
+                let response: Response<Body> = server.handle(Peer::Identity(admin.into()), request).await;
                 let (head, mut body) = response.into_parts();
                 let mut bytes = Vec::new();
                 for _ in 0..FRAMES {

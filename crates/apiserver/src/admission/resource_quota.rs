@@ -124,7 +124,8 @@ impl Ledger {
             over: CancellationToken::new(),
         });
         let place = self.enter(scope.namespace, charge);
-        let answer = tokio::time::timeout(PATIENCE, place.wait(scope, quotas, limited)).await;
+        let answer =
+            tokio::time::timeout(PATIENCE, crate::apart(|| place.wait(scope, quotas, limited))).await;
         match answer.map_err(|_| Status::internal("resource quota evaluation timed out"))? {
             Ok(()) => Ok(Some(place)),
             Err(Refused::ByQuota(Refusal::Forbidden(why))) => Err(forbidden(a, object, why)),

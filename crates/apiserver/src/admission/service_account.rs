@@ -2,7 +2,7 @@
 //! volume (upstream `plugin/pkg/admission/serviceaccount`).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use apimachinery::names;
 use apimachinery::status::Status;
@@ -154,11 +154,13 @@ fn mount_token(view: &View<'_>, pod: &mut Value) {
         && !has_volume
         && let Some(volumes) = list_mut(&mut pod["spec"], "volumes")
     {
-        volumes.push(json!({"name": name, "projected": token_source()}));
+        let volume = [("name", name.into()), ("projected", TOKEN_SOURCE.clone())];
+        volumes.push(Value::Object(volume.into_iter().collect()));
     }
 }
 
-fn token_source() -> Value {
+/// One for all pods.
+static TOKEN_SOURCE: LazyLock<Value> = LazyLock::new(|| {
     json!({
         "sources": [
             {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
@@ -169,7 +171,7 @@ fn token_source() -> Value {
         ],
         "defaultMode": 420,
     })
-}
+});
 
 /// A service account may say that its pods use no secrets but those it lists.
 fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {

@@ -19,6 +19,7 @@ use crate::proxy::service::locate;
 use crate::request::{RequestInfo, UserInfo};
 use crate::response;
 use crate::server::{ApiServer, Body, BoxError, Upgrade, body};
+use crate::storage::scan;
 
 /// Discovery should be quick, for everybody asks for all of it.
 const DISCOVERY: Duration = Duration::from_secs(5);
@@ -50,10 +51,8 @@ pub(super) fn behind(server: &ApiServer, reference: &Reference, slices: bool) ->
     let service = storage.read(services, &reference.namespace, &reference.name).ok().flatten();
     let mut found = Vec::new();
     if let (true, Some(resource)) = (slices, api::resource("discovery.k8s.io", "v1", "endpointslices")) {
-        let label = ("kubernetes.io/service-name", reference.name.as_str());
-        let selector = apimachinery::labels::Selector::from_set([label]);
         for kv in storage.all(resource, &reference.namespace) {
-            if storage.matches_labels(&kv, &selector) {
+            if scan::label(&kv.value, "kubernetes.io/service-name") == Some(&reference.name) {
                 found.extend(storage.decode(resource, &kv).ok());
             }
         }

@@ -114,7 +114,7 @@ impl Authenticator {
         let mut offered = self.offered(peer, headers, lookup, now);
         async move {
             if let Offered::Token(token, faults) = offered {
-                offered = match self.ask(&token, None, faults, now).await {
+                offered = match crate::apart(|| self.ask(&token, None, faults, now)).await {
                     Ok(Some(found)) => Offered::User(found.user),
                     Ok(None) => Offered::Bad("invalid bearer token".into()),
                     Err(why) => Offered::Bad(why),
@@ -136,7 +136,7 @@ impl Authenticator {
     fn offered(&self, peer: &Peer, headers: &HeaderMap, lookup: &Lookup, now: Timestamp) -> Offered {
         let mut failure = None;
         match peer {
-            Peer::Identity(user) => return Offered::User(Arc::new(user.clone())),
+            Peer::Identity(user) => return Offered::User(user.clone()),
             Peer::Tls { certificates, .. } if !certificates.is_empty() => {
                 let proxy =
                     || Some(self.config.request_header.as_ref()?.authenticate(certificates, headers, now));

@@ -319,7 +319,7 @@ fn headers() {
     );
     socket.insert(header::SEC_WEBSOCKET_PROTOCOL, protocols.parse().unwrap());
     assert_eq!(none(&a, &socket).unwrap().0, "jane");
-    let inside = Peer::Identity(UserInfo::new("system:kube-scheduler", &[AUTHENTICATED]));
+    let inside = Peer::Identity(UserInfo::new("system:kube-scheduler", &[AUTHENTICATED]).into());
     let found = identify(&a, &inside, &header("Bearer nonsense"), &objects, now()).unwrap();
     assert_eq!(found.name, "system:kube-scheduler");
 }

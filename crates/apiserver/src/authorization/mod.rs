@@ -296,7 +296,7 @@ impl Authorizer {
     pub async fn ask(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         match self.decide_alone(user, a) {
             Ok(decision) => decision,
-            Err(asking) => asking.finish(self, user, a).await,
+            Err(asking) => crate::apart(|| asking.finish(self, user, a)).await,
         }
     }
 

@@ -11,6 +11,7 @@ use tree::{Value, json};
 
 use super::{Custom, definition::Conversion, object, of};
 use crate::{
+    apart,
     metrics::conversions::Failure,
     registry::meta,
     server::ApiServer,
@@ -48,7 +49,7 @@ impl ApiServer {
         if !needs_webhook(resource) {
             return Ok(kv);
         }
-        let mut one = self.all_in_version(resource, vec![kv]).await?;
+        let mut one = apart(|| self.all_in_version(resource, vec![kv])).await?;
         one.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
     }
 
@@ -160,7 +161,8 @@ impl ApiServer {
             let stored =
                 Custom { definition: custom.definition.clone(), version: custom.definition.storage, tag: 0 };
             let api_version = stored.api_version();
-            let mut one = self.convert(custom, webhook, &api_version, vec![object.clone()].into()).await?;
+            let mut one =
+                apart(|| self.convert(custom, webhook, &api_version, vec![object.clone()].into())).await?;
             let mut converted = one.pop().ok_or_else(|| Status::internal("a conversion lost its object"))?;
             stored.coerce(&mut converted).map_err(Status::internal)?;
             return stored.encode(&converted);

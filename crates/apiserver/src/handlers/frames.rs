@@ -12,7 +12,7 @@ use super::{table, transform};
 use crate::{
     custom,
     negotiation::{Format, Output, Transform},
-    storage::{self, Storage, codec, encoding::Form, splice},
+    storage::{self, Selection, Storage, codec, encoding::Form, splice},
 };
 
 /// How objects are shown to one watcher.
@@ -29,8 +29,7 @@ pub(super) struct View {
     storage: Storage,
     clock: Arc<dyn Clock>,
     resource: ResourceRef,
-    labels: labels::Selector,
-    fields: fields::Selector,
+    selection: Selection,
     format: Format,
     shape: Shape,
 }
@@ -57,16 +56,14 @@ impl View {
             storage: call.server.storage.clone(),
             clock: call.server.clock.clone(),
             resource: call.resource.clone(),
-            labels,
-            fields,
+            selection: Selection::new(call.resource, labels, fields),
             format: output.format,
             shape,
         })
     }
 
     pub(super) fn selects(&self, kv: &KeyValue) -> bool {
-        self.storage.matches_labels(kv, &self.labels)
-            && self.storage.matches_fields(&self.resource, kv, &self.fields)
+        self.selection.has(&self.storage, &self.resource, kv)
     }
 
     /// An object that is there when the watch begins.

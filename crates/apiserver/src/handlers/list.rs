@@ -8,7 +8,7 @@ use std::{
     vec,
 };
 
-use apimachinery::{codec::protobuf::envelope, schema::ResourceRef, status::Status};
+use apimachinery::{codec::protobuf::envelope, labels, schema::ResourceRef, status::Status};
 use bytes::{Bytes, BytesMut};
 use etcd::KeyValue;
 use http::Response;
@@ -28,7 +28,7 @@ use crate::{
     registry::strategy,
     response::{self, Gzip},
     server::{Body, BoxError},
-    storage::{METADATA_ONLY, Storage, list::Listing, metadata_only, splice, splice::Message},
+    storage::{METADATA_ONLY, Selection, Storage, list::Listing, metadata_only, splice, splice::Message},
 };
 
 /// How much of a list is put together at once. Large lists never lie in memory as a whole.
@@ -67,7 +67,8 @@ pub(super) async fn find(
     }
     let mut found = storage.list(call.resource, call.namespace(), name, &wanted).await?;
     found.items = call.server.all_in_version(call.resource, found.items).await?;
-    found.items.retain(|kv| storage.matches_fields(call.resource, kv, &fields));
+    let selection = Selection::new(call.resource, labels::Selector::new(Vec::new()), fields);
+    found.items.retain(|kv| selection.has(storage, call.resource, kv));
     Ok(found)
 }
 

@@ -27,11 +27,10 @@ use apimachinery::{
     status::Status,
 };
 use client::streaming::websocket;
-use futures::FutureExt as _;
 use http::{HeaderMap, Method, Request, Response, header};
 
 use crate::{
-    audit, custom, negotiation,
+    apart, audit, custom, negotiation,
     registry::{
         deprecation::Deprecation,
         generic::{Scope, Warnings},
@@ -146,32 +145,32 @@ pub(crate) async fn resource(
     let call =
         Call { server, user, info, query, headers, method, resource, subresource, warnings, trail, unread };
     if connects {
-        return connect::connect(&call, Request::from_parts(parts, body)).boxed().await;
+        return apart(|| connect::connect(&call, Request::from_parts(parts, body))).await;
     }
-    // In boxes, or every request would carry the room that the largest of them needs.
+    // Apart, or every request would carry the room that the largest of them needs.
     let mut response = match (&*info.verb, &*info.subresource) {
-        ("get", "scale") => subresource::get_scale(&call).boxed().await,
+        ("get", "scale") => apart(|| subresource::get_scale(&call)).await,
         // The one kind that is read and not stored.
-        ("get", "") if resource.storage.is_none() => component_status::get(&call).boxed().await,
+        ("get", "") if resource.storage.is_none() => apart(|| component_status::get(&call)).await,
         ("get", _) => get::get(&call).await,
-        ("list", "") if resource.storage.is_none() => component_status::list(&call).boxed().await,
-        ("list", "") => list::list(&call).boxed().await,
+        ("list", "") if resource.storage.is_none() => apart(|| component_status::list(&call)).await,
+        ("list", "") => apart(|| list::list(&call)).await,
         ("watch", "") => {
             let upgrade = Upgrade::of(&mut parts.extensions);
-            let answer = watch::watch(&call).boxed().await;
+            let answer = apart(|| watch::watch(&call)).await;
             match upgrade.is_possible() && websocket::is_request(&call.headers) {
                 true => answer.map(|answer| streaming::watch(&call.method, &call.headers, upgrade, answer)),
                 false => answer,
             }
         }
-        ("create", "") => create::create(&call, body).boxed().await,
-        ("create", _) => subresource::create(&call, body).boxed().await,
-        ("update", "scale") => subresource::update_scale(&call, body).boxed().await,
-        ("update", _) => update::update(&call, body).boxed().await,
-        ("patch", "scale") => subresource::patch_scale(&call, body).boxed().await,
-        ("patch", _) => patch::patch(&call, body).boxed().await,
-        ("delete", "") => delete::delete(&call, body).boxed().await,
-        ("deletecollection", "") => delete::delete_collection(&call, body).boxed().await,
+        ("create", "") => apart(|| create::create(&call, body)).await,
+        ("create", _) => apart(|| subresource::create(&call, body)).await,
+        ("update", "scale") => apart(|| subresource::update_scale(&call, body)).await,
+        ("update", _) => apart(|| update::update(&call, body)).await,
+        ("patch", "scale") => apart(|| subresource::patch_scale(&call, body)).await,
+        ("patch", _) => apart(|| patch::patch(&call, body)).await,
+        ("delete", "") => apart(|| delete::delete(&call, body)).await,
+        ("deletecollection", "") => apart(|| delete::delete_collection(&call, body)).await,
         _ => Ok(response::not_found()),
     };
     let warnings = call.warnings.take();

@@ -63,7 +63,7 @@ pub enum Peer {
     /// authenticator's part.
     Tls { address: SocketAddr, certificates: Arc<[Vec<u8>]> },
     /// In this process, with an identity given by the wiring; authorization and admission apply as to anybody.
-    Identity(UserInfo),
+    Identity(Arc<UserInfo>),
     /// In this process or a test, without an identity: only headers can authenticate it.
     Plain,
 }
@@ -307,7 +307,7 @@ impl ApiServer {
     fn ask(own: Weak<Self>, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
         Box::pin(async move {
             match own.upgrade() {
-                Some(server) => server.handle(Peer::Identity(UserInfo::loopback()), request).await,
+                Some(server) => server.handle(Peer::Identity(UserInfo::loopback().into()), request).await,
                 None => crate::response::text(503, "the server is gone"),
             }
         })

@@ -3,15 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use apimachinery::{field, status::Status};
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
 use tokio::time::timeout;
 use tree::Value;
 
 use super::{ApiServer, Body, Peer, flow, headers};
 use crate::{
-    aggregator, audit, authentication, authorization, discovery, handlers, health, metrics, metrics_api,
-    negotiation, openapi,
+    aggregator, apart, audit, authentication, authorization, discovery, handlers, health, metrics,
+    metrics_api, negotiation, openapi,
     registry::generic::Scope,
     request::{Query, RequestInfo, UserInfo},
     response, storage, zpages,
@@ -90,14 +90,14 @@ impl ApiServer {
             auditor.begin(&audit::Arrival { audit_id, info, address, user }, &request, &self.clock)
         });
         if let Some(trail) = &trail {
-            request = trail.received(request, info.has_object()).boxed().await?;
+            request = apart(|| trail.received(request, info.has_object())).await?;
         }
         let answer = self.serve(sender, info, query, request, output, patience).await;
         match trail {
             None => answer,
             Some(trail) => {
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
-                Ok(trail.answered(response, info.is_long_running()).boxed().await)
+                Ok(apart(|| trail.answered(response, info.is_long_running())).await)
             }
         }
     }
@@ -165,16 +165,15 @@ impl ApiServer {
         let store = self.storage.store();
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
-            return Ok(aggregator::forward(self, &service, user, info, request).boxed().await);
+            return Ok(apart(|| aggregator::forward(self, &service, user, info, request)).await);
         }
         if metrics_api::serves(self, &info.path) {
-            return metrics_api::handle(self, info, query, request).boxed().await;
+            return apart(|| metrics_api::handle(self, info, query, request)).await;
         }
         if info.is_resource_request {
             return handlers::resource(self, user, info, query, request).await;
         }
-        let special = health::handle(self, info, query)
-            .boxed()
+        let special = apart(|| health::handle(self, info, query))
             .await
             .or_else(|| metrics::handle(self, info, query, &request))
             .or_else(|| discovery::handle(self, info, query, &request))
@@ -303,7 +302,7 @@ impl ApiServer {
             .header(header::USER_AGENT, "kube-apiserver/v1.36")
             .body(super::body(bytes))
             .map_err(Status::internal)?;
-        let response = self.handle(Peer::Identity(user), request).await;
+        let response = self.handle(Peer::Identity(user.into()), request).await;
         let code = response.status();
         let bytes = response::read(response.into_body(), usize::MAX).await?;
         let value: Value = serde_json::from_slice(&bytes)

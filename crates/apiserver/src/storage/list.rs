@@ -7,7 +7,7 @@ use bytes::Bytes;
 use etcd::{KeyRange, KeyValue, Range};
 use tokio::time::timeout;
 
-use super::{Storage, continue_token, store_error};
+use super::{Selection, Storage, continue_token, store_error};
 use crate::handlers::options::{ListOptions, Match};
 
 /// How long a read waits for a revision that is still to come.
@@ -86,9 +86,8 @@ impl Storage {
         let mut listing =
             Listing { items: found.kvs, revision: at, continue_token: String::new(), remaining: None };
         let more = if selects {
-            listing.items.retain(|kv| {
-                self.matches_labels(kv, &options.labels) && self.matches_fields(resource, kv, &options.fields)
-            });
+            let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
+            listing.items.retain(|kv| selection.has(self, resource, kv));
             let more = limit > 0 && listing.items.len() > limit;
             if more {
                 listing.items.truncate(limit);

@@ -13,6 +13,7 @@ mod keys;
 mod leases;
 pub mod list;
 pub mod scan;
+mod selection;
 pub mod splice;
 mod writes;
 
@@ -20,7 +21,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use apimachinery::{
     codec::protobuf,
-    field, fields, gvk, labels,
+    field, gvk,
     schema::{Resource, Storage as Location, TypeId},
     status::Status,
 };
@@ -38,6 +39,7 @@ use crate::{
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     keys::{ROOT, key, name_in, prefix, range},
+    selection::Selection,
     writes::Beside,
 };
 
@@ -190,30 +192,6 @@ impl Storage {
         self.encodings.written(kv).filter(|_| keeps_written(resource))
     }
 
-    /// The object's labels match.
-    pub fn matches_labels(&self, kv: &KeyValue, selector: &labels::Selector) -> bool {
-        selector.is_everything() || selector.matches(|key| scan::label(&kv.value, key))
-    }
-
-    /// The object's selectable fields match.
-    pub fn matches_fields(&self, resource: &Resource, kv: &KeyValue, selector: &fields::Selector) -> bool {
-        if selector.is_empty() {
-            return true;
-        }
-        // Name and namespace stand in the key.
-        if selector.terms().iter().all(|t| matches!(&*t.field, "metadata.name" | "metadata.namespace")) {
-            let (namespace, name) = name_in(resource, &kv.key);
-            return selector.matches(|field| match field {
-                "metadata.name" => Some(name),
-                "metadata.namespace" => Some(namespace),
-                _ => None,
-            });
-        }
-        matches_texts(resource, kv, selector).unwrap_or_else(|| {
-            self.fields(resource, kv, |have| selector.matches(|f| have.get(f).map(String::as_str)))
-        })
-    }
-
     /// One selectable field of the newest version of an object; `None` if the object is not there, empty if it
     /// has no such field.
     ///
@@ -284,20 +262,6 @@ fn pick(resource: &Resource, value: &[u8]) -> Option<Value> {
     }
     let wanted: Vec<&str> = strategy::selectable_pointers(resource).collect();
     codec::pick(at.object, scan::raw(value)?, &wanted)
-}
-
-/// Whether an object matches, if the texts in its stored bytes tell. So no pod is decoded for the watches of kubelets and
-/// schedulers.
-fn matches_texts(resource: &Resource, kv: &KeyValue, selector: &fields::Selector) -> Option<bool> {
-    let message = frames::stored_message(resource, kv)?;
-    for term in selector.terms() {
-        let pointer = strategy::text_pointer(resource, &term.field)?;
-        let text = protobuf::text_at(api::schema(), resource.object, message, pointer)?;
-        if (*text == *term.value) == term.not {
-            return Some(false);
-        }
-    }
-    Some(true)
 }
 
 /// Stored bytes as a value in the resource's version, without a resourceVersion.

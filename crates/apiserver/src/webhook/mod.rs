@@ -28,6 +28,7 @@ use tree::Value;
 
 use self::credentials::{Credential, Credentials};
 use crate::{
+    apart,
     connection::{self, Address, Server, egress::Egress, trust::Trust},
     proxy::service,
     server::{Body, body},
@@ -221,12 +222,9 @@ impl Client {
     pub async fn post(&self, target: &Target, content: Bytes, limits: Limits) -> Result<Bytes, Error> {
         let query = format!("{}?timeout={}s", target.path, limits.timeout.as_secs().max(1));
         let url = format!("https://{}{query}", target.peer.authority);
-        let answer =
-            match tokio::time::timeout(limits.timeout, self.ask(target, &query, content, limits.bytes)).await
-            {
-                Ok(answer) => answer,
-                Err(_) => Err(Fault::Before("context deadline exceeded".to_owned())),
-            };
+        let asking = apart(|| self.ask(target, &query, content, limits.bytes));
+        let answer = tokio::time::timeout(limits.timeout, asking).await;
+        let answer = answer.unwrap_or_else(|_| Err(Fault::Before("context deadline exceeded".to_owned())));
         match answer {
             Ok(answer) => read(answer),
             Err(Fault::Before(why)) => Err(Error::Transport { url, why }),

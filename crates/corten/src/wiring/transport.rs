@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 /// everything behind them treat it as anybody.
 pub struct InProcess {
     server: Arc<ApiServer>,
-    user: UserInfo,
+    user: Arc<UserInfo>,
 }
 
 impl Transport for InProcess {
@@ -29,6 +29,6 @@ impl Transport for InProcess {
 pub fn client(server: &Arc<ApiServer>, user: &str, groups: &[&str], agent: &str) -> Client {
     let mut all = groups.to_vec();
     all.push("system:authenticated");
-    let transport = InProcess { server: server.clone(), user: UserInfo::new(user, &all) };
+    let transport = InProcess { server: server.clone(), user: UserInfo::new(user, &all).into() };
     Client::new(Arc::new(transport), agent)
 }

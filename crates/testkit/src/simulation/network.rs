@@ -307,7 +307,8 @@ impl Line {
         if let Some((object, who)) = &deletes {
             network.acts().deletes(object, who);
         }
-        let response = network.server.handle(Peer::Identity(self.user.clone()), request.map(body)).await;
+        let response =
+            network.server.handle(Peer::Identity(self.user.clone().into()), request.map(body)).await;
         let code = response.status().as_u16();
         if let Some((object, who)) = deletes.filter(|_| !response.status().is_success()) {
             network.acts().keeps(object, &who);

@@ -69,7 +69,7 @@ struct Context<'s, 'a> {
 impl<'s> Context<'s, '_> {
     fn new(schema: &'s Schema, nulls: bool, length: usize) -> Self {
         let (room, budget) = (read::room(length), Cell::new(Budget::new(length)));
-        Context { schema, nulls, stack: RefCell::default(), room, budget }
+        Context { schema, nulls, stack: RefCell::new(Vec::with_capacity(96)), room, budget }
     }
 
     fn spend(&self, on: impl FnOnce(&mut Budget) -> Result<(), Exhausted>) -> Result<(), Error> {

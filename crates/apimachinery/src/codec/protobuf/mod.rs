@@ -8,16 +8,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
-use crate::schema::{Schema, Shape, TypeId, Wire};
+use crate::schema::{Schema, TypeId};
 
 mod de;
 pub mod envelope;
 mod pick;
 mod read;
 mod ser;
+mod text_path;
 mod transcode;
 mod value;
 
+pub use text_path::TextPath;
 pub use transcode::{Head, to_json};
 
 /// Bytes that are no such message, or a value that has no place in one.
@@ -52,24 +54,6 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Value, Error>
 /// Of a message in normal form only what the JSON pointers lead to, and the objects and lists on the way there.
 pub fn pick(schema: &Schema, ty: TypeId, bytes: &[u8], wanted: &[&str]) -> Result<Value, Error> {
     de::picked(schema, ty, bytes, wanted)
-}
-
-/// The text that a JSON pointer leads to in a message, empty if it is absent. `None`: something else is there, the way
-/// leads through more than plain messages, or the bytes are damaged.
-pub fn text_at<'a>(schema: &Schema, ty: TypeId, bytes: &'a [u8], pointer: &str) -> Option<&'a str> {
-    let pointer = pointer.strip_prefix('/')?;
-    let (name, rest) = pointer.split_at(pointer.find('/').unwrap_or(pointer.len()));
-    let at = schema[ty].position(name)?;
-    let field = &schema[ty].fields[at];
-    let own = Wire::Field { tag: field.tag, at: u16::try_from(at).ok()? };
-    schema[ty].wire().find(field.tag.into()).filter(|found| **found == own)?;
-    let inner =
-        read::Fields::last(bytes, field.tag.into()).ok()?.map_or(Ok(&[][..]), read::Datum::bytes).ok()?;
-    match (&field.shape, rest) {
-        (Shape::String, "") => std::str::from_utf8(inner).ok(),
-        (Shape::Message(ty), _) => text_at(schema, *ty, inner, rest),
-        _ => None,
-    }
 }
 
 /// Reads a message into any struct that serde can fill from the same object's JSON; fields that it lacks cost

@@ -104,7 +104,7 @@ pub async fn mutate(
     loop {
         let (mut next, mut after) = (object.clone(), rounds.clone());
         let outcome = scope.view(&conversions, |view| mutating::mutate(view, a, &mut next, &mut after));
-        if !Box::pin(conversions.make(scope)).await {
+        if !crate::apart(|| conversions.make(scope)).await {
             (*object, *rounds) = (next, after);
             return outcome;
         }
@@ -116,7 +116,7 @@ pub async fn foreseen(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &V
     let conversions = Conversions::default();
     if custom::needs_webhook(scope.resource) {
         scope.view(&conversions, |view| validating::foresee(view, a, object));
-        Box::pin(conversions.make(scope)).await;
+        crate::apart(|| conversions.make(scope)).await;
     }
     conversions
 }

@@ -21,7 +21,7 @@ use apimachinery::{
     patch::json,
     status::Status,
 };
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use tokio::time::Instant;
 use tree::{List, Value};
 
@@ -34,6 +34,7 @@ use super::{
     version,
 };
 use crate::{
+    apart,
     metrics::webhooks::Call,
     registry::{authentication::user_info, generic::Scope, meta},
     request::UserInfo,
@@ -86,19 +87,8 @@ pub async fn mutate(
     let hooks = hooks(scope, a, scope.server.admission.webhooks().mutating.as_ref());
     match hooks.is_empty() {
         true => Ok(()),
-        // Apart, so that requests without webhooks carry no room for them.
-        false => mutate_by(scope, a, object, rounds, hooks).await,
+        false => apart(|| mutate_in_order(scope, a, object, rounds, &hooks)).await,
     }
-}
-
-fn mutate_by<'a>(
-    scope: &'a Scope<'a>,
-    a: &'a AdmissionAttributes<'a>,
-    object: &'a mut Value,
-    rounds: &'a mut Rounds,
-    hooks: Arc<[Arc<Hook>]>,
-) -> BoxFuture<'a, Result<(), Status>> {
-    Box::pin(async move { mutate_in_order(scope, a, object, rounds, &hooks).await })
 }
 
 async fn mutate_in_order(
@@ -147,17 +137,8 @@ pub async fn validate(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &V
     let hooks = hooks(scope, a, scope.server.admission.webhooks().validating.as_ref());
     match hooks.is_empty() {
         true => Ok(()),
-        false => validate_by(scope, a, object, hooks).await,
+        false => apart(|| validate_at_once(scope, a, object, &hooks)).await,
     }
-}
-
-fn validate_by<'a>(
-    scope: &'a Scope<'a>,
-    a: &'a AdmissionAttributes<'a>,
-    object: &'a Value,
-    hooks: Arc<[Arc<Hook>]>,
-) -> BoxFuture<'a, Result<(), Status>> {
-    Box::pin(async move { validate_at_once(scope, a, object, &hooks).await })
 }
 
 async fn validate_at_once(

@@ -1,0 +1,111 @@
+//! Which stored objects a list or a watch is about. How that is found out is settled once, since every write of a pod
+//! passes the watches of all kubelets and schedulers.
+
+use apimachinery::{codec::protobuf::TextPath, fields, labels, schema::Resource};
+use etcd::KeyValue;
+
+use super::{Storage, frames::stored_message, name_in, scan};
+use crate::registry::strategy;
+
+/// The selectors of one request, for the objects of one resource.
+pub struct Selection {
+    labels: labels::Selector,
+    fields: fields::Selector,
+    look: Look,
+}
+
+/// Where the selected fields are found at the least cost.
+enum Look {
+    Nowhere,
+    /// Name and namespace.
+    InKey,
+    /// Texts of the stored message, one for each term.
+    InMessage(Vec<TextPath>),
+    InObject,
+}
+
+impl Selection {
+    /// `fields` has the names of [`strategy::selectable_fields`].
+    pub fn new(resource: &Resource, labels: labels::Selector, fields: fields::Selector) -> Self {
+        let terms = fields.terms();
+        let path = |term: &fields::Term| {
+            TextPath::new(api::schema(), resource.object, strategy::text_pointer(resource, &term.field)?)
+        };
+        let look = if terms.is_empty() {
+            Look::Nowhere
+        } else if terms.iter().all(|term| matches!(&*term.field, "metadata.name" | "metadata.namespace")) {
+            Look::InKey
+        } else {
+            terms.iter().map(path).collect::<Option<_>>().map_or(Look::InObject, Look::InMessage)
+        };
+        Self { labels, fields, look }
+    }
+
+    /// Whether an object is selected; `resource` is the one that this was made for.
+    pub fn has(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
+        if !self.labels.is_everything() && !self.labels.matches(|key| scan::label(&kv.value, key)) {
+            return false;
+        }
+        let told = match &self.look {
+            Look::Nowhere => Some(true),
+            Look::InKey => {
+                let (namespace, name) = name_in(resource, &kv.key);
+                Some(
+                    self.fields
+                        .matches(|field| Some(if field == "metadata.name" { name } else { namespace })),
+                )
+            }
+            Look::InMessage(paths) => {
+                stored_message(resource, kv).and_then(|message| self.texts(paths, message))
+            }
+            Look::InObject => None,
+        };
+        told.unwrap_or_else(|| {
+            storage
+                .fields(resource, kv, |have| self.fields.matches(|field| have.get(field).map(String::as_str)))
+        })
+    }
+
+    /// `None` for a damaged message.
+    fn texts(&self, paths: &[TextPath], message: &[u8]) -> Option<bool> {
+        for (term, path) in self.fields.terms().iter().zip(paths) {
+            if (path.read(message)? == term.value.as_bytes()) == term.not {
+                return Some(false);
+            }
+        }
+        Some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    #[test]
+    fn the_pods_of_kubelets_and_schedulers_are_found_without_decoding() {
+        let pods = api::resource("", "v1", "pods").unwrap();
+        let mut pod =
+            json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n"}, "status": {"phase": "Running"}});
+        let stored = crate::storage::encode(pods, &mut pod).unwrap();
+        let told = |selector: &str, message: &[u8]| {
+            let fields = fields::Selector::parse(selector).unwrap();
+            let selection = Selection::new(pods, labels::Selector::new(Vec::new()), fields);
+            let Look::InMessage(paths) = &selection.look else { return None };
+            selection.texts(paths, message)
+        };
+        let message = scan::raw(&stored).unwrap();
+        for (selector, expect) in [
+            ("spec.nodeName=n", Some(true)),
+            ("spec.nodeName=", Some(false)),
+            ("status.nominatedNodeName=", Some(true)),
+            ("status.phase!=Succeeded,status.phase!=Failed", Some(true)),
+            ("spec.nodeName=n,status.phase!=Running", Some(false)),
+            ("spec.hostNetwork=false", None),
+        ] {
+            assert_eq!(told(selector, message), expect, "{selector}");
+        }
+        assert_eq!(told("spec.nodeName=n", &message[..message.len() - 1]), None);
+    }
+}
