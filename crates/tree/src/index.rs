@@ -33,6 +33,7 @@ impl Index for usize {
 }
 
 impl Index for &str {
+    #[inline]
     fn of(self, value: &Value) -> Option<&Value> {
         value.as_object()?.get(self)
     }

@@ -78,6 +78,7 @@ impl Value {
 
     /// Whether it is the very same: a copy of which neither side has changed anything. Never takes long; where it says no,
     /// the two may still be equal.
+    #[inline]
     pub fn is(&self, other: &Value) -> bool {
         match (self, other) {
             (Value::Array(one), Value::Array(other)) => one.is(other),
@@ -92,6 +93,7 @@ impl Value {
         std::mem::take(self)
     }
 
+    #[inline]
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
@@ -104,14 +106,17 @@ impl Value {
         matches!(self, Value::Number(_))
     }
 
+    #[inline]
     pub fn is_string(&self) -> bool {
         matches!(self, Value::String(_))
     }
 
+    #[inline]
     pub fn is_array(&self) -> bool {
         matches!(self, Value::Array(_))
     }
 
+    #[inline]
     pub fn is_object(&self) -> bool {
         matches!(self, Value::Object(_))
     }
@@ -128,6 +133,7 @@ impl Value {
         matches!(self, Value::Number(number) if number.is_f64())
     }
 
+    #[inline]
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Value::Bool(value) => Some(*value),
@@ -135,6 +141,7 @@ impl Value {
         }
     }
 
+    #[inline]
     pub fn as_i64(&self) -> Option<i64> {
         self.as_number()?.as_i64()
     }
@@ -147,6 +154,7 @@ impl Value {
         self.as_number()?.as_f64()
     }
 
+    #[inline]
     pub fn as_number(&self) -> Option<&Number> {
         match self {
             Value::Number(number) => Some(number),
@@ -154,6 +162,7 @@ impl Value {
         }
     }
 
+    #[inline]
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Value::String(text) => Some(text),
@@ -161,6 +170,7 @@ impl Value {
         }
     }
 
+    #[inline]
     pub fn as_array(&self) -> Option<&List> {
         match self {
             Value::Array(list) => Some(list),
@@ -175,6 +185,7 @@ impl Value {
         }
     }
 
+    #[inline]
     pub fn as_object(&self) -> Option<&Map> {
         match self {
             Value::Object(map) => Some(map),
@@ -209,11 +220,16 @@ impl fmt::Debug for Value {
 /// `one == other` for names: most are so short that calling `memcmp` takes longer than comparing them.
 #[inline]
 pub fn same_name(one: &str, other: &str) -> bool {
+    same_bytes(one.as_bytes(), other.as_bytes())
+}
+
+/// [`same_name`] for what may be no text.
+#[inline]
+pub fn same_bytes(one: &[u8], other: &[u8]) -> bool {
     #[inline]
     fn ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
         one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
     }
-    let (one, other) = (one.as_bytes(), other.as_bytes());
     one.len() == other.len()
         && match one.len() {
             2..4 => ends::<2>(one, other),

@@ -47,6 +47,7 @@ impl Map {
     }
 
     /// The fields in their order, if there are 64 at most.
+    #[inline]
     pub fn few(&self) -> Option<&[(Text, Value)]> {
         match &self.0 {
             Few(fields) => Some(fields),

@@ -95,7 +95,7 @@ impl Writer<'_> {
             .iter()
             .position(|slot| slot.is_of(self.manager, Operation::Apply, self.api_version, self.subresource));
         let before = at.map(|at| slots.remove(at));
-        let fields = self.fields_of(config);
+        let fields = self.fields_of(config, before.as_ref().map_or(1024, |slot| slot.recorded().len() + 256));
         if fields.is_none() {
             self.check_type(config)?;
         }
@@ -176,9 +176,9 @@ impl Writer<'_> {
     }
 
     /// FieldsV1 of what a configuration owns; `None`: it may not be of the type, or it takes a set to tell.
-    fn fields_of(&self, config: &Value) -> Option<String> {
+    fn fields_of(&self, config: &Value, room: usize) -> Option<String> {
         let Reset::Fields(reset) = self.reset else { return None };
-        let text = fields_of(self.schema, self.ty, config, [reset, &UNOWNED])?;
+        let text = fields_of(self.schema, self.ty, config, [reset, &UNOWNED], room)?;
         if cfg!(debug_assertions) {
             let mut set = set_of(self.schema, self.ty, config);
             self.reset.filter(&mut set);

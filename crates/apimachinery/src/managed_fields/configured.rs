@@ -1,7 +1,7 @@
 //! The fields of a configuration, written straight as the FieldsV1 that are recorded of them. Most applies need no more
 //! than that text, and a [`FieldSet`] on the way there takes an allocation for each element.
 
-use std::borrow::Cow;
+use std::ops::Range;
 
 use tree::{Map, Value};
 
@@ -13,15 +13,16 @@ use crate::codec::json::write_string;
 use crate::schema::{List, ListType, Schema, Shape, TypeId};
 
 /// `set_of(object).to_text()` without the trees of `reset` and the members of `unowned`. `None` unless the object
-/// surely fits its type.
+/// surely fits its type. `room`: about so many bytes are expected.
 pub(super) fn fields_of(
     schema: &Schema,
     ty: TypeId,
     object: &Value,
     [reset, unowned]: [&FieldSet; 2],
+    room: usize,
 ) -> Option<String> {
     let fit = Fit { walk: Walk { schema }, duplicates: false };
-    let mut text = Text { fit, out: Vec::with_capacity(4096) };
+    let mut text = Text { fit, out: Vec::with_capacity(room) };
     let without = Without { reset: Some(reset), unowned: Some(unowned) };
     text.below(Plan::Struct(&schema[ty]), object, false, without)?;
     String::from_utf8(text.out).ok()
@@ -116,35 +117,61 @@ impl<'a> Text<'a> {
 
     /// In the order of their texts.
     fn elements(&mut self, list: &'a List, values: &[Value]) -> Option<()> {
-        let words = by_word(list, values);
-        let key = words.as_ref().and(list.keys.first());
-        let text = |value| Some((Cow::Owned(self.fit.walk.element(list, value)?.text()), value));
-        let mut named = match words {
-            Some(words) => words,
-            // Numbers may be the same and be written in two ways.
-            None if self.fit.distinct(list, values) => values.iter().map(text).collect::<Option<_>>()?,
-            None => return None,
+        let plan = self.fit.walk.plan(&list.element);
+        if let Some((key, named)) = by_word(list, values) {
+            return self.by_words(plan, &list.element, key, named);
+        }
+        // Doubles may be the same and be written in two ways.
+        let is_exact = |value: &Value| value.is_string() || value.is_i64();
+        let has_exact_keys = |value: &Value| match list.kind {
+            ListType::Set => is_exact(value),
+            _ => list.keys.iter().filter_map(|key| value.get(key)).all(is_exact),
         };
+        (values.iter().all(has_exact_keys) || self.fit.distinct(list, values)).then_some(())?;
+        let text = |value| Some((self.fit.walk.element(list, value)?.text(), value));
+        let mut named = values.iter().map(text).collect::<Option<Vec<_>>>()?;
         named.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        if named.windows(2).any(|pair| tree::same_name(&pair[0].0, &pair[1].0)) {
+        if named.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return None;
         }
-        let plan = self.fit.walk.plan(&list.element);
         named.iter().try_for_each(|(name, value)| {
             self.comma();
-            match key {
-                Some(key) => {
-                    self.out.extend_from_slice(br#""k:{\""#);
-                    self.out.extend_from_slice(key.as_bytes());
-                    self.out.extend_from_slice(br#"\":\""#);
-                    self.out.extend_from_slice(name.as_bytes());
-                    self.out.extend_from_slice(br#"\"}""#);
-                }
-                None => write_string(name, &mut self.out),
-            }
+            write_string(name, &mut self.out);
             self.out.push(b':');
             self.element(plan, &list.element, value)
         })
+    }
+
+    /// [`Text::elements`] of what [`by_word`] has found.
+    fn by_words(
+        &mut self,
+        plan: Plan<'a>,
+        shape: &'a Shape,
+        key: &str,
+        mut named: Vec<(Word<'_>, &Value)>,
+    ) -> Option<()> {
+        named.sort_unstable_by_key(|(word, _)| *word);
+        if named.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return None;
+        }
+        let mut last: Option<(&Value, Range<usize>)> = None;
+        for (Word(_, name), value) in named {
+            self.comma();
+            self.out.extend_from_slice(br#""k:{\""#);
+            self.out.extend_from_slice(key.as_bytes());
+            self.out.extend_from_slice(br#"\":\""#);
+            self.out.extend_from_slice(name.as_bytes());
+            self.out.extend_from_slice(br#"\"}":"#);
+            match &last {
+                Some((other, text)) if same_texts(value, other) => self.out.extend_from_within(text.clone()),
+                _ => {
+                    let begin = self.out.len();
+                    self.element(plan, shape, value)?;
+                    last = Some((value, begin..self.out.len()));
+                }
+            }
+        }
+        Some(())
     }
 
     fn element(&mut self, plan: Plan<'a>, shape: &'a Shape, value: &Value) -> Option<()> {
@@ -172,11 +199,34 @@ fn is_whole(plan: Plan<'_>, value: &Value) -> bool {
 
 /// The elements with their names, if each is known by one plain word, as most are. These need no escapes, and sort as
 /// their texts do.
-fn by_word<'v>(list: &List, values: &'v [Value]) -> Option<Vec<(Cow<'v, str>, &'v Value)>> {
+fn by_word<'l, 'v>(list: &'l List, values: &'v [Value]) -> Option<(&'l str, Vec<(Word<'v>, &'v Value)>)> {
     let ([key], ListType::Map) = (&list.keys[..], list.kind) else { return None };
     let mut named = Vec::with_capacity(values.len());
     for value in values {
-        named.push((Cow::Borrowed(value.get(&**key)?.as_str().filter(|name| is_word(name))?), value));
+        named.push((Word::of(value.get(&**key)?.as_str()?)?, value));
     }
-    is_word(key).then_some(named)
+    is_word(key).then_some((key, named))
+}
+
+/// A plain word behind its first bytes as a number, by which most are sorted without a look at them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Word<'v>(u128, &'v str);
+
+impl Word<'_> {
+    fn of(text: &str) -> Option<Word<'_>> {
+        let (mut first, length) = ([0; 16], text.len().min(16));
+        first[..length].copy_from_slice(&text.as_bytes()[..length]);
+        is_word(text).then_some(Word(u128::from_be_bytes(first), text))
+    }
+}
+
+/// Whether two objects have the same fields, and nothing but texts in them: then the same is recorded of both.
+fn same_texts(one: &Value, other: &Value) -> bool {
+    let fields = |value| Value::as_object(value).and_then(Map::few);
+    let (Some(one), Some(other)) = (fields(one), fields(other)) else { return false };
+    one.len() == other.len()
+        && one
+            .iter()
+            .zip(other)
+            .all(|(a, b)| a.1.is_string() && b.1.is_string() && tree::same_name(&a.0, &b.0))
 }

@@ -78,6 +78,7 @@ impl<'a> Merge<'a> {
         let mut merged = None;
         for (key, value) in from {
             let value = match into.get(key) {
+                Some(there) if there.is(value) => None,
                 Some(there) => self.merge(self.walk.plan_at(plan, key).0, there, value),
                 None => {
                     self.normal.set(false);

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use tree::{Map, Value};
 
 use super::set::{PathElement, order};
+use super::text::is_word;
 use crate::field::quote;
 use crate::schema::{Field, List, ListType, Name, Schema, Shape, Type};
 
@@ -157,7 +158,10 @@ impl<'a> Walk<'a> {
     pub fn key<'v>(&self, list: &List, name: &str, element: &'v Map) -> Option<Cow<'v, Value>> {
         element.get(name).map(Cow::Borrowed).or_else(|| {
             let field = self.schema[list.element.message()?].field(name)?;
-            serde_json::from_str(field.default.as_deref()?).ok().map(Cow::Owned)
+            let default = field.default.as_deref()?;
+            let word =
+                default.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).filter(|it| is_word(it));
+            word.map(Value::from).or_else(|| serde_json::from_str(default).ok()).map(Cow::Owned)
         })
     }
 

@@ -175,7 +175,7 @@ impl Configuration {
             }
         }
         // Asked first, so that what is shared stays so.
-        if has_doubles(&value) {
+        if has_doubles(&value, live.unwrap_or(&Value::Null)) {
             whole(&mut value);
         }
         Ok(Self { value, duplicate })
@@ -197,10 +197,15 @@ impl Configuration {
     }
 }
 
-fn has_doubles(value: &Value) -> bool {
+/// What is shared with `live` has none: see [`codec::json::parse_like`].
+fn has_doubles(value: &Value, live: &Value) -> bool {
     match value {
-        Value::Array(list) => list.iter().any(has_doubles),
-        Value::Object(map) => map.values().any(has_doubles),
+        Value::Array(_) | Value::Object(_) if value.is(live) => false,
+        Value::Array(list) => list.iter().enumerate().any(|(at, inner)| has_doubles(inner, &live[at])),
+        Value::Object(map) => map.iter().any(|(name, inner)| match inner {
+            Value::Array(_) | Value::Object(_) => has_doubles(inner, &live[name]),
+            scalar => scalar.is_f64(),
+        }),
         scalar => scalar.is_f64(),
     }
 }

@@ -82,6 +82,10 @@ impl<'a> Any<'a> {
     fn object<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
         let map = like.and_then(Value::as_object);
         let known = map.and_then(Map::few).unwrap_or_default();
+        if let Some(like) = like.filter(|_| !known.is_empty() && lexer.texts(known).is_some()) {
+            (0..known.len()).try_for_each(|count| lexer.budget.entry(count))?;
+            return Ok(Read::Same(like));
+        }
         // Nothing is made as long as all that has come is among those known: a bit for each of them says which.
         let (mut seen, mut own, mut count) = (0_u64, None, 0);
         while let Some(key) = lexer.key(count == 0)? {
@@ -184,6 +188,22 @@ mod tests {
         assert_eq!(value, parse(text).unwrap().0);
         let shared = |pointer| value.pointer(pointer).unwrap().is(like.pointer(pointer).unwrap());
         assert_eq!(["/d", "/a/1", "/a/0", "/a", "/h"].map(shared), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn texts_that_only_look_alike() {
+        for (text, like) in [
+            (r#"{"a":"\n"}"#, json!({"a": "\\n"})),
+            (r#"{"a":"b","c":"d"}"#, json!({"a": "b\",\"c\":\"d"})),
+            (r#"{"a":"b","c":"d"}"#, json!({"a": "b"})),
+            (r#"{"a":"b"}"#, json!({"a": "b", "c": "d"})),
+            (r#"{"a":"bc"}"#, json!({"a": "b"})),
+            ("{\"a\":\"\n\"}", json!({"a": "\n"})),
+            (r#"{"a":"b""c":"d"}"#, json!({"a": "b", "c": "d"})),
+            (r#"{"a":"b""#, json!({"a": "b"})),
+        ] {
+            assert_eq!(parse_like(text.as_bytes(), Some(&like)), parse(text.as_bytes()), "{text}");
+        }
     }
 
     /// Of so few names and values that two texts have much in common, and many have a name twice.

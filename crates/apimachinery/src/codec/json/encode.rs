@@ -142,7 +142,11 @@ pub(in crate::codec) fn write_double(n: f64, out: &mut Vec<u8>) {
 /// Appends a JSON string if these bytes are ASCII and need no escapes, as nearly all do.
 #[inline]
 pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
-    let plain = bytes.iter().fold(true, |plain, byte| plain & super::lex::SETTLED[*byte as usize]);
+    let plain = match bytes.len() {
+        ..32 => bytes.iter().fold(true, |plain, byte| plain & SETTLED[*byte as usize]),
+        // Without a table, the compiler takes many in a step.
+        _ => bytes.iter().fold(true, |plain, byte| plain & is_settled(*byte)),
+    };
     if plain {
         out.push(b'"');
         out.extend_from_slice(bytes);
@@ -150,6 +154,25 @@ pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
     }
     plain
 }
+
+/// Whether a byte of a text is ASCII and stands for itself in what Go writes.
+const fn is_settled(byte: u8) -> bool {
+    (byte.wrapping_sub(0x20) < 0x5f)
+        & (byte != b'"')
+        & (byte != b'\\')
+        & (byte != b'<')
+        & (byte != b'>')
+        & (byte != b'&')
+}
+
+static SETTLED: [bool; 256] = {
+    let (mut settled, mut byte) = ([false; 256], 0);
+    while byte < 0x80 {
+        settled[byte as usize] = is_settled(byte);
+        byte += 1;
+    }
+    settled
+};
 
 /// Appends a JSON string with Go's escapes.
 pub fn write_string(text: &str, out: &mut Vec<u8>) {

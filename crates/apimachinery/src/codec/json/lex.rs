@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use tree::{Text, Value, same_bytes};
+
 use super::super::budget::{Budget, Exhausted};
 use super::super::{Error, MAX_DEPTH};
 
@@ -55,6 +57,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Go's complaint about the character at hand.
+    #[cold]
     fn wrong(&self, context: &str) -> Error {
         let Some(c) = self.text.get(self.at..).and_then(|rest| rest.chars().next()) else {
             return Error::Syntax("unexpected end of JSON input".into());
@@ -80,6 +83,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// The next value, or the beginning of one.
+    #[inline]
     pub(super) fn value(&mut self) -> Result<Token<'a>, Error> {
         self.space();
         match self.peek() {
@@ -115,6 +119,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// In an object: the next key with its colon, or `None` and the object is over.
+    #[inline]
     pub(super) fn key(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, Error> {
         self.space();
         match (self.peek(), first) {
@@ -200,6 +205,22 @@ impl<'a> Lexer<'a> {
         self.text.get(begin..end)
     }
 
+    /// Passes over the object that has just begun, if it has these fields in this order, all of them texts, and is written
+    /// without blanks or escapes: labels, variables, mounts.
+    pub(super) fn texts(&mut self, fields: &[(Text, Value)]) -> Option<()> {
+        let mut rest = self.text.as_bytes().get(self.at..)?;
+        for (at, (name, value)) in fields.iter().enumerate() {
+            let Value::String(text) = value else { return None };
+            if at > 0 {
+                rest = rest.strip_prefix(b",")?;
+            }
+            rest = after(after(rest, name)?.strip_prefix(b":")?, text)?;
+        }
+        rest = rest.strip_prefix(b"}")?;
+        (self.at, self.depth) = (self.text.len() - rest.len(), self.depth - 1);
+        Some(())
+    }
+
     fn literal(&mut self, word: &str, token: Token<'a>) -> Result<Token<'a>, Error> {
         for expected in word.bytes() {
             if self.peek() != Some(expected) {
@@ -246,6 +267,7 @@ impl<'a> Lexer<'a> {
         Ok(&self.text[begin..self.at])
     }
 
+    #[inline]
     fn string(&mut self) -> Result<Cow<'a, str>, Error> {
         self.at += 1;
         let begin = self.at;
@@ -257,7 +279,13 @@ impl<'a> Lexer<'a> {
             self.at += 1;
             return Ok(Cow::Borrowed(text));
         }
-        let mut out = String::with_capacity(plain + 16);
+        self.escaped_string(begin)
+    }
+
+    /// The rest of a string that was plain from `begin` up to here.
+    #[inline(never)]
+    fn escaped_string(&mut self, begin: usize) -> Result<Cow<'a, str>, Error> {
+        let mut out = String::with_capacity(self.at - begin + 16);
         out.push_str(&self.text[begin..self.at]);
         loop {
             match self.peek() {
@@ -331,6 +359,14 @@ impl<'a> Lexer<'a> {
     }
 }
 
+/// What follows the string in front, if that is this text without escapes.
+#[inline(always)]
+fn after<'a>(json: &'a [u8], text: &Text) -> Option<&'a [u8]> {
+    let json = json.strip_prefix(b"\"")?;
+    let (word, rest) = json.split_at_checked(super::skim::plain(json))?;
+    rest.strip_prefix(b"\"").filter(|_| same_bytes(word, text.as_bytes()))
+}
+
 /// How long the object is that stands in front of these bytes, if it holds nothing but objects and is written as
 /// Go writes it: no spaces, no escapes but `\"` and `\\`, nothing beyond ASCII. That is what FieldsV1 look like, and
 /// what need not be looked at twice.
@@ -373,14 +409,3 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
         at += 2;
     }
 }
-
-/// Bytes of a text that stand for themselves in what Go writes.
-pub(super) static SETTLED: [bool; 256] = {
-    let mut plain = [false; 256];
-    let mut at = 0x20;
-    while at < 0x7f {
-        plain[at] = !matches!(at as u8, b'"' | b'\\' | b'<' | b'>' | b'&');
-        at += 1;
-    }
-    plain
-};

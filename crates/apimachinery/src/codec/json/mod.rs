@@ -31,7 +31,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
 }
 
 /// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
-/// take no memory, and are seen to be equal at a glance.
+/// take no memory, and are seen to be equal at a glance. Nothing with a double in it is shared.
 pub fn parse_like(bytes: &[u8], like: Option<&Value>) -> Result<(Value, Vec<String>), Error> {
     let mut lexer = Lexer::new(bytes)?;
     let mut any = Any::default();

@@ -453,6 +453,19 @@ fn configurations_that_do_not_fit() {
             ".spec.containers: duplicate entries for key [name=\"a\"]",
         ),
         (
+            json!({"containers": [{"name": "longer-than-sixteen-1"}, {"name": "longer-than-sixteen-2"},
+                {"name": "longer-than-sixteen-1"}]}),
+            ".spec.containers: duplicate entries for key [name=\"longer-than-sixteen-1\"]",
+        ),
+        (
+            json!({"containers": [{"name": "a", "ports": [{"containerPort": 1}, {"containerPort": 1, "protocol": "TCP"}]}]}),
+            ".spec.containers[name=\"a\"].ports: duplicate entries for key [containerPort=1,protocol=\"TCP\"]",
+        ),
+        (
+            json!({"containers": [{"name": "a", "args": ["x"]}, {"name": "b", "args": "x"}]}),
+            ".spec.containers[name=\"b\"].args: expected list, got &{x}",
+        ),
+        (
             json!({"containers": [{"name": "a", "args": [1], "resources": 1}]}),
             "errors:\n  .spec.containers[name=\"a\"].args[0]: expected string, got &value.valueUnstructured{Value:1}\n  \
              .spec.containers[name=\"a\"].resources: expected map, got &{1}",
@@ -793,7 +806,7 @@ proptest! {
         for other in [&first, &second] {
             let mut set = set_of(&schema, ty, &config(other.clone()));
             set.subtract(&UNOWNED);
-            let text = configured::fields_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED]).unwrap();
+            let text = configured::fields_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED], 0).unwrap();
             prop_assert_eq!(&text, &set.to_text());
             prop_assert_eq!(recorded::same_set(&recorded, &text), set == wanted);
         }
