@@ -6,7 +6,7 @@ use apimachinery::status::Status;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::FutureExt;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use tree::Value;
 
@@ -210,21 +210,31 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         if written >= MOST_WARNED {
             break;
         }
-        written += warning.chars().take(longest).count();
-        let mut text = String::with_capacity(warning.len().min(longest) + 8);
+        let end = (warning.len() > longest).then(|| warning.char_indices().nth(longest)).flatten();
+        let warning = &warning[..end.map_or(warning.len(), |(at, _)| at)];
+        written += warning.chars().count();
+        let mut text = String::with_capacity(warning.len() + 16);
         text.push_str("299 - \"");
-        for c in warning.chars().take(longest) {
-            match c {
-                '"' | '\\' => text.extend(['\\', c]),
-                c if c.is_control() => {}
-                c => text.push(c),
-            }
-        }
+        escape(warning, &mut text);
         text.push('"');
-        if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
-            headers.append(HeaderName::from_static("warning"), value);
+        if let Ok(value) = HeaderValue::try_from(text) {
+            headers.append(header::WARNING, value);
         }
     }
+}
+
+/// Appends a text as it stands between the quotes of a header.
+fn escape(mut text: &str, out: &mut String) {
+    while let Some(at) = text.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ' | 0x7f..)) {
+        out.push_str(&text[..at]);
+        let mut rest = text[at..].chars();
+        match rest.next() {
+            Some(c @ ('"' | '\\')) => out.extend(['\\', c]),
+            other => out.extend(other.filter(|c| !c.is_control())),
+        }
+        text = rest.as_str();
+    }
+    out.push_str(text);
 }
 
 /// JSON text indented by two spaces, as Go's `json.MarshalIndent`. The text must be valid JSON.
@@ -297,6 +307,11 @@ mod tests {
         add_warnings(&mut headers, &["unknown field \"spec.x\"".into(), "two\nlines".into()]);
         let got: Vec<_> = headers.get_all("warning").iter().map(|v| v.to_str().unwrap()).collect();
         assert_eq!(got, [r#"299 - "unknown field \"spec.x\"""#, r#"299 - "twolines""#]);
+        let mut headers = HeaderMap::new();
+        add_warnings(&mut headers, &["ä\u{85}\\\u{7f}ö".into(), "é".repeat(MOST_WARNED)]);
+        let got: Vec<_> = headers.get_all("warning").iter().map(HeaderValue::as_bytes).collect();
+        let cut = format!("299 - \"{}\"", "é".repeat(LONGEST_WARNING));
+        assert_eq!(got, [r#"299 - "ä\\ö""#.as_bytes(), cut.as_bytes()]);
         // Cut, and then dropped, where it is too much.
         for (count, length, expect) in [(2, 2000, (2, 2008)), (3, 2000, (3, 264)), (100, 2000, (16, 264))] {
             let mut headers = HeaderMap::new();

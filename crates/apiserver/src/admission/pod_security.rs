@@ -224,8 +224,10 @@ fn template(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) {
 fn tell(view: &View<'_>, policy: &Policy, metadata: &Value, spec: &Value) {
     let violation = |standard: Standard| {
         let found = pod_security::evaluate(standard, metadata, spec);
-        let (standard, details) = (quote(&standard.to_string()), pod_security::details(&found));
-        (!found.is_empty()).then(|| format!("would violate PodSecurity {standard}: {details}"))
+        (!found.is_empty()).then(|| {
+            let (standard, details) = (quote(&standard.to_string()), pod_security::details(&found));
+            format!("would violate PodSecurity {standard}: {details}")
+        })
     };
     if let Some(text) = violation(policy.audit) {
         note(view, "audit-violations", &text);

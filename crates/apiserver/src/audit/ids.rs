@@ -50,7 +50,10 @@ impl AuditIds {
             *digit = b"0123456789abcdef"[digits as usize & 0xf];
             digits >>= 4;
         }
-        HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static("unknown"))
+        let mut id = HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static("unknown"));
+        // It never comes again: HPACK is not to push what does out of its table for it (RFC 7541, 6.2.3).
+        id.set_sensitive(true);
+        id
     }
 }
 

@@ -120,8 +120,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             ready!(state.poll_drain(cx))?;
         }
         let length = parts.iter().map(|part| part.len()).sum();
-        if state.buffer.capacity() < state.buffer.len() + length && length >= KEEP {
-            // One allocation for a long answer.
+        if state.buffer.len() + length > state.buffer.capacity().max(KEEP) {
+            // One allocation for a long answer, or for many short ones.
             if state.buffer.capacity() <= KEEP {
                 let short = std::mem::replace(&mut state.buffer, SPARE.take());
                 state.buffer.extend_from_slice(&short);

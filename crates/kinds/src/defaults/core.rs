@@ -85,6 +85,12 @@ fn container(map: &mut Map) {
 
 /// Amounts finer than a thousandth are rounded up.
 fn round_up(map: &mut Map, name: &str) {
+    // Asked first, so that what is shared stays so: it takes a fraction or a small unit to be that fine.
+    let may_be_finer =
+        |amount: &Value| amount.as_str().is_none_or(|text| text.contains(['.', 'e', 'E', 'n', 'u']));
+    if !map.get(name).and_then(Value::as_object).is_some_and(|amounts| amounts.values().any(may_be_finer)) {
+        return;
+    }
     for (_, amount) in there(map, name).into_iter().flatten() {
         if let Ok(mut quantity) = Quantity::from_value(amount)
             && !quantity.round_up(-3)

@@ -32,6 +32,15 @@ struct Work {
     ways: Vec<(Text, TypeId)>,
 }
 
+impl Work {
+    /// Whether there is surely nothing to do in this object, as in most variables of a container.
+    fn passes(&self, value: &Value) -> bool {
+        self.rule.is_none()
+            && self.fields.is_empty()
+            && self.ways.iter().all(|(name, _)| value.get(name).is_none())
+    }
+}
+
 static PLAN: LazyLock<Plan> = LazyLock::new(|| Plan::new(api::schema()));
 
 impl Plan {
@@ -86,6 +95,7 @@ impl Plan {
     /// A message, or lists of it.
     fn walk(&self, work: &Work, value: &mut Value) {
         let map = match value {
+            Value::Array(items) if items.iter().all(|item| work.passes(item)) => return,
             Value::Array(items) => return items.update(|item| self.walk(work, item)),
             Value::Object(map) => map,
             _ => return,

@@ -5,7 +5,7 @@ use tree::{Value, json};
 
 use super::options::Options;
 use super::{security, validate, visit};
-use crate::check::{descending, present, text};
+use crate::check::{descending, entries, present, text};
 
 /// Set by kubelets on pods that come from files.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -114,6 +114,9 @@ pub fn update(new: &Value, old: &Value, options: Options, path: &Path<'_>, error
 
 /// Where annotation and field both give a profile they agree. `path` leads to the spec.
 pub fn profiles_agree(metadata: &Value, spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    if !names_profiles(metadata) {
+        return;
+    }
     let pod = present(spec, "securityContext");
     let context = path.child("securityContext");
     let seccomp = pod.and_then(|context| present(context, "seccompProfile"));
@@ -138,6 +141,12 @@ pub fn profiles_agree(metadata: &Value, spec: &Value, path: &Path<'_>, errors: &
             agrees(annotation, profile, "apparmor", &path.child("securityContext.appArmorProfile"), errors);
         }
     });
+}
+
+/// Whether any annotation names a profile of seccomp or AppArmor. Hardly any pod has one any more.
+pub fn names_profiles(metadata: &Value) -> bool {
+    let prefixes = [SECCOMP_POD, SECCOMP_CONTAINER, APP_ARMOR];
+    entries(metadata, "annotations").any(|(key, _)| prefixes.iter().any(|prefix| key.starts_with(prefix)))
 }
 
 fn agrees(annotation: &str, profile: &Value, what: &str, path: &Path<'_>, errors: &mut ErrorList) {

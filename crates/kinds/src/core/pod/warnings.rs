@@ -16,6 +16,8 @@ use crate::{ip, meta};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+/// Resources that are counted in bytes.
+const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 
 /// Warnings about a new pod, or about the addresses in a status.
 pub fn pod(pod: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> {
@@ -204,19 +206,22 @@ fn repeated(spec: &Value, list: &str, field: &str, path: &Path<'_>, warnings: &m
 
 /// Parts of bytes.
 fn fractions(amounts: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
-    for name in ["memory", "ephemeral-storage"] {
-        let amount = amounts.get(name).and_then(|amount| Quantity::from_value(amount).ok());
-        if let Some(amount) = amount.filter(|amount| amount.milli_value() % 1000 != 0) {
-            warnings.push(format!(
-                "{}: fractional byte value \"{amount}\" is invalid, must be an integer",
-                path.key(name)
-            ));
-        }
+    BYTES.iter().for_each(|name| fraction(amounts, name, path, warnings));
+}
+
+fn fraction(amounts: &Value, name: &str, path: &Path<'_>, warnings: &mut Vec<String>) {
+    let amount = amounts.get(name).and_then(|amount| Quantity::from_value(amount).ok());
+    if let Some(amount) = amount.filter(|amount| amount.milli_value() % 1000 != 0) {
+        let at = path.key(name);
+        warnings.push(format!("{at}: fractional byte value \"{amount}\" is invalid, must be an integer"));
     }
 }
 
 /// Annotations in whose place fields have come.
 fn profiles(spec: &Value, metadata: &Value, notes: &Path<'_>, is_pod: bool, warnings: &mut Vec<String>) {
+    if !annotations::names_profiles(metadata) {
+        return;
+    }
     let has = |object: &Value, field: &str| {
         present(object, "securityContext").is_some_and(|context| present(context, field).is_some())
     };
@@ -245,16 +250,19 @@ fn profiles(spec: &Value, metadata: &Value, notes: &Path<'_>, is_pod: bool, warn
 
 fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     let resources = path.child("resources");
-    for name in ["memory", "ephemeral-storage"] {
+    let given = &container["resources"];
+    for name in BYTES {
         for list in ["limits", "requests"] {
-            let Some(amount) = container["resources"][list].get(name) else { continue };
-            let one = tree::json!({name: amount});
-            fractions(&one, &resources.child(list), warnings);
+            fraction(&given[list], name, &resources.child(list), warnings);
         }
+    }
+    let variables = items(container, "env");
+    if surely_differ(variables.iter().map(|variable| text(variable, "name"))) {
+        return;
     }
     let list = path.child("env");
     let mut seen = BTreeSet::new();
-    for (index, variable) in items(container, "env").iter().enumerate() {
+    for (index, variable) in variables.iter().enumerate() {
         let name = text(variable, "name");
         if seen.insert(name) {
             continue;
@@ -271,6 +279,14 @@ fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<Str
             ));
         }
     }
+}
+
+/// Whether no name is there twice, as far as their hashes tell: numbers are sorted much sooner than names.
+fn surely_differ<'a>(names: impl Iterator<Item = &'a str>) -> bool {
+    let hash = |name: &str| name.bytes().fold(0_u64, |hash, byte| hash.rotate_left(7) ^ u64::from(byte));
+    let mut hashes: Vec<u64> = names.map(hash).collect();
+    hashes.sort_unstable();
+    hashes.windows(2).all(|pair| pair[0] != pair[1])
 }
 
 /// Ports of all containers that cannot be told apart.
