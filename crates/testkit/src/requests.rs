@@ -120,15 +120,18 @@ pub async fn writes(target: &Target, load: Load) -> Result<Value> {
 }
 
 /// Server-side applies of Deployments of 10 KiB: each changes one value; the same in YAML; and each changes
-/// nothing. Then of ConfigMaps with one value of that length, which shows what the bytes alone cost.
+/// nothing. Then of ConfigMaps with one value of that length, which shows what the bytes alone cost. Last, a new
+/// image for each of so many Deployments that the server has nothing at hand of one but what is stored.
 pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     const OBJECTS: usize = 128;
+    const RESTED: usize = 2_000;
     target.connect().await?.namespace("applied").await?;
+    target.connect().await?.namespace("rested").await?;
     // From a text with blanks: making an object for each request would take the generator longer than the server.
-    let applies = |collection: &'static str, text: String, round: usize| -> Operation {
+    let applies = |collection: &'static str, objects: usize, text: String, round: usize| -> Operation {
         Arc::new(move |n| {
-            let name = format!("applied-{}", n % OBJECTS);
-            let body = text.replace("NAME", &name).replace("ROUND", &format!("v{}", round + n / OBJECTS));
+            let name = format!("applied-{}", n % objects);
+            let body = text.replace("NAME", &name).replace("ROUND", &format!("v{}", round + n / objects));
             let path = format!("{collection}/{name}?fieldManager=load");
             Ask { content_type: "application/apply-patch+yaml", ..Ask::new(Method::PATCH, path, body) }
         })
@@ -136,7 +139,7 @@ pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     let object = deployment("NAME", "ROUND");
     let operation = |yaml: bool, round: usize| {
         let text = if yaml { apimachinery::codec::yaml::to_string(&object) } else { object.to_string() };
-        applies("/apis/apps/v1/namespaces/applied/deployments", text, round)
+        applies("/apis/apps/v1/namespaces/applied/deployments", OBJECTS, text, round)
     };
     let rounds = (WARM_UP + load.operations) / OBJECTS + 1;
     let json = measured(target, operation(false, 0), load).await?;
@@ -150,9 +153,18 @@ pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     let bytes = deployment("applied-0", "v0").to_string().len();
     let data = json!({"value": VALUE.repeat(bytes / VALUE.len()), "version": "ROUND"});
     let flat = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "NAME"}, "data": data});
-    let flat = applies("/api/v1/namespaces/applied/configmaps", flat.to_string(), 0);
+    let flat = applies("/api/v1/namespaces/applied/configmaps", OBJECTS, flat.to_string(), 0);
     let flat = measured(target, flat, load).await?;
-    Ok(json!({"json": json, "yaml": yaml, "unchanged": unchanged, "flat": flat, "bytes": bytes}))
+    let mut object = deployment("NAME", "v0");
+    object["spec"]["template"]["spec"]["containers"][0]["image"] =
+        "registry.example.org/some/image:ROUND".into();
+    let rested =
+        |round| applies("/apis/apps/v1/namespaces/rested/deployments", RESTED, object.to_string(), round);
+    work(target, rested(0), load.clients, RESTED).await?;
+    let rested = measured(target, rested(1), load).await?;
+    Ok(
+        json!({"json": json, "yaml": yaml, "unchanged": unchanged, "flat": flat, "rested": rested, "bytes": bytes}),
+    )
 }
 
 /// A Deployment of about 10 KiB in JSON, as people write them: four containers with 36 variables each.

@@ -114,7 +114,7 @@ async fn follow(
     while delays.len() < events {
         let Some(frame) = body.frame().await else { bail!("a watch ended after {} events", delays.len()) };
         let Ok(data) = frame?.into_data() else { continue };
-        let lines = data.iter().filter(|byte| **byte == b'\n').count();
+        let lines = memchr::memchr_iter(b'\n', &data).count();
         if lines == 0 {
             continue;
         }

@@ -141,6 +141,7 @@ fn apply(bed: &mut Bed, report: &mut Report) -> Result<()> {
         ("json", "server-side apply of a 10 KiB Deployment, JSON, one value changed, 16 clients", "≤ 150 µs"),
         ("unchanged", "the same, nothing changed", "–"),
         ("yaml", "the same in YAML, one value changed", "–"),
+        ("rested", "in JSON, a new image for a Deployment that was not written lately", "–"),
         ("flat", "a ConfigMap with one value of 10 KiB and a short one, which is changed", "–"),
     ] {
         report.add(measure, goal, closed_loop(&got[name])?, "–");
