@@ -347,6 +347,39 @@ fn what_has_not_changed_is_copied() {
 }
 
 #[test]
+fn json_that_has_not_changed_is_copied() {
+    let (schema, ty) = (api::schema(), api::object_type("", "v1", "Pod").unwrap());
+    let pod = |letters: &str, node: &str| {
+        let container = |letter: char| json!({"name": "c", "args": [letter.to_string().repeat(300)]});
+        let containers: Vec<Value> = letters.chars().map(container).collect();
+        protobuf::encode(schema, ty, &json!({"spec": {"containers": containers, "nodeName": node}})).unwrap()
+    };
+    let transcode = |message: &[u8]| {
+        // Behind something else, as in a frame.
+        let mut out = b"before".to_vec();
+        let layout = protobuf::to_json(schema, ty, message, &Head::default(), &mut out).unwrap();
+        (String::from_utf8(out.split_off(6)).unwrap(), layout.parts)
+    };
+    let mut message = pod("xy", "n");
+    let (mut text, mut parts) = transcode(&message);
+    // Each state comes of the one before: what lay inside a part that was copied as a whole is still found.
+    for (letters, node, expect) in
+        [("xy", "n", "XY"), ("zxy", "longer", "zXY"), ("yz", "", "YZ"), ("xz", "", "xZ")]
+    {
+        // JSON that says something else than its message shows what was taken from it.
+        let marked = "xyz".chars().map(|letter| letter.to_string().repeat(300));
+        let marked = marked.fold(text, |text, long| text.replace(&long, &long.to_uppercase()));
+        let (next, mut out) = (pod(letters, node), Vec::new());
+        let earlier = protobuf::Transcoded { message: &message, json: marked.as_bytes(), parts: &parts };
+        let layout =
+            protobuf::to_json_after(schema, ty, &next, &Head::default(), Some(earlier), &mut out).unwrap();
+        (message, text, parts) = (next, String::from_utf8(out).unwrap(), layout.parts);
+        assert_eq!(text, transcode(&pod(expect, node)).0);
+        assert_eq!(parts, transcode(&message).1);
+    }
+}
+
+#[test]
 fn the_version_of_an_object_is_spliced_in() {
     let schema = api::schema();
     let ty = api::object_type("", "v1", "ConfigMap").unwrap();

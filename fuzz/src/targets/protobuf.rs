@@ -25,11 +25,15 @@ pub fn run(bytes: &[u8]) {
     splice::Message::new(opened.raw, 7).write(&mut spliced);
 
     let Ok(value) = decoded else { return };
-    assert_eq!(transcoded, Ok(None), "what is decoded is transcoded");
+    let layout = transcoded.expect("what is decoded is transcoded");
 
     let message = protobuf::encode(schema, ty, &value).expect("what was decoded is encoded");
+    let (head, mut after) = (protobuf::Head::default(), Vec::new());
+    let earlier = protobuf::Transcoded { message: opened.raw, json: &text, parts: &layout.parts };
+    protobuf::to_json_after(schema, ty, &message, &head, Some(earlier), &mut after).expect("just encoded");
     text.clear();
-    protobuf::to_json(schema, ty, &message, &protobuf::Head::default(), &mut text).expect("just encoded");
+    protobuf::to_json(schema, ty, &message, &head, &mut text).expect("just encoded");
+    assert_eq!(after, text, "what came before changes nothing");
     // JSON inside is passed on as it is, and not as it would be written
     let (transcoded, _) = json::parse(&text).expect("JSON that was transcoded");
     let (written, _) = json::parse(&json::to_vec(schema, ty, &value)).expect("JSON that was written");

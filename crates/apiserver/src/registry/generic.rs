@@ -437,7 +437,7 @@ impl Scope<'_> {
         let value = self.server.encode(self.resource, &mut object, None).await?;
         match self.server.storage.put_with(self.resource, key, value, 0, beside).await? {
             Ok(kv) => {
-                self.server.storage.note_written(self.resource, &kv, object);
+                self.server.storage.note_written(self.resource, &kv, object, None);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
@@ -518,8 +518,7 @@ impl Scope<'_> {
             let value = self.server.encode(self.resource, &mut new, Some((&kv, &old))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
-                storage::encoding::overwritten(&kv);
-                self.server.storage.note_written(self.resource, &written, new);
+                self.server.storage.note_written(self.resource, &written, new, Some(&kv));
                 return Ok(());
             }
         }
@@ -623,8 +622,7 @@ impl Scope<'_> {
         match self.server.storage.put_with(self.resource, key.clone(), value, kv.mod_revision, beside).await?
         {
             Ok(written) => {
-                storage::encoding::overwritten(kv);
-                self.server.storage.note_written(self.resource, &written, new);
+                self.server.storage.note_written(self.resource, &written, new, Some(kv));
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }

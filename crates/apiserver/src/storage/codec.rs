@@ -1,11 +1,9 @@
 //! `apimachinery::codec` over the built-in types, with errors as text.
 
-use std::ops::Range;
-
 use apimachinery::{
     codec::{
         json, normal,
-        protobuf::{self, Earlier, Head},
+        protobuf::{self, Earlier, Head, Layout, Transcoded},
     },
     schema::TypeId,
 };
@@ -44,18 +42,24 @@ pub fn encode_after(
     Ok(bytes.map_err(|e| e.to_string())?.into())
 }
 
-/// A stored message as JSON, without a value in between; where its metadata lie.
+/// A stored message as JSON, without a value in between.
 pub fn transcode(
     ty: TypeId,
-    kind: &str,
-    api_version: &str,
+    head: &Head<'_>,
     raw: &[u8],
-    revision: i64,
+    earlier: Option<Transcoded<'_>>,
     out: &mut Vec<u8>,
-) -> Result<Option<Range<usize>>, String> {
-    let revision = revision.to_string();
-    let head = Head { kind, api_version, resource_version: Some(&revision) };
-    protobuf::to_json(api::schema(), ty, raw, &head, out).map_err(|e| e.to_string())
+) -> Result<Layout, String> {
+    let (schema, start) = (api::schema(), out.len());
+    let layout = protobuf::to_json_after(schema, ty, raw, head, earlier, out).map_err(|e| e.to_string())?;
+    if cfg!(debug_assertions) && earlier.is_some() {
+        let mut anew = Vec::new();
+        assert!(
+            protobuf::to_json(schema, ty, raw, head, &mut anew).is_ok() && anew == out[start..],
+            "copied wrongly"
+        );
+    }
+    Ok(layout)
 }
 
 /// A value as JSON in Go's field order.

@@ -16,12 +16,16 @@ use std::{
     time::Duration,
 };
 
+use apimachinery::codec::protobuf::{Layout, Parts};
 use bytes::Bytes;
 use etcd::KeyValue;
 use tokio::time::Instant;
 use tree::Value;
 
 use super::compact::{metadata_in, version_in};
+
+/// So much room may stay unused behind a frame.
+const SLACK: usize = 96;
 
 /// A watch frame and where its parts lie.
 #[derive(Clone, Debug)]
@@ -33,6 +37,19 @@ pub struct Frame {
     rest: usize,
     /// The value of `metadata`, braces and all; empty if there is none.
     metadata: Range<usize>,
+}
+
+/// A frame, and what its object's next state may copy of it.
+#[derive(Clone, Debug)]
+pub struct Made {
+    pub frame: Frame,
+    pub parts: Parts,
+}
+
+impl From<Frame> for Made {
+    fn from(frame: Frame) -> Made {
+        Made { frame, parts: Parts::default() }
+    }
 }
 
 /// Why stored bytes have no JSON form.
@@ -50,20 +67,22 @@ impl Frame {
     pub fn build(
         event: &str,
         head: &str,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Range<usize>>, Error>,
-    ) -> Result<Self, Error> {
-        let mut out = Vec::with_capacity(8 << 10);
+        write: impl FnOnce(&mut Vec<u8>) -> Result<Layout, Error>,
+    ) -> Result<Made, Error> {
+        let mut out = Vec::with_capacity(32);
         let start = prefix(&mut out, event);
-        let metadata = write(&mut out)?;
+        let Layout { metadata, parts } = write(&mut out)?;
         let rest = start + 1 + head.len();
         if out.get(start + 1..rest) != Some(head.as_bytes()) {
             return Err(Error::Head);
         }
         let end = out.len();
         out.extend_from_slice(b"}\n");
-        out.shrink_to_fit();
+        if out.capacity() - out.len() > SLACK {
+            out.shrink_to_fit();
+        }
         let metadata = metadata.unwrap_or_else(|| metadata_in(&out, rest));
-        Ok(Self { bytes: out.into(), object: start..end, rest, metadata })
+        Ok(Made { frame: Self { bytes: out.into(), object: start..end, rest, metadata }, parts })
     }
 
     /// The same object under another event type, and for deletions another version.
@@ -150,7 +169,7 @@ pub struct Row {
 #[derive(Clone)]
 enum Kept {
     /// For built-in kinds 0, for the others what they are told apart by.
-    Json(u64, Frame),
+    Json(u64, Made),
     Other(Form, Bytes),
     Row(Arc<Row>),
     /// In the version of the record with this tag, as its webhook has made it.
@@ -160,7 +179,7 @@ enum Kept {
 impl Kept {
     fn size(&self) -> usize {
         match self {
-            Self::Json(_, frame) => frame.size(),
+            Self::Json(_, made) => made.frame.size() + made.parts.size(),
             Self::Other(_, bytes) => bytes.len(),
             Self::Row(row) => row.text.len() + size_of::<Row>(),
             Self::Converted(_, kv) => kv.value.len() + size_of::<KeyValue>(),
@@ -177,11 +196,18 @@ pub struct Cell {
     read_lately: AtomicBool,
     fields: OnceLock<BTreeMap<String, String>>,
     object: OnceLock<Option<Arc<Value>>>,
-    /// The object as it was written, for the next write.
-    written: Mutex<Option<Value>>,
+    written: Mutex<Option<Written>>,
     /// Applies that changed nothing, by their hashes, and what they were warned of.
     unchanged: Mutex<Vec<([u8; 32], Vec<String>)>>,
     owner: Arc<Encodings>,
+}
+
+/// What is at hand of a version for a short time after it was written.
+struct Written {
+    /// For the next write.
+    object: Value,
+    /// For its own JSON, as long as the store has it among its recent events.
+    replaced: Option<Weak<KeyValue>>,
 }
 
 impl Cell {
@@ -206,6 +232,16 @@ pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> [u8; 32]) -> Option<V
     let apply = apply();
     let unchanged = lock(&cell.unchanged);
     unchanged.iter().find(|(known, _)| *known == apply).map(|(_, warnings)| warnings.clone())
+}
+
+/// The version that a lately written one has replaced, if its JSON as a built-in kind is kept.
+pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
+    let replaced = lock(&kv.derived.get::<Cell>()?.written).as_ref()?.replaced.as_ref()?.upgrade()?;
+    let made = lock(&replaced.derived.get::<Cell>()?.kept).iter().find_map(|kept| match kept {
+        Kept::Json(0, made) => Some(made.clone()),
+        _ => None,
+    })?;
+    Some((replaced, made))
 }
 
 /// Lets go of what was kept for the next write, which has happened.
@@ -257,13 +293,14 @@ impl Encodings {
         self: &Arc<Self>,
         kv: &KeyValue,
         tag: u64,
-        make: impl FnOnce() -> Result<Frame, Error>,
+        make: impl FnOnce() -> Result<Made, Error>,
     ) -> Result<Frame, Error> {
         let find = |kept: &Kept| match kept {
-            Kept::Json(of, frame) if *of == tag => Some(frame.clone()),
+            Kept::Json(of, made) if *of == tag => Some(made.frame.clone()),
             _ => None,
         };
-        self.find_or(kv, 0, find, || make().map(|frame| (Kept::Json(tag, frame.clone()), frame)))
+        let make = || make().map(|made| (made.frame.clone(), made));
+        self.find_or(kv, 0, find, || make().map(|(frame, made)| (Kept::Json(tag, made), frame)))
     }
 
     /// A frame in another form.
@@ -378,10 +415,10 @@ impl Encodings {
         self.cell(kv).object.get_or_init(|| make().map(Arc::new)).clone()
     }
 
-    /// Keeps what was just written, for the next write of the same object.
-    pub fn note_written(self: &Arc<Self>, kv: &KeyValue, object: Value) {
+    /// Keeps what was just written, for the next write of the same object, and the version that it has replaced.
+    pub fn note_written(self: &Arc<Self>, kv: &KeyValue, object: Value, replaced: Option<&Arc<KeyValue>>) {
         let (cell, now) = (self.cell(kv), Instant::now());
-        *lock(&cell.written) = Some(object);
+        *lock(&cell.written) = Some(Written { object, replaced: replaced.map(Arc::downgrade) });
         // Cells are dropped after the lock: their own drop wants other locks.
         let mut old = Vec::new();
         let mut written = lock(&self.written);
@@ -395,7 +432,7 @@ impl Encodings {
 
     /// What [`Encodings::note_written`] has kept.
     pub fn written(&self, kv: &KeyValue) -> Option<Value> {
-        lock(&kv.derived.get::<Cell>()?.written).clone()
+        Some(lock(&kv.derived.get::<Cell>()?.written).as_ref()?.object.clone())
     }
 
     /// Notes an apply that changed nothing. Of several appliers the last few count.
@@ -459,10 +496,10 @@ mod tests {
 
     const HEAD: &str = r#""kind":"A","apiVersion":"v1","#;
 
-    fn frame(rest: &str) -> Result<Frame, Error> {
+    fn frame(rest: &str) -> Result<Made, Error> {
         Frame::build("ADDED", HEAD, |out| {
             out.extend_from_slice(format!("{{{HEAD}{rest}").as_bytes());
-            Ok(None)
+            Ok(Layout::default())
         })
     }
 
@@ -473,7 +510,7 @@ mod tests {
             r#""metadata":{"resourceVersion":"7"}}"#,
             r#""a":[1,{"b":2}],"metadata":{"labels":{"resourceVersion":"x"},"resourceVersion":"7"}}"#,
         ] {
-            let frame = frame(rest).unwrap();
+            let frame = frame(rest).unwrap().frame;
             let object = format!("{{{HEAD}{rest}");
             assert_eq!(frame.object(), object.as_bytes());
             assert_eq!(frame.item(), rest.as_bytes());
@@ -487,7 +524,7 @@ mod tests {
         }
         let broken = Frame::build("ADDED", HEAD, |out| {
             out.extend_from_slice(b"{}");
-            Ok(None)
+            Ok(Layout::default())
         });
         assert!(broken.is_err());
     }
@@ -508,6 +545,18 @@ mod tests {
             readers.into_iter().for_each(|reader| reader.join().unwrap());
         });
         assert_eq!(encodings.made(), 2);
+    }
+
+    #[test]
+    fn a_version_finds_the_json_of_the_one_before_without_keeping_it() {
+        let (encodings, before, now) =
+            (Encodings::new(4000), Arc::new(KeyValue::default()), KeyValue::default());
+        encodings.note_written(&now, Value::Null, Some(&before));
+        assert!(replaced(&now).is_none());
+        let json = encodings.frame(&before, 0, || frame(r#""metadata":{}}"#)).unwrap();
+        assert_eq!(replaced(&now).map(|(_, made)| made.frame.bytes()), Some(json.bytes()));
+        drop(before);
+        assert!(replaced(&now).is_none());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use apimachinery::codec::protobuf::{Head, Layout, Transcoded};
 use apimachinery::schema::Resource;
 use apimachinery::status::Status;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use etcd::KeyValue;
 
 use super::{
     Storage, codec, decode,
-    encoding::{self, Form, Frame, Row},
+    encoding::{self, Form, Frame, Made, Row},
     is_plain, scan,
     splice::{self, Message},
     unreadable,
@@ -23,7 +24,7 @@ impl Storage {
         let event = usual_event(kv);
         let made = match kept_as(resource) {
             Some(tag) => self.encodings.frame(kv, tag, || self.make(resource, kv, event)),
-            None => self.make(resource, kv, event),
+            None => self.make(resource, kv, event).map(|made| made.frame),
         };
         made.map_err(|e| unreadable(kv, &e))
     }
@@ -39,25 +40,26 @@ impl Storage {
         let last_frame = || {
             let frame = match tag {
                 Some(tag) => self.encodings.frame(last, tag, || self.make(resource, last, "MODIFIED"))?,
-                None => self.make(resource, last, "MODIFIED")?,
+                None => self.make(resource, last, "MODIFIED")?.frame,
             };
             Ok(frame.derive("DELETED", Some(tombstone.mod_revision)))
         };
         let made = match tag {
-            Some(tag) => self.encodings.frame(tombstone, tag, last_frame),
+            Some(tag) => self.encodings.frame(tombstone, tag, || last_frame().map(Made::from)),
             None => last_frame(),
         };
         made.map_err(|e: encoding::Error| unreadable(last, &e))
     }
 
-    fn make(&self, resource: &Resource, kv: &KeyValue, event: &str) -> Result<Frame, encoding::Error> {
+    fn make(&self, resource: &Resource, kv: &KeyValue, event: &str) -> Result<Made, encoding::Error> {
         let api_version = resource.api_version();
         if custom::of(resource).is_some() {
             let head = format!("\"apiVersion\":\"{api_version}\",\"kind\":\"{}\",", resource.kind);
             return Frame::build(event, &head, |out| {
                 let object = self.decode(resource, kv).map_err(|s| encoding::Error::Decode(s.message))?;
+                out.reserve(kv.value.len() + 64);
                 custom::write(&object, out);
-                Ok(None)
+                Ok(Layout::default())
             });
         }
         let head = format!("\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",", resource.kind);
@@ -66,13 +68,23 @@ impl Storage {
             if let Some(raw) = stored_message(resource, kv)
                 && strategy::of(resource).complete.is_none()
             {
-                codec::transcode(at.object, &resource.kind, &api_version, raw, kv.mod_revision, out)
-                    .map_err(encoding::Error::Decode)
+                let version = kv.mod_revision.to_string();
+                let head = Head {
+                    kind: &resource.kind,
+                    api_version: &api_version,
+                    resource_version: Some(&version),
+                };
+                let replaced = encoding::replaced(kv).map(|(kv, made)| (kv, made.frame.object(), made.parts));
+                let earlier = replaced.as_ref().and_then(|(kv, json, parts)| {
+                    Some(Transcoded { message: stored_message(resource, kv)?, json, parts })
+                });
+                codec::transcode(at.object, &head, raw, earlier, out).map_err(encoding::Error::Decode)
             } else {
                 let value =
                     self.decode(resource, kv).map_err(|status| encoding::Error::Decode(status.message))?;
+                out.reserve(2 * kv.value.len());
                 codec::write_json(resource.object, &value, out);
-                Ok(None)
+                Ok(Layout::default())
             }
         })
     }

@@ -176,14 +176,21 @@ impl Storage {
     }
 
     /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it.
-    pub fn note_written(&self, resource: &Resource, kv: &KeyValue, object: Value) {
+    pub fn note_written(
+        &self,
+        resource: &Resource,
+        kv: &KeyValue,
+        object: Value,
+        replaced: Option<&Arc<KeyValue>>,
+    ) {
+        replaced.into_iter().for_each(|kv| encoding::overwritten(kv));
         if keeps_written(resource) {
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
                 Ok(&object),
                 "what was written reads otherwise"
             );
-            self.encodings.note_written(kv, object);
+            self.encodings.note_written(kv, object, replaced);
         }
     }
 

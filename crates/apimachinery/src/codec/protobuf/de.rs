@@ -186,7 +186,8 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
     fn build_message(self, ty: &'s Type, bytes: &'a [u8]) -> Result<Value, Error> {
         let mut fields = self.open(ty, bytes)?;
         let start = fields.next;
-        let mut map = Map::new();
+        let found = self.context.stack.borrow()[start..].chunk_by(|a, b| a.at == b.at).count();
+        let mut map = Map::with_capacity(found);
         while let Some((field, what)) = fields.advance()? {
             let value = Node { what, depth: self.depth + 1, ..self }.build()?;
             map.insert(field.name.clone(), value);

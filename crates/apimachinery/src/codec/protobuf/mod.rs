@@ -12,6 +12,7 @@ use crate::schema::{Schema, TypeId};
 
 mod de;
 pub mod envelope;
+mod parts;
 mod pick;
 mod read;
 mod ser;
@@ -19,8 +20,9 @@ mod text_path;
 mod transcode;
 mod value;
 
+pub use parts::{Parts, Transcoded};
 pub use text_path::TextPath;
-pub use transcode::{Head, to_json};
+pub use transcode::{Head, Layout, to_json, to_json_after};
 
 /// Bytes that are no such message, or a value that has no place in one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

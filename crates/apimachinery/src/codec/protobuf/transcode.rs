@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Error;
+use super::parts::{Noted, Parts, Transcoded};
 use super::read::{self, Datum, Found, IntOrText};
 use crate::codec::MAX_DEPTH;
 use crate::codec::json::{write_double, write_int, write_plain, write_string};
@@ -22,25 +23,44 @@ pub struct Head<'a> {
     pub resource_version: Option<&'a str>,
 }
 
+/// Where things lie in the JSON of a message.
+#[derive(Debug, Default)]
+pub struct Layout {
+    /// In all of the output, if they were given a resource version.
+    pub metadata: Option<Range<usize>>,
+    pub parts: Parts,
+}
+
 /// Appends the JSON of a message.
 ///
 /// The result is `json::to_vec` of `protobuf::decode`, without the detour, for messages that [`super::encode`] made:
 /// quantities are not looked into. On an error `out` may hold a part.
-///
-/// # Returns
-/// Where in `out` the metadata lie, if they were given a resource version.
 pub fn to_json(
     schema: &Schema,
     ty: TypeId,
     bytes: &[u8],
     head: &Head,
     out: &mut Vec<u8>,
-) -> Result<Option<Range<usize>>, Error> {
-    out.reserve(bytes.len() + bytes.len() / 2 + 256);
-    let room = read::room(bytes.len());
-    let mut writer = Writer { schema, out, stack: Vec::with_capacity(96), room, depth: 0, metadata: None };
+) -> Result<Layout, Error> {
+    to_json_after(schema, ty, bytes, head, None, out)
+}
+
+/// [`to_json`] for less, if much of the message was in an `earlier` one.
+pub fn to_json_after<'a>(
+    schema: &Schema,
+    ty: TypeId,
+    bytes: &'a [u8],
+    head: &Head,
+    earlier: Option<Transcoded<'a>>,
+    out: &mut Vec<u8>,
+) -> Result<Layout, Error> {
+    let as_before = earlier.map(|it| (it.json.len() + bytes.len()).saturating_sub(it.message.len()) + 64);
+    out.reserve(as_before.unwrap_or(bytes.len() + bytes.len() / 2 + 256));
+    let (room, noted) = (read::room(bytes.len()), Noted::new(bytes, out.len(), earlier));
+    let stack = Vec::with_capacity(96);
+    let mut writer = Writer { schema, out, stack, room, depth: 0, metadata: None, noted };
     writer.message(&schema[ty], bytes, Some(head), None)?;
-    Ok(writer.metadata)
+    Ok(Layout { metadata: writer.metadata, parts: writer.noted.finish() })
 }
 
 struct Writer<'s, 'o, 'a> {
@@ -50,6 +70,7 @@ struct Writer<'s, 'o, 'a> {
     room: usize,
     depth: usize,
     metadata: Option<Range<usize>>,
+    noted: Noted<'a>,
 }
 
 impl<'s, 'a> Writer<'s, '_, 'a> {
@@ -208,13 +229,14 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
 
     /// Upstream writes maps sorted, so they are copied as they come; otherwise they are sorted first.
     fn map(&mut self, shape: &'s Shape, from: usize, to: usize) -> Result<(), Error> {
-        let begin = self.out.len();
+        let (begin, begun) = (self.out.len(), self.noted.begin(self.out));
         self.out.push(b'{');
         let mut last: Option<&[u8]> = None;
         for at in from..to {
             let (key, value) = read::entry(self.stack[at].datum.bytes()?)?;
             if last.is_some_and(|last| last >= key) {
                 self.out.truncate(begin);
+                self.noted.undo(begun);
                 return self.unsorted_map(shape, from, to);
             }
             if last.is_some() {
@@ -273,7 +295,24 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
         crate::codec::json::compact(raw, self.out).map_err(|e| Error::Json(e.to_string()))
     }
 
+    #[inline]
     fn value(&mut self, shape: &'s Shape, datum: Datum<'a>) -> Result<(), Error> {
+        match datum {
+            Datum::Bytes(bytes) if self.noted.counts(shape, bytes) => self.part(shape, bytes),
+            _ => self.anew(shape, datum),
+        }
+    }
+
+    fn part(&mut self, shape: &'s Shape, bytes: &'a [u8]) -> Result<(), Error> {
+        if self.noted.copy(shape, bytes, self.out).is_none() {
+            let begun = self.noted.begin(self.out);
+            self.anew(shape, Datum::Bytes(bytes))?;
+            self.noted.end(begun, shape, bytes, self.out);
+        }
+        Ok(())
+    }
+
+    fn anew(&mut self, shape: &'s Shape, datum: Datum<'a>) -> Result<(), Error> {
         match shape {
             Shape::String => self.text(datum.bytes()?),
             Shape::Bool => {

@@ -3,6 +3,8 @@
 //!
 //! The bytes are those of [`super::ser`], which does the same for any struct that serde knows.
 
+use std::cell::Cell;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tree::{Map, Number, Value};
@@ -45,6 +47,14 @@ pub(super) fn enveloped(
     Ok(out.bytes().to_vec())
 }
 
+/// A longer buffer is not kept for the next message.
+const KEPT: usize = 64 << 10;
+
+thread_local! {
+    /// The buffer of the last message: it need not be found, nor cleared, and is in the processor's cache.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
 /// Bytes that grow at their front.
 struct Out {
     buffer: Vec<u8>,
@@ -52,7 +62,20 @@ struct Out {
     start: usize,
 }
 
+impl Drop for Out {
+    fn drop(&mut self) {
+        if self.buffer.len() <= KEPT {
+            SPARE.set(std::mem::take(&mut self.buffer));
+        }
+    }
+}
+
 impl Out {
+    fn with_room(room: usize) -> Out {
+        let buffer = Some(SPARE.take()).filter(|spare| spare.len() >= room).unwrap_or_else(|| vec![0; room]);
+        Out { start: buffer.len(), buffer }
+    }
+
     fn len(&self) -> usize {
         self.buffer.len() - self.start
     }
@@ -139,8 +162,7 @@ fn misfit(found: &str, shape: &Shape) -> Error {
 impl<'a> Writer<'a> {
     /// `length`: about so many bytes are to come, if that is known.
     fn new(schema: &'a Schema, length: usize) -> Self {
-        let room = (length + 1024).max(4096);
-        Writer { schema, out: Out { buffer: vec![0; room], start: room }, fields: Vec::with_capacity(160) }
+        Writer { schema, out: Out::with_room((length + 1024).max(4096)), fields: Vec::with_capacity(160) }
     }
 
     fn root(&mut self, ty: TypeId, value: &'a Value, earlier: Option<Earlier<'_>>) -> Result<(), Error> {
