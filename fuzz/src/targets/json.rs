@@ -3,12 +3,17 @@
 use apimachinery::codec::{json, normal, protobuf};
 use tree::Value;
 
-use super::{Kind, same};
+use super::{Kind, first_line, same};
 use crate::{bounded, is_large};
 
 pub fn run(bytes: &[u8]) {
     let named = json::type_meta(bytes);
     untyped(bytes);
+    if !is_large(bytes) {
+        let (first, rest) = first_line(bytes);
+        held_against(bytes, bytes);
+        held_against(first, rest);
+    }
     let (api_version, kind) = named.unwrap_or_default();
     let schema = api::schema();
     let ty = Kind::of(&api_version, &kind).ty;
@@ -37,6 +42,13 @@ pub fn run(bytes: &[u8]) {
         }
     }
     assert!(same(&named, &value), "{value} is in protobuf and back {named}");
+}
+
+/// A text reads the same whatever it is held against.
+fn held_against(like: &[u8], text: &[u8]) {
+    if let Ok((like, _)) = json::parse(like) {
+        assert_eq!(json::parse_like(text, Some(&like)), json::parse(text), "against {like}");
+    }
 }
 
 fn untyped(bytes: &[u8]) {
