@@ -73,12 +73,14 @@ pub fn run(bytes: &[u8]) {
 /// The object as it would be stored; `None` if it does not fit its type.
 fn store(ty: TypeId, applied: Applied) -> Option<Value> {
     let Applied { mut object, managed, .. } = applied;
+    let is_owned = managed.is_some();
     if let Some(managed) = managed {
         let metadata = object.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
         metadata.as_object_mut()?.insert("managedFields".into(), managed);
     }
     normal::normalize(api::schema(), ty, &mut object).ok()?;
-    Some(object)
+    // Some types have no place for their owners. None of them is stored.
+    (is_owned == object["metadata"].get("managedFields").is_some()).then_some(object)
 }
 
 fn text(value: &Value, key: &str) -> String {

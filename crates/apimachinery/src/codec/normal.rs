@@ -4,7 +4,8 @@
 //! * A pointer is present when it was given, zero or not.
 //! * A nil list, map or bytes without `omitempty` is `null`. Protobuf cannot tell an empty list or map from nil,
 //!   so in fields that have a tag an empty one is nil too; bytes and lists that are messages stay empty.
-//! * With `omitempty` both are absent, and so is a pointer to the zero of a time: protobuf could tell, JSON cannot.
+//! * With `omitempty` both are absent, and so is a pointer to the zero of a time or to `null`: protobuf could tell, JSON
+//!   cannot.
 //! * A Go struct is written even with `omitempty` (`"status": {}`, `"lastProbeTime": null`), not with
 //!   `omitzero`.
 //! * Times are RFC 3339 in UTC, quantities and durations canonical, unknown fields gone.

@@ -449,12 +449,13 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
         if !field.pointer && field.omit != Omit::Never && is_omitted(field, datum)? {
             return Ok(None);
         }
-        // a pointer to the zero of a time, which JSON cannot tell from none
-        let is_time = matches!(field.shape, Shape::Time | Shape::MicroTime);
-        if is_time && field.omit != Omit::Never && field.pointer && read::moment(datum.bytes()?)?.is_none() {
+        let what = What::One(&field.shape, datum);
+        // a pointer to the zero of a time or to JSON's null, which JSON cannot tell from none
+        let may_be_null = matches!(field.shape, Shape::Time | Shape::MicroTime) || field.shape.is_free();
+        if may_be_null && field.omit != Omit::Never && field.pointer && self.node.inner(what).is_null()? {
             return Ok(None);
         }
-        Ok(Some(What::One(&field.shape, datum)))
+        Ok(Some(what))
     }
 }
 
