@@ -26,6 +26,7 @@ pub fn run(bytes: &[u8]) {
 
     let Ok(value) = decoded else { return };
     let layout = transcoded.expect("what is decoded is transcoded");
+    assert_eq!(layout.metadata, None, "no version was given");
 
     let message = protobuf::encode(schema, ty, &value).expect("what was decoded is encoded");
     let (head, mut after) = (protobuf::Head::default(), Vec::new());
