@@ -34,7 +34,7 @@ fn check(schema: &Value) -> ErrorList {
 
 fn bounded(errors: &ErrorList) {
     assert!(errors.len() <= MOST_FAULTS + 50, "{}", errors.len());
-    for error in errors {
+    for error in errors.iter() {
         let length = error.field.len() + error.detail.len();
         assert!(length < LONGEST, "{} {length} {:.300}", error.field.len(), error.detail);
     }
@@ -103,10 +103,10 @@ fn long_names() {
         json!({"type": "object", "x-kubernetes-validations": [{"rule": "true"}],
             "properties": {(&name): {"type": "object", "properties": below}}})
     };
-    assert!(check(&at(many.into())).len() >= MOST_FAULTS);
+    assert!(check(&at(many.into())).is_full());
     // No types at all.
     let many: Map = (0..3000).map(|index| (format!("p{index}"), json!({}))).collect();
-    assert!(check(&at(many.into())).len() >= MOST_FAULTS);
+    assert!(check(&at(many.into())).is_full());
 }
 
 #[test]

@@ -3,9 +3,15 @@
 //! A validation collects an [`ErrorList`] and hands it to [`crate::status::Status::invalid`].
 //! The texts follow upstream's `apimachinery/pkg/util/validation/field`.
 
+mod list;
+
 use std::fmt;
 
+use indexmap::IndexSet;
 use tree::Value;
+
+pub use list::ErrorList;
+pub(crate) use list::ROOM;
 
 /// Where in an object something is: `spec.containers[0].env[1].name`.
 ///
@@ -175,9 +181,6 @@ pub struct Error {
     pub detail: String,
 }
 
-/// Every fault found, in the order of finding.
-pub type ErrorList = Vec<Error>;
-
 impl Error {
     fn new(kind: ErrorType, path: &Path<'_>, bad_value: Option<Value>, detail: impl Into<String>) -> Error {
         Error { kind, field: path.text(), bad_value, detail: detail.into() }
@@ -295,12 +298,7 @@ pub fn aggregate(errors: &[Error]) -> Option<String> {
 
 /// [`aggregate`] over messages that are already text.
 pub fn aggregate_messages(messages: impl IntoIterator<Item = String>) -> Option<String> {
-    let mut distinct: Vec<String> = Vec::new();
-    for message in messages {
-        if !distinct.contains(&message) {
-            distinct.push(message);
-        }
-    }
+    let mut distinct = Vec::from_iter(IndexSet::<String>::from_iter(messages));
     match distinct.len() {
         0 => None,
         1 => distinct.pop(),

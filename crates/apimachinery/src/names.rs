@@ -356,32 +356,29 @@ pub fn is_http_header_name(text: &str) -> Vec<String> {
 /// A DNS name of at least three labels (finalizers of old, signer names).
 pub fn is_fully_qualified_name(path: &Path<'_>, name: &str) -> ErrorList {
     if name.is_empty() {
-        return vec![Error::required(path, "")];
+        return Error::required(path, "").into();
     }
     let messages = is_dns1123_subdomain(name);
     if !messages.is_empty() {
-        return vec![Error::invalid(path, name, messages.join(","))];
+        return Error::invalid(path, name, messages.join(",")).into();
     }
     if name.split('.').count() < 3 {
-        return vec![Error::invalid(
-            path,
-            name,
-            "should be a domain with at least three segments separated by dots",
-        )];
+        let why = "should be a domain with at least three segments separated by dots";
+        return Error::invalid(path, name, why).into();
     }
-    Vec::new()
+    ErrorList::new()
 }
 
 /// `acme.io/foo`, a domain and a path (signer and attribute names).
 pub fn is_domain_prefixed_path(path: &Path<'_>, text: &str) -> ErrorList {
     if text.is_empty() {
-        return vec![Error::required(path, "")];
+        return Error::required(path, "").into();
     }
     let (host, rest) = match text.split_once('/') {
         Some((host, rest)) if !host.is_empty() && !rest.is_empty() => (host, rest),
         _ => {
             let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            return vec![Error::invalid(path, text, detail)];
+            return Error::invalid(path, text, detail).into();
         }
     };
     let mut errors: ErrorList =

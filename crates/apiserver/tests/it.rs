@@ -18,6 +18,7 @@ mod discovery;
 mod hooks;
 mod kubectl;
 mod list;
+mod long_lists;
 mod metrics_api;
 mod outside;
 mod pods;

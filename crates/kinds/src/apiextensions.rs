@@ -1,7 +1,7 @@
 //! CustomResourceDefinition: names, scope, versions, subresources, columns, conversion; the schemas are judged by
 //! crate `apiextensions`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path, is_print};
 use apimachinery::names;
@@ -11,7 +11,7 @@ use tree::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificates::pem;
-use crate::check::{flag, items, messages, one_of, present, text};
+use crate::check::{Lookup, flag, items, messages, one_of, present, text};
 use crate::meta::{same, texts, unchanged};
 use crate::strategy::{GENERIC, Strategy};
 use crate::webhook;
@@ -357,9 +357,10 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
         errors.push(Error::required(&versions_at, ""));
         return;
     }
+    let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
         let at = versions_at.index(index);
-        if versions.iter().take(index).any(|earlier| earlier == version) {
+        if !seen.insert(version) {
             errors.push(Error::invalid(&at, version.clone(), "duplicate version"));
             continue;
         }
@@ -405,15 +406,16 @@ fn stored_versions(definition: &Value, errors: &mut ErrorList) {
         return;
     }
     let versions = items(&definition["spec"], "versions");
+    let (names, known) = (HashSet::<&Value>::from_iter(stored), Lookup::by("name", versions));
     for version in versions.iter().filter(|version| flag(version, "storage")) {
-        if !stored.contains(&version["name"]) {
+        if !names.contains(&version["name"]) {
             let why = format!("must have the storage version {}", text(version, "name"));
-            errors.push(Error::invalid(&path, stored.to_vec(), why));
+            errors.push(Error::invalid(&path, definition["status"]["storedVersions"].clone(), why));
         }
     }
     for (index, name) in stored.iter().enumerate() {
-        if !versions.iter().any(|version| version["name"] == *name) {
-            let shown = name.as_str().unwrap_or_default();
+        let shown = name.as_str().unwrap_or_default();
+        if !known.has(shown) {
             let why = format!(
                 "missing from spec.versions; {shown} was previously a storage version, and must remain in \
                  spec.versions until a storage migration ensures no data remains persisted in {shown} and removes \

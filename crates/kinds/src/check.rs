@@ -1,5 +1,8 @@
 //! Small checks that validation of many kinds shares. Each appends its faults to the list.
 
+use std::cell::OnceCell;
+use std::collections::HashMap;
+
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
@@ -31,6 +34,37 @@ pub fn present<'a>(value: &'a Value, field: &str) -> Option<&'a Value> {
 /// The entries of a map field; none when absent.
 pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a Text, &'a Value)> {
     value.get(field).and_then(Value::as_object).into_iter().flatten()
+}
+
+/// The elements of a list by one of their texts. A check that searched the list for each element of another would take
+/// minutes for a body with a hundred thousand.
+pub struct Lookup<'a> {
+    list: &'a [Value],
+    field: &'a str,
+    /// Made when a long list is first asked.
+    index: OnceCell<HashMap<&'a str, &'a Value>>,
+}
+
+impl<'a> Lookup<'a> {
+    /// Elements up to which searching is faster than an index.
+    const FEW: usize = 16;
+
+    pub fn by(field: &'a str, list: &'a [Value]) -> Lookup<'a> {
+        Lookup { list, field, index: OnceCell::new() }
+    }
+
+    /// The first element that has this text.
+    pub fn get(&self, wanted: &str) -> Option<&'a Value> {
+        let mut all = self.list.iter().map(|element| (text(element, self.field), element));
+        match self.list.len() {
+            ..=Lookup::FEW => all.find(|(own, _)| *own == wanted).map(|(_, element)| element),
+            _ => self.index.get_or_init(|| all.rev().collect()).get(wanted).copied(),
+        }
+    }
+
+    pub fn has(&self, wanted: &str) -> bool {
+        self.get(wanted).is_some()
+    }
 }
 
 /// Every message about a value as an `Invalid`.
@@ -144,5 +178,22 @@ pub fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
     if size > MOST {
         errors.push(Error::too_long(path, MOST));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::json;
+
+    #[test]
+    fn a_lookup_finds_the_first_in_short_lists_and_in_long_ones() {
+        for length in [4, 100] {
+            let list: Vec<Value> =
+                (0..length).map(|n| json!({"name": format!("n{}", n / 2), "at": n})).collect();
+            let lookup = Lookup::by("name", &list);
+            assert_eq!(lookup.get("n1"), Some(&list[2]));
+            assert!(!lookup.has("n") && !lookup.has(""));
+        }
     }
 }

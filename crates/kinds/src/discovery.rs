@@ -146,14 +146,14 @@ fn endpoints(slice: &Value, errors: &mut ErrorList) {
 }
 
 fn address(text: &str, kind: &str, list: &Path<'_>, index: usize, errors: &mut ErrorList) {
-    let (at, before) = (list.index(index), errors.len());
+    let (at, before) = (list.index(index), errors.found());
     match kind {
         "IPv4" => ip::legacy(text, &[], &at, errors),
         "IPv6" => ip::strict(text, &at, errors),
         "FQDN" => return domain(text, &at, errors),
         _ => return,
     }
-    if errors.len() > before {
+    if errors.found() > before {
         return;
     }
     let is_v4 = ip::parse(text).is_some_and(|ip| ip.is_ipv4());

@@ -1,5 +1,7 @@
 //! StorageVersion: how the servers of a cluster encode a resource.
 
+use std::collections::BTreeSet;
+
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
@@ -45,10 +47,11 @@ fn status(object: &Value, errors: &mut ErrorList) {
     let status = &object["status"];
     let servers = items(status, "storageVersions");
     let list = path.child("storageVersions");
+    let mut seen = BTreeSet::new();
     for (index, server) in servers.iter().enumerate() {
         let at = list.index(index);
         let id = text(server, "apiServerID");
-        if servers.iter().take(index).any(|earlier| text(earlier, "apiServerID") == id) {
+        if !seen.insert(id) {
             errors.push(Error::duplicate(&at.child("apiServerID"), id));
         }
         self::server(server, &at, errors);
@@ -88,10 +91,10 @@ fn server(server: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let why = format!("decodableVersions must include encodingVersion {encoding}");
         errors.push(Error::invalid(&list, decodable.clone(), why));
     }
-    let list = path.child("servedVersions");
+    let (list, known) = (path.child("servedVersions"), BTreeSet::from_iter(&decodable));
     for (index, one) in texts(server, "servedVersions").enumerate() {
         version(one, &list.index(index), errors);
-        if !decodable.contains(&one) {
+        if !known.contains(&one) && !errors.is_full() {
             let all = decodable.join(" ");
             let why =
                 format!("individual served version : {one} must be included in decodableVersions : [{all}]");

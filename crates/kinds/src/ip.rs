@@ -120,9 +120,7 @@ fn width(ip: IpAddr) -> u32 {
 /// An address in a field that has existed for long: old values stay, new ones are unambiguous (upstream's
 /// `IsValidIPForLegacyField`).
 pub fn legacy(text: &str, old: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
-    if !old.contains(&text) {
-        unambiguous(text, path, errors);
-    }
+    unless_old(text, old, errors, |errors| unambiguous(text, path, errors));
 }
 
 fn unambiguous(text: &str, path: &Path<'_>, errors: &mut ErrorList) -> Option<IpAddr> {
@@ -131,13 +129,13 @@ fn unambiguous(text: &str, path: &Path<'_>, errors: &mut ErrorList) -> Option<Ip
         errors.push(Error::invalid(path, text, why));
         return None;
     };
-    let before = errors.len();
+    let before = errors.found();
     if text.parse::<IpAddr>().is_err() {
         errors.push(Error::invalid(path, text, "must not have leading 0s"));
     } else if is_mapped(ip) {
         errors.push(Error::invalid(path, text, "must not be an IPv4-mapped IPv6 address"));
     }
-    (errors.len() == before).then_some(ip)
+    (errors.found() == before).then_some(ip)
 }
 
 /// An address in its one proper form (upstream's `IsValidIP`).
@@ -153,8 +151,15 @@ pub fn strict(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// A block in a field that has existed for long (upstream's `IsValidCIDRForLegacyField`).
 pub fn legacy_cidr(text: &str, old: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
-    if !old.contains(&text) {
-        unambiguous_cidr(text, path, errors);
+    unless_old(text, old, errors, |errors| unambiguous_cidr(text, path, errors));
+}
+
+/// The old values are searched only for one that is at fault: there may be as many of them as of the new.
+fn unless_old<T>(text: &str, old: &[&str], errors: &mut ErrorList, check: impl FnOnce(&mut ErrorList) -> T) {
+    let mut own = ErrorList::new();
+    check(&mut own);
+    if !own.is_empty() && (errors.is_full() || !old.contains(&text)) {
+        errors.extend(own);
     }
 }
 

@@ -13,7 +13,7 @@ mod authorization;
 pub mod autoscaling;
 mod batch;
 pub mod certificates;
-mod check;
+pub mod check;
 pub mod columns;
 mod coordination;
 pub mod core;

@@ -27,20 +27,20 @@ fn migration(migration: &Value, errors: &mut ErrorList) {
     let spec = Path::new("spec");
     let path = spec.child("resource");
     let of = |field: &'static str| text(&migration["spec"]["resource"], field);
+    let (resource, group) = (of("resource"), of("group"));
+    if resource.is_empty() {
+        errors.push(Error::required(&path.child("resource"), "resource is required to be set"));
+    }
     let mut joined = |field: &str, value: &str, faults: Vec<String>| {
         if !faults.is_empty() {
             errors.push(Error::invalid(&path.child(field), value, faults.join(",")));
         }
     };
-    let (resource, group) = (of("resource"), of("group"));
     if !resource.is_empty() {
         joined("resource", resource, names::is_dns1035_label(resource));
     }
     if !group.is_empty() {
         joined("group", group, names::is_dns1123_subdomain(group));
-    }
-    if resource.is_empty() {
-        errors.insert(0, Error::required(&path.child("resource"), "resource is required to be set"));
     }
 }
 

@@ -12,6 +12,9 @@ use crate::{
     discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
 };
 
+/// More warnings than these have no room in an answer, so that a check need not look for them.
+pub const MOST_WARNINGS: usize = 256;
+
 /// How names of a kind are checked: the faults of `name`; with `prefix` it is a `generateName`.
 pub type NameRule = fn(name: &str, prefix: bool) -> Vec<String>;
 

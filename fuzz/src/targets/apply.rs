@@ -3,7 +3,7 @@
 
 use apimachinery::codec::{json, normal, yaml};
 use apimachinery::managed_fields::{Applied, Reset, Writer, decode, equal_but_for_times};
-use apimachinery::schema::TypeId;
+use apimachinery::schema::{Schema, Shape, TypeId};
 use jiff::Timestamp;
 use tree::{Map, Value};
 
@@ -51,7 +51,11 @@ pub fn run(bytes: &[u8]) {
     let again = writer("first", 2).apply(Some(&stored), &config, &kind_name, false);
     let again = again.expect("what was just applied has no conflicts");
     let again = store(kind.ty, again).expect("it fitted before");
-    assert!(equal_but_for_times(&again, &stored), "applied again:\n{again}\nand before:\n{stored}");
+    let is_same = equal_but_for_times(&again, &stored);
+    assert!(
+        is_same || has_null_key(schema, &Shape::Message(kind.ty), &config),
+        "applied again:\n{again}\nand before:\n{stored}"
+    );
 
     // another writer owns what it changes, and the list can be read back
     let mut changed = stored.clone();
@@ -81,6 +85,24 @@ fn store(ty: TypeId, applied: Applied) -> Option<Value> {
     normal::normalize(api::schema(), ty, &mut object).ok()?;
     // Some types have no place for their owners. None of them is stored.
     (is_owned == object["metadata"].get("managedFields").is_some()).then_some(object)
+}
+
+/// Whether an element of some list is known by `null`. It is stored under an empty key, and so each apply adds it once more:
+/// upstream's server does the same.
+fn has_null_key(schema: &Schema, shape: &Shape, value: &Value) -> bool {
+    match (shape, value) {
+        (Shape::Message(ty), Value::Object(fields)) => fields.iter().any(|(name, value)| {
+            schema[*ty].field(name).is_some_and(|field| has_null_key(schema, &field.shape, value))
+        }),
+        (Shape::Map(map), Value::Object(all)) => {
+            all.values().any(|value| has_null_key(schema, &map.value, value))
+        }
+        (Shape::List(list), Value::Array(all)) => all.iter().any(|element| {
+            list.keys.iter().any(|key| element.get(&**key).is_some_and(Value::is_null))
+                || has_null_key(schema, &list.element, element)
+        }),
+        _ => false,
+    }
 }
 
 fn text(value: &Value, key: &str) -> String {

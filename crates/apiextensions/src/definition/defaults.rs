@@ -134,12 +134,12 @@ impl<'a> Defaults<'a> {
             errors.push(why);
             return None;
         }
-        let before = errors.len();
+        let before = errors.found();
         metadata::validate(&mut coerced, node, path, self.check_meta, errors);
-        if errors.len() == before {
+        if errors.found() == before {
             errors.extend(validate::validate(&coerced, node, None, path));
         }
-        (errors.len() == before).then_some(coerced)
+        (errors.found() == before).then_some(coerced)
     }
 
     /// A default obeys rules as a value that stays, and as one that is new.

@@ -1,5 +1,7 @@
 //! Lists and maps, as `x-kubernetes-list-type` and its like describe them.
 
+use std::collections::{BTreeSet, HashSet};
+
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Map, Value};
 
@@ -83,7 +85,8 @@ fn map_list(fields: &Map, keys: &[&str], path: &Path<'_>, errors: &mut ErrorList
         errors.push(Error::invalid(&of_items.child("type"), kind, why));
         return;
     }
-    for (index, key) in keys.iter().enumerate() {
+    let (mut seen, shown) = (HashSet::new(), Value::from(keys.to_vec()));
+    for key in keys {
         let properties = of_items.child("properties");
         match items.get("properties").and_then(|all| all.get(*key)) {
             Some(property) if matches!(property["type"].as_str(), Some("array" | "object")) => {
@@ -93,12 +96,12 @@ fn map_list(fields: &Map, keys: &[&str], path: &Path<'_>, errors: &mut ErrorList
             Some(_) => {}
             None => errors.push(Error::invalid(
                 &at,
-                keys.to_vec(),
+                shown.clone(),
                 "entries must all be names of item properties",
             )),
         }
-        if keys[..index].contains(key) {
-            errors.push(Error::invalid(&at, keys.to_vec(), "must not contain duplicate entries"));
+        if !seen.insert(key) {
+            errors.push(Error::invalid(&at, shown.clone(), "must not contain duplicate entries"));
         }
     }
 }
@@ -134,14 +137,14 @@ pub(super) fn keyed_map(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     if list_type == "set" {
         return;
     }
-    let required = list(items, "required");
+    let required: BTreeSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
     let properties = of_items.child("properties");
     for key in list(fields, "x-kubernetes-list-map-keys").iter().filter_map(Value::as_str) {
         let Some(property) = items.get("properties").and_then(|all| all.get(key)?.as_object()) else {
             continue;
         };
         let at = properties.key(key);
-        if !required.iter().any(|name| name == key) && !is_set(property, "default") {
+        if !required.contains(key) && !is_set(property, "default") {
             let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required \
                        property";
             errors.push(Error::required(&at.child("default"), why));

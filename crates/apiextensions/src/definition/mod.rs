@@ -145,7 +145,7 @@ pub fn check(
     errors: &mut ErrorList,
 ) {
     let Some(fields) = schema.as_object() else { return };
-    let before = errors.len();
+    let before = errors.found();
     if has_status {
         root_with_status(fields, schema, path, errors);
     }
@@ -189,7 +189,7 @@ pub fn check(
     walk.node(fields, scope, true, path);
     let expressions = walk.expressions;
     errors.extend(expressions.errors);
-    if errors.len() == before {
+    if errors.found() == before {
         errors.extend(unsupported);
     }
     expressions.costs.check(path, errors);
@@ -291,10 +291,10 @@ struct Walk<'w> {
 
 impl Walk<'_> {
     fn node(&mut self, fields: &Map, scope: Scope<'_>, is_root: bool, path: &Path<'_>) {
-        if self.errors.len() + self.expressions.errors.len() >= MOST_FAULTS {
+        if self.errors.found() + self.expressions.errors.found() >= MOST_FAULTS {
             return;
         }
-        let before = self.errors.len();
+        let before = self.errors.found();
         standard(fields, &scope, path, self.errors);
         let embedded = flag(fields, "x-kubernetes-embedded-resource");
         let map_type = given(fields, "x-kubernetes-map-type");
@@ -347,7 +347,7 @@ impl Walk<'_> {
         lists_and_maps(fields, scope.strictness, path, self.errors);
         texts(fields, path, self.errors);
         // Faults of a schema make for confusing ones of the expressions about it.
-        if self.errors.len() == before
+        if self.errors.found() == before
             && let Some(context) = scope.context
         {
             let within =

@@ -77,7 +77,7 @@ impl Walk<'_> {
         if at.value.is_null() {
             return Ok(());
         }
-        if self.findings.errors.len().max(self.findings.warnings.len()) >= MOST_FAULTS {
+        if self.findings.errors.found().max(self.findings.warnings.len()) >= MOST_FAULTS {
             return Err(Stop);
         }
         at.old = at.old.filter(|old| !old.is_null());

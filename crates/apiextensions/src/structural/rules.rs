@@ -22,8 +22,9 @@ pub fn check(schema: &Value, path: &Path<'_>) -> ErrorList {
         node(fields, Level::Root, path, &mut errors);
         complete(fields, Some(fields), path, path, &mut errors);
     }
-    errors.sort_by_cached_key(Error::to_string);
-    errors
+    let mut sorted = Vec::from_iter(errors);
+    sorted.sort_by_cached_key(Error::to_string);
+    sorted.into_iter().collect()
 }
 
 fn properties(fields: &Map) -> impl Iterator<Item = (&Text, &Map)> {
@@ -36,7 +37,7 @@ fn below<'a>(fields: &'a Map, field: &str) -> Option<&'a Map> {
 }
 
 fn node(fields: &Map, level: Level, path: &Path<'_>, errors: &mut ErrorList) {
-    if errors.len() >= MOST_FAULTS {
+    if errors.found() >= MOST_FAULTS {
         return;
     }
     let kind = text(fields, "type");
@@ -189,7 +190,7 @@ const MUST_BE_UNSET: [(&str, &str); 11] = [
 
 /// What stands below `allOf` and the like limits values and shapes nothing.
 fn nested(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
-    if errors.len() >= MOST_FAULTS {
+    if errors.found() >= MOST_FAULTS {
         return;
     }
     limits(fields, skip, path, errors);
@@ -251,7 +252,7 @@ fn complete_nested(
         errors.push(Error::required(path, format!("because it is defined in {}", limit.text())));
         return;
     };
-    if errors.len() >= MOST_FAULTS {
+    if errors.found() >= MOST_FAULTS {
         return;
     }
     complete(limiting, schema, path, limit, errors);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::entries::Operation;
 use super::set::{FieldSet, PathElement};
 use super::slot::Slot;
+use crate::field::ROOM;
 use crate::status::{Cause, Status, cause};
 
 /// One field and one of those who own it.
@@ -12,9 +13,14 @@ use crate::status::{Cause, Status, cause};
 pub struct Conflict {
     /// As upstream's messages name who owns it: `"kubectl" using apps/v1`.
     pub manager: String,
-    /// `.spec.replicas`
-    pub field: String,
     pub(super) path: Vec<PathElement>,
+}
+
+impl Conflict {
+    /// `.spec.replicas`
+    pub fn field(&self) -> String {
+        self.path.iter().map(PathElement::to_string).collect()
+    }
 }
 
 /// The conflicts with one manager, in the order of its paths.
@@ -23,7 +29,6 @@ pub(super) fn conflicts(slot: &Slot, shared: &FieldSet, into: &mut Vec<Conflict>
     shared.for_each(&mut Vec::new(), &mut |path| {
         into.push(Conflict {
             manager: manager.clone(),
-            field: path.iter().map(|element| element.to_string()).collect(),
             path: path.iter().map(|element| (*element).clone()).collect(),
         });
     });
@@ -41,26 +46,34 @@ fn name(slot: &Slot) -> String {
     name
 }
 
-/// The 409.
+/// The 409. It counts all conflicts, and names as many as an answer has room for.
 pub(super) fn status(conflicts: &[Conflict]) -> Status {
-    let causes = conflicts
-        .iter()
-        .map(|conflict| Cause {
-            kind: cause::FIELD_MANAGER_CONFLICT.into(),
-            message: format!("conflict with {}", conflict.manager),
-            field: conflict.field.clone(),
-        })
-        .collect();
-    Status::apply_conflict(causes, message(conflicts))
+    let (mut told, mut bytes) = (Vec::new(), 0);
+    for conflict in conflicts {
+        let field = conflict.field();
+        bytes += conflict.manager.len() + field.len();
+        told.push((&*conflict.manager, field));
+        if bytes >= ROOM {
+            break;
+        }
+    }
+    let message = message(conflicts.len(), &told);
+    let causes = told.into_iter().map(|(manager, field)| Cause {
+        kind: cause::FIELD_MANAGER_CONFLICT.into(),
+        message: format!("conflict with {manager}"),
+        field,
+    });
+    Status::apply_conflict(causes.collect(), message)
 }
 
-fn message(conflicts: &[Conflict]) -> String {
-    if let [only] = conflicts {
-        return format!("Apply failed with 1 conflict: conflict with {}: {}", only.manager, only.field);
+/// `told`: managers and their fields.
+fn message(count: usize, told: &[(&str, String)]) -> String {
+    if let (1, [(manager, field)]) = (count, told) {
+        return format!("Apply failed with 1 conflict: conflict with {manager}: {field}");
     }
     let mut by_manager: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for conflict in conflicts {
-        by_manager.entry(&conflict.manager).or_default().push(&conflict.field);
+    for (manager, field) in told {
+        by_manager.entry(manager).or_default().push(field);
     }
     let lines: Vec<String> = by_manager
         .iter()
@@ -69,5 +82,5 @@ fn message(conflicts: &[Conflict]) -> String {
             std::iter::once(format!("conflicts with {manager}:")).chain(fields)
         })
         .collect();
-    format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
+    format!("Apply failed with {count} conflicts: {}", lines.join("\n"))
 }

@@ -1,6 +1,8 @@
 //! Every container pulls its image anew, so that nobody runs a private image that happens to be on the node
 //! (upstream `plugin/pkg/admission/alwayspullimages`). Off by default.
 
+use std::collections::BTreeSet;
+
 use apimachinery::field::{self, Error, Path};
 use apimachinery::status::Status;
 use tree::Value;
@@ -18,7 +20,9 @@ fn is_ignored(a: &AdmissionAttributes<'_>, pod: &Value) -> bool {
     }
     match (is_pod(a), a.operation, a.old) {
         (true, Operation::Create, _) => false,
-        (true, Operation::Update, Some(old)) => images(pod).all(|new| images(old).any(|known| known == new)),
+        (true, Operation::Update, Some(old)) => {
+            BTreeSet::from_iter(images(pod)).is_subset(&images(old).collect())
+        }
         _ => true,
     }
 }

@@ -1,6 +1,8 @@
 //! No Service takes addresses of the outside that it had not before (upstream
 //! `plugin/pkg/admission/network/denyserviceexternalips`). Off by default.
 
+use std::collections::HashSet;
+
 use apimachinery::status::Status;
 use tree::Value;
 
@@ -10,8 +12,8 @@ pub fn validate(_: &View<'_>, a: &AdmissionAttributes<'_>, service: &Value) -> R
     if !is_about(a, "", "services", "") || !matches!(a.operation, Operation::Create | Operation::Update) {
         return Ok(());
     }
-    let is_known = |ip: &Value| a.old.is_some_and(|old| items(old, "/spec/externalIPs").any(|o| o == ip));
-    if items(service, "/spec/externalIPs").all(is_known) {
+    let known: HashSet<&Value> = a.old.into_iter().flat_map(|old| items(old, "/spec/externalIPs")).collect();
+    if items(service, "/spec/externalIPs").all(|ip| known.contains(ip)) {
         return Ok(());
     }
     Err(forbidden(a, service, "Use of external IPs is denied by admission control"))

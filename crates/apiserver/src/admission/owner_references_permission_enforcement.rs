@@ -1,6 +1,8 @@
 //! Who gives an object an owner must be allowed to delete the object, and who makes it hold up the owner's deletion
 //! must be allowed to do that (upstream `plugin/pkg/admission/gc`). Off by default.
 
+use std::collections::HashSet;
+
 use apimachinery::gvk;
 use apimachinery::status::Status;
 use tree::Value;
@@ -36,8 +38,9 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
         return Err(forbidden(a, object, "cannot set an ownerRef on a resource you can't delete: , <nil>"));
     }
     let blocks = |owner: &Value| owner["blockOwnerDeletion"] == true;
-    let blocked_before =
-        |owner: &&Value| items(old, OWNERS).any(|known| known["uid"] == owner["uid"] && blocks(known));
+    let known: HashSet<&Value> =
+        items(old, OWNERS).filter(|owner| blocks(owner)).map(|it| &it["uid"]).collect();
+    let blocked_before = |owner: &&Value| known.contains(&owner["uid"]);
     let newly: Vec<&Value> =
         items(object, OWNERS).filter(|owner| blocks(owner)).filter(|owner| !blocked_before(owner)).collect();
     let anything = authorization::Attributes {

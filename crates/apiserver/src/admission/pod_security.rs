@@ -243,12 +243,11 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         items(spec, list).map(|container| text(container, "/image").to_owned()).collect()
     };
     let changed = |list: &str| images(new, list) != images(old, list);
+    let known = kinds::check::Lookup::by("name", kinds::check::items(old, "ephemeralContainers"));
     changed("/containers")
         || changed("/initContainers")
         || items(new, "/ephemeralContainers").any(|container| {
-            let mut known = items(old, "/ephemeralContainers");
-            let known = known.find(|old| old["name"] == container["name"]);
-            known.is_none_or(|old| old["image"] != container["image"])
+            known.get(text(container, "/name")).is_none_or(|old| old["image"] != container["image"])
         })
 }
 

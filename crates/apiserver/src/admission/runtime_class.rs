@@ -83,6 +83,11 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
 
 /// The tolerations without those that another one includes; of equal ones the first stays.
 fn merged(all: &[Value]) -> List {
+    // Each is held against each, and what is said twice does no harm.
+    const MOST: usize = 256;
+    if all.len() > MOST {
+        return all.iter().cloned().collect();
+    }
     let mut kept = List::new();
     for (i, toleration) in all.iter().enumerate() {
         let before = kept.iter().any(|other| includes(other, toleration));

@@ -26,7 +26,7 @@ pub fn policy(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
         text("kind"),
         text("apiVersion")
     );
-    ErrorList::from([Error::forbidden(&path.child("paramKind"), why)])
+    ErrorList::from(Error::forbidden(&path.child("paramKind"), why))
 }
 
 /// Of a binding: the user may read the object that it names, or all if it selects.
@@ -68,7 +68,7 @@ pub fn binding(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList
         _ => format!("user {user} does not have \"{verb}\" permission on the object referenced by paramRef"),
     };
     let path = Path::new("spec");
-    ErrorList::from([Error::forbidden(&path.child("paramRef"), why)])
+    ErrorList::from(Error::forbidden(&path.child("paramRef"), why))
 }
 
 /// What a kind of parameters is to the authorizer; `*` for what is not known.

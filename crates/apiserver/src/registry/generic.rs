@@ -55,7 +55,7 @@ impl Warnings {
     pub fn add(&self, text: impl Into<String>) {
         let text = text.into();
         let mut all = self.texts();
-        if !all.contains(&text) {
+        if all.len() < kinds::strategy::MOST_WARNINGS && !all.contains(&text) {
             all.push(text);
         }
     }

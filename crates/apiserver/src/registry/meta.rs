@@ -1,6 +1,8 @@
 //! What every write does to an object's metadata, whatever its kind. Pure functions over the normal form.
 //! Rules of upstream's `apiserver/pkg/registry/rest` and `registry/generic/registry/store.go`.
 
+use std::collections::HashSet;
+
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
@@ -145,20 +147,14 @@ pub fn match_name(object: &Value, expected: &str) -> Result<(), Status> {
 
 /// Owner references that are there twice are dropped; the warning to give, if any.
 pub fn deduplicate_owners(object: &mut Value, after_admission: bool) -> Option<String> {
-    let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut()?;
-    let mut kept = List::with_capacity(owners.len());
-    let mut duplicates = Vec::new();
-    for owner in owners.drain(..) {
-        if kept.contains(&owner) {
-            duplicates.push(owner["uid"].as_str().unwrap_or_default().to_owned());
-        } else {
-            kept.push(owner);
-        }
-    }
-    *owners = kept;
-    if duplicates.is_empty() {
+    let owners = object["metadata"]["ownerReferences"].as_array().filter(|owners| owners.len() > 1)?.clone();
+    let mut seen = HashSet::new();
+    let (kept, twice): (Vec<&Value>, Vec<&Value>) = owners.iter().partition(|owner| seen.insert(*owner));
+    if twice.is_empty() {
         return None;
     }
+    object["metadata"]["ownerReferences"] = kept.into_iter().cloned().collect::<List>().into();
+    let duplicates: Vec<&str> = twice.iter().map(|owner| owner["uid"].as_str().unwrap_or_default()).collect();
     let (uids, when) =
         (duplicates.join(", "), if after_admission { " after mutating admission happens" } else { "" });
     Some(format!(
@@ -225,7 +221,8 @@ pub fn deletion_finalizers(
         present.iter().filter(|f| !matches!(**f, ORPHAN | FOREGROUND)).map(|f| f.to_string()).collect();
     wanted.extend(orphan.then(|| ORPHAN.to_owned()));
     wanted.extend(foreground.then(|| FOREGROUND.to_owned()));
-    let same = wanted.len() == present.len() && wanted.iter().all(|f| present.contains(&f.as_str()));
+    let same = wanted.len() == present.len()
+        && [(orphan, ORPHAN), (foreground, FOREGROUND)].iter().all(|(is, f)| !is || present.contains(f));
     (!same).then_some(wanted)
 }
 

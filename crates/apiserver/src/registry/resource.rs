@@ -1,7 +1,7 @@
 //! Claims of devices: who may look after devices that others use is for the namespace to say (KEP-5018); who may
 //! allocate, and who may speak for a driver, is authorized apart from the status that they write (KEP-4817).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
@@ -82,10 +82,9 @@ fn devices(scope: &Scope<'_>, new: &Value, old: &Value, path: &Path<'_>, errors:
 
 /// Drivers of which something is said anew, otherwise, or no longer.
 fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
-    let all = |status: &'a Value| status["devices"].as_array().map(tree::List::as_slice).unwrap_or_default();
-    let added = all(new).iter().filter(|device| !all(old).contains(device));
-    let gone = all(old).iter().filter(|device| !all(new).contains(device));
-    added.chain(gone).map(|device| device["driver"].as_str().unwrap_or_default()).collect()
+    let all = |status: &'a Value| HashSet::<&Value>::from_iter(kinds::check::items(status, "devices"));
+    let (new, old) = (all(new), all(old));
+    new.symmetric_difference(&old).map(|device| device["driver"].as_str().unwrap_or_default()).collect()
 }
 
 /// The one node that an allocation is for, if it names one.
@@ -132,9 +131,9 @@ fn admin_access(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorLis
             let why = format!(
                 "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
             );
-            vec![Error::forbidden(&path, why)]
+            Error::forbidden(&path, why).into()
         }
-        _ => vec![Error::internal(&path, "could not retrieve namespace to verify admin access")],
+        _ => Error::internal(&path, "could not retrieve namespace to verify admin access").into(),
     }
 }
 

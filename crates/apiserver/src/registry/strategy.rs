@@ -1,5 +1,6 @@
 //! The engine's view of `kinds::strategy`: what is the same for all kinds around what each adds.
 
+use std::collections::BTreeSet;
 use std::{borrow::Cow, collections::BTreeMap};
 
 use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status::Status};
@@ -203,7 +204,7 @@ pub fn warnings(
 
 /// Finalizers of custom resources need not say whose they are, but had better.
 fn finalizers(new: &Value, old: Option<&Value>, warnings: &Warnings) {
-    let before = old.map(meta::finalizers).unwrap_or_default();
+    let before: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect();
     for finalizer in meta::finalizers(new).into_iter().filter(|finalizer| !before.contains(finalizer)) {
         let standard =
             matches!(finalizer, "kubernetes") || [meta::FOREGROUND, meta::ORPHAN].contains(&finalizer);

@@ -1,6 +1,8 @@
 //! What is wrong with an object's metadata. Rules and texts of upstream's `apimachinery/pkg/api/validation`; those that
 //! embedded objects obey too are in [`kinds::object_meta`].
 
+use std::collections::BTreeSet;
+
 use apimachinery::{
     field::{Error, ErrorList, Path},
     schema::Resource,
@@ -23,7 +25,7 @@ pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mu
 pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {
-        let before = meta::finalizers(old);
+        let before = BTreeSet::from_iter(meta::finalizers(old));
         let added: Vec<&str> = meta::finalizers(new).into_iter().filter(|f| !before.contains(f)).collect();
         if !added.is_empty() {
             let shown: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();

@@ -241,11 +241,12 @@ pub fn validating_binding(binding: &Value, errors: &mut ErrorList) {
     const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
     let list = path.child("validationActions");
     let actions: Vec<&str> = texts(&binding["spec"], "validationActions").collect();
+    let mut seen = BTreeSet::new();
     for (index, action) in actions.iter().enumerate() {
         if !ACTIONS.contains(action) {
             errors.push(Error::not_supported(&list.index(index), *action, ACTIONS));
         }
-        if actions.iter().take(index).any(|earlier| earlier == action) {
+        if !seen.insert(action) {
             errors.push(Error::duplicate(&list.index(index), *action));
         }
     }

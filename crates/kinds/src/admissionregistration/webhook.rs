@@ -124,8 +124,9 @@ fn review_versions(hook: &Value, demands: &Demands, path: &Path<'_>, errors: &mu
         errors.push(Error::required(path, why));
         return;
     }
+    let mut seen = BTreeSet::new();
     for (index, version) in versions.iter().enumerate() {
-        if versions.iter().take(index).any(|earlier| earlier == version) {
+        if !seen.insert(version) {
             errors.push(Error::invalid(&path.index(index), *version, "duplicate version"));
             continue;
         }

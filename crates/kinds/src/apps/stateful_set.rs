@@ -1,6 +1,7 @@
 //! StatefulSet.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::Selector;
@@ -157,9 +158,10 @@ fn as_of_pods(spec: &Value) -> Cow<'_, Value> {
         pod.remove("hostname");
     }
     if !names.is_empty() {
-        let own = items(pod, "volumes").iter().filter(|volume| !names.contains(&text(volume, "name")));
-        let made = names.iter().enumerate().filter(|(at, name)| !names[..*at].contains(name));
-        let made = made.map(|(_, name)| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let (all, mut seen) = (BTreeSet::from_iter(&names), BTreeSet::new());
+        let own = items(pod, "volumes").iter().filter(|volume| !all.contains(&text(volume, "name")));
+        let made = names.iter().filter(|name| seen.insert(*name));
+        let made = made.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
         template["spec"]["volumes"] = made.chain(own.cloned()).collect();
     }
     Cow::Owned(json!({"template": template}))

@@ -56,7 +56,7 @@ fn anchors(bundle: &str, path: &Path<'_>, errors: &mut ErrorList) {
         errors.push(Error::too_long(path, MOST_BYTES));
         return;
     }
-    let before = errors.len();
+    let before = errors.found();
     let mut bad = |why: String| errors.push(Error::invalid(path, "<value omitted>", why));
     let mut seen: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
     for (index, block) in pem::blocks(bundle.as_bytes()).into_iter().enumerate() {
@@ -75,7 +75,7 @@ fn anchors(bundle: &str, path: &Path<'_>, errors: &mut ErrorList) {
             bad(format!("entry {index} does not parse as X.509"));
         }
     }
-    if errors.len() > before {
+    if errors.found() > before {
         return;
     }
     let mut bad = |why: String| errors.push(Error::invalid(path, "<value omitted>", why));

@@ -1,6 +1,6 @@
 //! CertificateSigningRequest (upstream `apis/certificates/validation`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
@@ -85,16 +85,16 @@ pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     if !["status", "approval"].contains(&subresource) {
         return;
     }
+    let known = items(&old["status"], "conditions").iter().rev();
+    let since = known.map(|old| ((text(old, "type"), text(old, "status")), text(old, "lastTransitionTime")));
+    let since: BTreeMap<(&str, &str), &str> = since.filter(|(_, since)| !since.is_empty()).collect();
     for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
     {
         if text(condition, "lastUpdateTime").is_empty() {
             condition["lastUpdateTime"] = json!(now);
         }
         if text(condition, "lastTransitionTime").is_empty() {
-            let unturned =
-                |old: &&Value| old["type"] == condition["type"] && old["status"] == condition["status"];
-            let since = items(&old["status"], "conditions").iter().filter(unturned);
-            let since = since.map(|old| text(old, "lastTransitionTime")).find(|since| !since.is_empty());
+            let since = since.get(&(text(condition, "type"), text(condition, "status"))).copied();
             condition["lastTransitionTime"] = json!(since.unwrap_or(now));
         }
     }

@@ -304,9 +304,9 @@ fn status(claim: &Value, errors: &mut ErrorList) {
     let at = path.child("allocatedResources");
     for (name, amount) in entries(status, "allocatedResources") {
         if resources::claim_name(name, &at, errors) {
-            let before = errors.len();
+            let before = errors.found();
             resources::basic(amount, &at.key(name), errors);
-            if errors.len() == before {
+            if errors.found() == before {
                 resources::amount("storage", amount, &at.key(name), errors);
             }
         }

@@ -45,10 +45,10 @@ fn validate(range: &Value, errors: &mut ErrorList) {
 }
 
 fn type_name(kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    let before = errors.len();
+    let before = errors.found();
     qualified(kind, path, errors);
     let standard = ["Container", "PersistentVolumeClaim", "Pod"].contains(&kind);
-    if errors.len() == before && !kind.contains('/') && !standard {
+    if errors.found() == before && !kind.contains('/') && !standard {
         errors.push(Error::invalid(path, kind, "must be a standard limit type or fully qualified"));
     }
 }

@@ -1,6 +1,6 @@
 //! Node: its kubelet writes spec and status, also when it creates it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
@@ -194,8 +194,9 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     declared_features(new, errors);
     let path = Path::new("status.addresses");
     let addresses = items(&new["status"], "addresses");
+    let mut seen = HashSet::new();
     for (index, address) in addresses.iter().enumerate() {
-        if addresses[..index].contains(address) {
+        if !seen.insert(address) {
             let shown = json!({"Type": text(address, "type"), "Address": text(address, "address")});
             errors.push(Error::duplicate(&path.index(index), shown));
         }

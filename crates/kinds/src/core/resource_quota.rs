@@ -1,6 +1,6 @@
 //! ResourceQuota.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
@@ -29,23 +29,30 @@ fn amounts(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList)
 fn spec(spec: &Value, errors: &mut ErrorList) {
     let path = Path::new("spec");
     amounts(spec, "hard", &path, errors);
-    let mut seen = BTreeSet::new();
-    let shown = || Value::Array(items(spec, "scopes").to_vec().into());
+    let mut unfits = BTreeMap::new();
+    let shown = || scopes(spec);
     let at = path.child("scopes");
     for scope in items(spec, "scopes") {
+        if errors.is_full() {
+            return;
+        }
         let scope = scope.as_str().unwrap_or_default();
         if !is_scope(scope) {
             errors.push(Error::invalid(&at, shown(), "unsupported scope"));
         }
-        for _ in unfit(spec, scope) {
+        for _ in 0..*unfits.entry(scope).or_insert_with(|| unfit(spec, scope)) {
             errors.push(Error::invalid(&at, shown(), "unsupported scope applied to resource"));
         }
-        seen.insert(scope);
     }
-    conflicts(&seen, &shown, &at, errors);
+    conflicts(&unfits.into_keys().collect(), &shown, &at, errors);
     if let Some(selector) = present(spec, "scopeSelector") {
         scope_selector(spec, selector, &path.child("scopeSelector"), errors);
     }
+}
+
+/// As faults show them.
+fn scopes(spec: &Value) -> Value {
+    spec.get("scopes").cloned().unwrap_or_else(|| Value::Array(tree::List::new()))
 }
 
 fn conflicts(seen: &BTreeSet<&str>, shown: &dyn Fn() -> Value, path: &Path<'_>, errors: &mut ErrorList) {
@@ -69,11 +76,14 @@ fn is_scope(scope: &str) -> bool {
     )
 }
 
-/// The limited resources that the scope says nothing about.
-fn unfit<'a>(spec: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a str> {
+/// How many limited resources the scope says nothing about.
+fn unfit(spec: &Value, scope: &str) -> usize {
+    if !is_scope(scope) {
+        return 0;
+    }
     const COMPUTE: &[&str] =
         &["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
-    entries(spec, "hard").map(|(name, _)| name.as_str()).filter(move |name| {
+    let unfit = entries(spec, "hard").map(|(name, _)| name.as_str()).filter(|name| {
         let fits = match scope {
             "Terminating"
             | "NotTerminating"
@@ -85,19 +95,23 @@ fn unfit<'a>(spec: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a str> {
             _ => true,
         };
         resources::is_standard_quota(name) && !fits
-    })
+    });
+    unfit.count()
 }
 
 fn scope_selector(spec: &Value, selector: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let at = path.child("matchExpressions");
-    let mut seen = BTreeSet::new();
+    let mut unfits = BTreeMap::new();
     for requirement in items(selector, "matchExpressions") {
+        if errors.is_full() {
+            return;
+        }
         let (scope, operator) = (text(requirement, "scopeName"), text(requirement, "operator"));
         let values = items(requirement, "values");
         if !is_scope(scope) {
             errors.push(Error::invalid(&at.child("scopeName"), scope, "unsupported scope"));
         }
-        for _ in unfit(spec, scope) {
+        for _ in 0..*unfits.entry(scope).or_insert_with(|| unfit(spec, scope)) {
             errors.push(Error::invalid(&at, selector.clone(), "unsupported scope applied to resource"));
         }
         let valued = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
@@ -121,10 +135,9 @@ fn scope_selector(spec: &Value, selector: &Value, path: &Path<'_>, errors: &mut 
                 errors.push(Error::invalid(&at.child("operator"), other, "not a valid selector operator"))
             }
         }
-        seen.insert(scope);
     }
-    let shown = || Value::Array(items(spec, "scopes").to_vec().into());
-    conflicts(&seen, &shown, &at, errors);
+    let shown = || scopes(spec);
+    conflicts(&unfits.into_keys().collect(), &shown, &at, errors);
 }
 
 fn status(status: &Value, errors: &mut ErrorList) {

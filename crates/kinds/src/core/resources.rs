@@ -80,9 +80,9 @@ pub fn is_pod_level(name: &str) -> bool {
 }
 
 fn name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    let before = errors.len();
+    let before = errors.found();
     qualified(name, path, errors);
-    if errors.len() == before && !name.contains('/') && !is_standard_quota(name) && name != "storage" {
+    if errors.found() == before && !name.contains('/') && !is_standard_quota(name) && name != "storage" {
         errors.push(Error::invalid(path, name, "must be a standard resource type or fully qualified"));
     }
 }
@@ -102,9 +102,9 @@ pub fn container_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// What a pod as a whole can ask for.
 pub fn pod_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    let before = errors.len();
+    let before = errors.found();
     name(resource, path, errors);
-    if errors.len() == before && !is_pod_level(resource) {
+    if errors.found() == before && !is_pod_level(resource) {
         errors.push(Error::not_supported(path, resource, ["cpu", "hugepages-", "memory"]));
     }
 }
@@ -162,12 +162,12 @@ pub fn is_divisible(name: &str, amount: &Quantity) -> bool {
 
 /// The name that a claim's status can use: of Kubernetes' own only storage.
 pub fn claim_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) -> bool {
-    let before = errors.len();
+    let before = errors.found();
     messages(names::is_qualified_name(resource), resource, path, errors);
-    if errors.len() == before && is_native(resource) && resource != "storage" {
+    if errors.found() == before && is_native(resource) && resource != "storage" {
         errors.push(Error::not_supported(path, resource, ["storage"]));
     }
-    errors.len() == before
+    errors.found() == before
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What claims, classes and slices have in common: lists with a limit, names of pools and attributes, selectors,
 //! configuration, taints.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
@@ -259,13 +259,15 @@ pub fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut ErrorLis
             errors.extend(validate_label_name(name.as_str().unwrap_or_default(), at));
         });
     }
+    let to_be_met: HashSet<&Value> = of("bindingConditions").iter().collect();
     for field in fields {
         let path = path.child(field);
+        let mut seen = HashSet::new();
         for (index, name) in of(field).iter().enumerate() {
-            if of(field).iter().take(index).any(|earlier| earlier == name) {
+            if !seen.insert(name) {
                 errors.push(Error::duplicate(&path.index(index), name.clone()));
             }
-            if field == "bindingFailureConditions" && of("bindingConditions").contains(name) {
+            if field == "bindingFailureConditions" && to_be_met.contains(name) {
                 let why = "bindingFailureConditions must not overlap with bindingConditions";
                 errors.push(Error::invalid(&path.index(index), name.clone(), why));
             }

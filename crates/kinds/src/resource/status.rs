@@ -1,6 +1,6 @@
 //! ResourceClaim's status: what has been allocated, for whom, and what drivers say of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
@@ -77,7 +77,8 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
     if !consumers.is_empty() {
         let at = path.child("reservedFor");
         let deleted = present(&new["metadata"], "deletionTimestamp").is_some();
-        let added = consumers.iter().any(|consumer| !items(before, "reservedFor").contains(consumer));
+        let known: HashSet<&Value> = items(before, "reservedFor").iter().collect();
+        let added = consumers.iter().any(|consumer| !known.contains(consumer));
         if allocation.is_none() {
             errors.push(Error::forbidden(&at, "may not be specified when `allocated` is not set"));
         } else if deleted && added {

@@ -82,7 +82,7 @@ fn parameters(class: &Value, may_be_empty: bool, errors: &mut ErrorList) {
 
 fn topologies(terms: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     // Upstream starts with one empty term for each there is, so that every empty term counts as repeated that often.
-    let mut seen: Vec<BTreeMap<&str, BTreeSet<&str>>> = vec![BTreeMap::new(); terms.len()];
+    let mut seen = BTreeMap::from([(BTreeMap::new(), terms.len())]);
     for (index, term) in terms.iter().enumerate() {
         let at = path.index(index);
         let list = at.child("matchLabelExpressions");
@@ -106,10 +106,11 @@ fn topologies(terms: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
             }
             map.insert(key, values);
         }
-        for _ in seen.iter().filter(|earlier| **earlier == map) {
-            errors.push(Error::duplicate(&list, ""));
+        let times = seen.entry(map).or_default();
+        if !errors.is_full() {
+            errors.extend((0..*times).map(|_| Error::duplicate(&list, "")));
         }
-        seen.push(map);
+        *times += 1;
     }
 }
 

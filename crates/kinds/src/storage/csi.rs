@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
 
-use crate::check::{entries, int, items, present, qualified, quantity, subdomain, text};
+use crate::check::{Lookup, entries, int, items, present, qualified, quantity, subdomain, text};
 use crate::meta::{
     self, csi_driver_name, deprecated_node_label, selector, selector_is_good, texts, unchanged,
 };
@@ -160,8 +160,9 @@ pub fn node_update(new: &Value, old: &Value, _subresource: &str, errors: &mut Er
         driver.as_object_mut().map(|fields| fields.remove("allocatable"));
         driver
     };
-    for before in items(&old["spec"], "drivers") {
-        for now in items(&new["spec"], "drivers").iter().filter(|now| now["name"] == before["name"]) {
+    let known = Lookup::by("name", items(&old["spec"], "drivers"));
+    for now in items(&new["spec"], "drivers") {
+        if let Some(before) = known.get(text(now, "name")) {
             unchanged(&fixed(now), &fixed(before), &path, errors);
         }
     }

@@ -160,7 +160,7 @@ impl Config {
 
     /// What upstream finds wrong with it.
     pub fn validate(&self) -> ErrorList {
-        let mut errors = Vec::new();
+        let mut errors = ErrorList::new();
         let profiles = self.completed();
         let path = Path::new("profiles");
         let sorting =

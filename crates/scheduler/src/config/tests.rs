@@ -121,7 +121,7 @@ fn validation() {
 #[test]
 fn arguments() {
     let check = |plugin: &str, args: Value, expect: &[&str]| {
-        let mut errors = Vec::new();
+        let mut errors = apimachinery::field::ErrorList::new();
         args::validate(plugin, &args, &Path::new("args"), &mut errors);
         let got: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(got.len(), expect.len(), "{plugin} {args}: {got:?}");

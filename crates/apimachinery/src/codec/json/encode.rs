@@ -157,12 +157,12 @@ pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
 
 /// Whether a byte of a text is ASCII and stands for itself in what Go writes.
 const fn is_settled(byte: u8) -> bool {
-    (byte.wrapping_sub(0x20) < 0x5f)
-        & (byte != b'"')
-        & (byte != b'\\')
-        & (byte != b'<')
-        & (byte != b'>')
-        & (byte != b'&')
+    (byte >= b' ') & (byte != b'"') & (byte != b'\\') & !is_rewritten(byte)
+}
+
+/// Whether JSON lets a byte stand in a text, but Go escapes it or may: what HTML means something by, and all beyond ASCII.
+pub(super) const fn is_rewritten(byte: u8) -> bool {
+    (byte == b'<') | (byte == b'>') | (byte == b'&') | (byte >= 0x7f)
 }
 
 static SETTLED: [bool; 256] = {

@@ -385,7 +385,7 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
                     (at, depth, closed) = (at + 1, depth - 1, true);
                     if depth == 0 {
                         // All at once, many bytes in a step.
-                        let odd = |byte: &u8| matches!(byte, b'<' | b'>' | b'&' | 0x7f..);
+                        let odd = |byte: &u8| super::encode::is_rewritten(*byte);
                         return (!bytes[..at].iter().fold(false, |any, byte| any | odd(byte))).then_some(at);
                     }
                 }

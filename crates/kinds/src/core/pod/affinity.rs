@@ -1,6 +1,6 @@
 //! Affinity and topology spread constraints.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
@@ -8,7 +8,7 @@ use apimachinery::names;
 use tree::Value;
 
 use super::options::Options;
-use crate::check::{int, items, label, messages, one_of_if_set, present, subdomain, text};
+use crate::check::{Lookup, int, items, label, messages, one_of_if_set, present, subdomain, text};
 use crate::meta;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -190,9 +190,10 @@ pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     if let Some(selector) = present(owner, "labelSelector") {
         let labels = selector["matchLabels"].as_object();
         let mut seen: BTreeSet<&str> = labels.into_iter().flatten().map(|(key, _)| key.as_str()).collect();
+        let last: BTreeMap<&str, usize> = keys.iter().copied().zip(0..).collect();
         for expression in items(selector, "matchExpressions") {
             let key = text(expression, "key");
-            if let Some(index) = keys.iter().rposition(|own| *own == key)
+            if let Some(&index) = last.get(key)
                 && seen.contains(key)
             {
                 let why = "exists in both matchLabelKeys and labelSelector";
@@ -201,9 +202,9 @@ pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) 
             seen.insert(key);
         }
     }
-    let others: Vec<&str> = meta::texts(owner, "mismatchLabelKeys").collect();
+    let others: BTreeSet<&str> = meta::texts(owner, "mismatchLabelKeys").collect();
     let at = path.child("matchLabelKeys");
-    for (index, key) in keys.iter().enumerate().filter(|(_, key)| others.contains(key)) {
+    for (index, key) in keys.iter().enumerate().filter(|(_, key)| others.contains(*key)) {
         let why = "exists in both matchLabelKeys and mismatchLabelKeys";
         errors.push(Error::invalid(&at.index(index), *key, why));
     }
@@ -218,11 +219,10 @@ fn match_label_keys_of_old(owner: &Value, path: &Path<'_>, errors: &mut ErrorLis
         errors.push(Error::forbidden(&at, "must not be specified when labelSelector is not set"));
     }
     let labels = selector.and_then(|selector| selector["matchLabels"].as_object());
-    let expressions = selector.map(|selector| items(selector, "matchExpressions")).unwrap_or_default();
+    let expressions = Lookup::by("key", items(&owner["labelSelector"], "matchExpressions"));
     for (index, key) in keys.iter().enumerate() {
         errors.extend(validate_label_name(key, &at.index(index)));
-        let selected = labels.is_some_and(|labels| labels.contains_key(*key))
-            || expressions.iter().any(|expression| text(expression, "key") == *key);
+        let selected = labels.is_some_and(|labels| labels.contains_key(*key)) || expressions.has(key);
         if selected {
             let why = "exists in both matchLabelKeys and labelSelector";
             errors.push(Error::invalid(&at.index(index), *key, why));
@@ -233,22 +233,22 @@ fn match_label_keys_of_old(owner: &Value, path: &Path<'_>, errors: &mut ErrorLis
 /// Topology spread constraints.
 pub fn spread(list: &[Value], options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     const ACTIONS: [&str; 2] = ["DoNotSchedule", "ScheduleAnyway"];
+    let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
+    let last: BTreeMap<(&str, &str), usize> = list.iter().map(pair).zip(0..).collect();
     for (index, constraint) in list.iter().enumerate() {
         let at = path.index(index);
         let skew = int(constraint, "maxSkew").unwrap_or(0);
         if skew <= 0 {
             errors.push(Error::invalid(&at.child("maxSkew"), skew, "must be greater than zero"));
         }
-        let (key, action) = (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
+        let (key, action) = pair(constraint);
         if key.is_empty() {
             errors.push(Error::required(&at.child("topologyKey"), "can not be empty"));
         }
         if !ACTIONS.contains(&action) {
             errors.push(Error::not_supported(&at.child("whenUnsatisfiable"), action, ACTIONS));
         }
-        let same =
-            |other: &Value| text(other, "topologyKey") == key && text(other, "whenUnsatisfiable") == action;
-        if list[index + 1..].iter().any(same) {
+        if last.get(&(key, action)) != Some(&index) {
             let pair = format!("{{{key}, {action}}}");
             errors.push(Error::duplicate(&at.child("{topologyKey, whenUnsatisfiable}"), pair));
         }

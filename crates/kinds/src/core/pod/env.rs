@@ -6,7 +6,7 @@ use apimachinery::quantity::Quantity;
 use tree::Value;
 
 use super::visit;
-use crate::check::{items, label, messages, no_backsteps, present, qualified, text};
+use crate::check::{Lookup, items, label, messages, no_backsteps, present, qualified, text};
 use crate::strategy;
 
 pub fn env(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
@@ -95,7 +95,7 @@ fn file_key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) 
 
 /// Files with variables lie in volumes of the pod that its containers fill.
 pub fn file_volumes(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    let volumes = items(spec, "volumes");
+    let volumes = Lookup::by("name", items(spec, "volumes"));
     visit(spec, path, |container, path| {
         let list = path.child("env");
         for (index, variable) in items(container, "env").iter().enumerate() {
@@ -103,7 +103,7 @@ pub fn file_volumes(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             let Some(name) = source.map(|source| text(source, "volumeName")) else { continue };
             let at = list.index(index);
             let at = at.child("valueFrom.fileKeyRef.volumeName");
-            match volumes.iter().rev().find(|volume| text(volume, "name") == name) {
+            match volumes.get(name) {
                 None => errors.push(Error::not_found(&at, name)),
                 Some(volume) if present(volume, "emptyDir").is_none() => {
                     errors.push(Error::invalid(&at, name, "referenced volume must be of type emptyDir"));

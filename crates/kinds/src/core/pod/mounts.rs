@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-use crate::check::{descending, flag, items, present, text};
+use crate::check::{Lookup, descending, flag, items, present, text};
 
 /// Name → volume, of the volumes that are valid.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
 
 pub fn mounts(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
-    let devices = items(container, "volumeDevices");
+    let [device_names, device_paths] =
+        ["name", "devicePath"].map(|field| Lookup::by(field, items(container, "volumeDevices")));
     for (index, mount) in items(container, "volumeMounts").iter().enumerate() {
         let at = path.index(index);
         let (name, target) = (text(mount, "name"), text(mount, "mountPath"));
@@ -28,10 +29,10 @@ pub fn mounts(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors:
         if !seen.insert(target) {
             errors.push(Error::invalid(&at.child("mountPath"), target, "must be unique"));
         }
-        if devices.iter().any(|device| text(device, "name") == name) {
+        if device_names.has(name) {
             errors.push(Error::invalid(&at.child("name"), name, "must not already exist in volumeDevices"));
         }
-        if devices.iter().any(|device| text(device, "devicePath") == target) {
+        if device_paths.has(target) {
             let why = "must not already exist as a path in volumeDevices";
             errors.push(Error::invalid(&at.child("mountPath"), target, why));
         }
@@ -86,7 +87,8 @@ fn recursive_read_only(mount: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 /// Volumes as block devices.
 pub fn devices(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
-    let mounts = items(container, "volumeMounts");
+    let [mount_names, mount_paths] =
+        ["name", "mountPath"].map(|field| Lookup::by(field, items(container, "volumeMounts")));
     for (index, device) in items(container, "volumeDevices").iter().enumerate() {
         let at = path.index(index);
         let (name, target) = (text(device, "name"), text(device, "devicePath"));
@@ -120,10 +122,10 @@ pub fn devices(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors
         } else {
             paths.insert(target);
         }
-        if mounts.iter().any(|mount| text(mount, "name") == name) {
+        if mount_names.has(name) {
             errors.push(Error::invalid(&at.child("name"), name, "must not already exist in volumeMounts"));
         }
-        if mounts.iter().any(|mount| text(mount, "mountPath") == target) {
+        if mount_paths.has(target) {
             let why = "must not already exist as a path in volumeMounts";
             errors.push(Error::invalid(&at.child("devicePath"), target, why));
         }

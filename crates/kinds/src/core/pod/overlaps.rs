@@ -1,35 +1,55 @@
 //! Files of one volume that lie in each other's way.
 
+use std::rc::Rc;
+
+use apimachinery::field::cut;
 use tree::Value;
 
 use crate::check::{items, present, text};
+use crate::strategy::MOST_WARNINGS;
 
 /// A path and where it comes from, empty where all come from the same.
-#[derive(PartialEq)]
-struct Target {
-    path: String,
-    source: String,
+struct Target<'a> {
+    path: &'a str,
+    source: Rc<str>,
 }
 
-impl Target {
-    fn new(path: &str, source: &str) -> Target {
-        Target { path: path.trim_end_matches('/').to_owned(), source: source.to_owned() }
+impl<'a> Target<'a> {
+    fn new(path: &'a str, source: impl Into<Rc<str>>) -> Target<'a> {
+        Target { path: path.trim_end_matches('/'), source: source.into() }
+    }
+
+    /// The `items` of a ConfigMap, a Secret or the downward API.
+    fn all(of: &'a Value, source: &str) -> Vec<Target<'a>> {
+        let source: Rc<str> = source.into();
+        items(of, "items").iter().map(|item| Target::new(text(item, "path"), source.clone())).collect()
     }
 
     fn shown(&self) -> String {
-        match self.source.as_str() {
+        match &*self.source {
             "" => format!("\"{}\"", self.path),
             source => format!("\"{}\" ({source})", self.path),
         }
     }
 
-    /// One of the two is the other, or a directory above it.
-    fn overlaps(&self, other: &Target) -> bool {
-        let within = |a: &str, b: &str| format!("{a}/").starts_with(&format!("{b}/"));
-        !self.path.is_empty()
-            && !other.path.is_empty()
-            && (self == other || within(&other.path, &self.path) || within(&self.path, &other.path))
+    /// It is the other, or lies below it.
+    fn is_within(&self, other: &Target<'_>) -> bool {
+        self.path.strip_prefix(other.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
+}
+
+/// The places of at most so many pairs that overlap, the later one first, in the order of the list.
+fn overlapping(targets: &[Target<'_>], most: usize) -> Vec<(usize, usize)> {
+    // In this order, what lies within a path comes right after it.
+    let mut sorted: Vec<usize> = (0..targets.len()).filter(|at| !targets[*at].path.is_empty()).collect();
+    sorted.sort_by(|a, b| targets[*a].path.split('/').cmp(targets[*b].path.split('/')));
+    let pairs = sorted.iter().enumerate().flat_map(|(place, &above)| {
+        let below = sorted[place + 1..].iter().take_while(move |at| targets[**at].is_within(&targets[above]));
+        below.map(move |&at| (at.max(above), at.min(above)))
+    });
+    let mut pairs: Vec<(usize, usize)> = pairs.take(most).collect();
+    pairs.sort_unstable();
+    pairs
 }
 
 /// A warning for every pair.
@@ -37,28 +57,22 @@ pub fn overlapping_paths(volumes: &[Value]) -> Vec<String> {
     let mut warnings = Vec::new();
     for volume in volumes {
         let name = text(volume, "name");
-        let mut pairs = |what: &str, targets: Vec<Target>| {
-            for (index, target) in targets.iter().enumerate() {
-                for other in targets[..index].iter().filter(|other| other.overlaps(target)) {
-                    warnings.push(format!(
-                        "volume \"{name}\" ({what}): overlapping paths: {} with {}",
-                        target.shown(),
-                        other.shown()
-                    ));
-                }
+        let mut pairs = |what: &str, targets: Vec<Target<'_>>| {
+            for (later, earlier) in overlapping(&targets, MOST_WARNINGS.saturating_sub(warnings.len())) {
+                let [later, earlier] = [later, earlier].map(|at| targets[at].shown());
+                warnings.push(cut(&format_args!(
+                    "volume \"{name}\" ({what}): overlapping paths: {later} with {earlier}"
+                )));
             }
         };
-        let of = |source: &Value, what: &str| -> Vec<Target> {
-            items(source, "items").iter().map(|item| Target::new(text(item, "path"), what)).collect()
-        };
         if let Some(source) = present(volume, "configMap") {
-            pairs(&format!("ConfigMap \"{}\"", text(source, "name")), of(source, ""));
+            pairs(&format!("ConfigMap \"{}\"", text(source, "name")), Target::all(source, ""));
         }
         if let Some(source) = present(volume, "secret") {
-            pairs(&format!("Secret \"{}\"", text(source, "secretName")), of(source, ""));
+            pairs(&format!("Secret \"{}\"", text(source, "secretName")), Target::all(source, ""));
         }
         if let Some(source) = present(volume, "downwardAPI") {
-            pairs("DownwardAPI", of(source, ""));
+            pairs("DownwardAPI", Target::all(source, ""));
         }
         if let Some(projected) = present(volume, "projected") {
             let sources = items(projected, "sources");
@@ -73,17 +87,14 @@ pub fn overlapping_paths(volumes: &[Value]) -> Vec<String> {
     warnings
 }
 
-fn projected_targets(source: &Value) -> Vec<Target> {
-    let list = |source: &Value, what: String| -> Vec<Target> {
-        items(source, "items").iter().map(|item| Target::new(text(item, "path"), &what)).collect()
-    };
+fn projected_targets(source: &Value) -> Vec<Target<'_>> {
     for (kind, what) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
         if let Some(source) = present(source, kind).filter(|source| !items(source, "items").is_empty()) {
-            return list(source, format!("{what} \"{}\"", text(source, "name")));
+            return Target::all(source, &format!("{what} \"{}\"", text(source, "name")));
         }
     }
     if let Some(source) = present(source, "downwardAPI").filter(|source| !items(source, "items").is_empty()) {
-        return list(source, "DownwardAPI".to_owned());
+        return Target::all(source, "DownwardAPI");
     }
     if let Some(token) = present(source, "serviceAccountToken") {
         return vec![Target::new(text(token, "path"), "ServiceAccountToken")];
@@ -91,13 +102,13 @@ fn projected_targets(source: &Value) -> Vec<Target> {
     if let Some(bundle) = present(source, "clusterTrustBundle") {
         let name = present(bundle, "name").or_else(|| present(bundle, "signerName"));
         let what = format!("ClusterTrustBundle \"{}\"", name.and_then(Value::as_str).unwrap_or_default());
-        return vec![Target::new(text(bundle, "path"), &what)];
+        return vec![Target::new(text(bundle, "path"), what)];
     }
     let Some(certificate) = present(source, "podCertificate") else { return Vec::new() };
     [("certificateChainPath", "chain"), ("keyPath", "key"), ("credentialBundlePath", "credential bundle")]
         .into_iter()
         .filter(|(field, _)| !text(certificate, field).is_empty())
-        .map(|(field, what)| Target::new(text(certificate, field), &format!("PodCertificate {what}")))
+        .map(|(field, what)| Target::new(text(certificate, field), format!("PodCertificate {what}")))
         .collect()
 }
 
@@ -115,6 +126,12 @@ mod tests {
         };
         check(map(&["a", "b/c", "b/d", "bc"]), &[]);
         check(map(&["a/b", "a"]), &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a\" with \"a/b\""]);
+        // `-` sorts before `/`, and stands between the two as text
+        check(
+            map(&["a", "a-b", "a/b"]),
+            &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a/b\" with \"a\""],
+        );
+        assert_eq!(overlapping_paths(&[map(&["a"; 100])]).len(), MOST_WARNINGS);
         check(map(&["a/", "a"]), &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a\" with \"a\""]);
         check(
             json!({"name": "v", "projected": {"sources": [

@@ -50,7 +50,7 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
         errors.push(Error::forbidden(&nowhere, "windows pods cannot be resized"));
         return;
     }
-    let before_all = errors.len();
+    let before_all = errors.found();
     validate::whole(new, options(old), errors);
     let (after, before) = (&new["spec"], &old["spec"]);
     let class = match text(&old["status"], "qosClass") {
@@ -91,7 +91,7 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
         }
     }
     mask(&mut masked, before, &path, errors);
-    if errors.len() == before_all && !equal(&masked, before) {
+    if errors.found() == before_all && !equal(&masked, before) {
         errors.push(Error::forbidden(&path, "only cpu and memory resources are mutable"));
     }
 }
@@ -159,7 +159,7 @@ fn keep_cpu_and_memory(new: &Value, old: &Value) -> Value {
 }
 
 fn in_order(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorList) -> bool {
-    let start = errors.len();
+    let start = errors.found();
     for list in LISTS {
         let at = path.child(list);
         let (now, was) = (items(after, list), items(before, list));
@@ -174,7 +174,7 @@ fn in_order(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorLi
             }
         }
     }
-    errors.len() == start
+    errors.found() == start
 }
 
 /// Takes the changes of cpu and memory out of every container; what else changed is a fault.

@@ -102,8 +102,8 @@ fn claim_names(list: &[Value], claims: &BTreeSet<&str>, path: &Path<'_>, errors:
             if seen.contains(&key) {
                 errors.push(Error::duplicate(&at, key.as_str()));
             } else if request.is_empty() {
-                for _ in seen.iter().filter(|key| key.split_once('/').is_some_and(|(claim, _)| claim == name))
-                {
+                let prefix = format!("{name}/");
+                for _ in seen.range(prefix.clone()..).take_while(|key| key.starts_with(&prefix)) {
                     errors.push(Error::duplicate(&at, name));
                 }
             }
@@ -114,7 +114,7 @@ fn claim_names(list: &[Value], claims: &BTreeSet<&str>, path: &Path<'_>, errors:
             error.detail = "must be one of the names in pod.spec.resourceClaims".into();
             if claims.is_empty() {
                 error.detail.push_str(" which is empty");
-            } else {
+            } else if !errors.is_full() {
                 let names: Vec<&str> = claims.iter().copied().collect();
                 error.detail.push_str(&format!(": {}", names.join(", ")));
             }

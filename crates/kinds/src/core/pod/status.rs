@@ -1,13 +1,13 @@
 //! The `status` subresource: what kubelets and others say about a pod.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
 use tree::{List, Value, json};
 
 use super::{annotations, security, update};
-use crate::check::{entries, immutable, int, items, label, present, qualified, subdomain, text};
+use crate::check::{Lookup, entries, immutable, int, items, label, present, qualified, subdomain, text};
 use crate::core::{node::observed, resources};
 use crate::{ip, meta};
 
@@ -26,11 +26,14 @@ pub fn prepare(new: &mut Value, old: &Value) {
     {
         status["observedGeneration"] = known.into();
     }
-    let mut known: Vec<&Value> = items(&old["status"], "conditions").iter().collect();
+    // Of conditions of one type, the first goes with the first.
+    let mut known: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for condition in items(&old["status"], "conditions").iter().rev() {
+        known.entry(text(condition, "type")).or_default().push(condition);
+    }
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten() {
-        let same = known.iter().position(|old| text(old, "type") == text(condition, "type"));
-        let old = same.map(|at| known.remove(at)).and_then(generation);
+        let old = known.get_mut(text(condition, "type")).and_then(Vec::pop).and_then(generation);
         if let Some(old) = old.filter(|_| generation(condition).is_none()) {
             condition["observedGeneration"] = old.into();
         }
@@ -63,7 +66,8 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
     for (list, containers) in
         [("containerStatuses", "containers"), ("initContainerStatuses", "initContainers")]
     {
-        let restarts = |name: &str, code: i64| may_restart(spec, items(spec, containers), name, code);
+        let containers = Lookup::by("name", items(spec, containers));
+        let restarts = |name: &str, code: i64| may_restart(spec, &containers, name, code);
         if !all_may_restart(spec) {
             transitions(after, before, list, &restarts, &path, errors);
         }
@@ -119,8 +123,8 @@ fn all_may_restart(spec: &Value) -> bool {
 }
 
 /// Whether the container is started again after it ended with this code (KEP-5307).
-fn may_restart(spec: &Value, containers: &[Value], name: &str, code: i64) -> bool {
-    let Some(container) = containers.iter().find(|own| text(own, "name") == name) else { return false };
+fn may_restart(spec: &Value, containers: &Lookup<'_>, name: &str, code: i64) -> bool {
+    let Some(container) = containers.get(name) else { return false };
     let by = |policy: &str| match policy {
         "Always" => Some(true),
         "OnFailure" => Some(code != 0),
@@ -154,13 +158,12 @@ fn transitions(
     errors: &mut ErrorList,
 ) {
     let at = path.child(list);
+    let running = items(after, list).iter().filter(|now| present(&now["state"], "terminated").is_none());
+    let running: BTreeSet<&str> = running.map(|now| text(now, "name")).collect();
     for (index, was) in items(before, list).iter().enumerate() {
         let Some(ended) = present(&was["state"], "terminated") else { continue };
         let name = text(was, "name");
-        let runs = |now: &&Value| text(now, "name") == name && present(&now["state"], "terminated").is_none();
-        if items(after, list).iter().find(runs).is_some()
-            && !restarts(name, int(ended, "exitCode").unwrap_or(0))
-        {
+        if running.contains(name) && !restarts(name, int(ended, "exitCode").unwrap_or(0)) {
             let why = "may not be transitioned to non-terminated state";
             errors.push(Error::forbidden(&at.index(index).child("state"), why));
         }
@@ -169,12 +172,12 @@ fn transitions(
 
 fn claims(pod: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let list = path.child("resourceClaimStatuses");
-    let known = items(&pod["spec"], "resourceClaims");
+    let known = Lookup::by("name", items(&pod["spec"], "resourceClaims"));
     let mut seen = BTreeSet::new();
     for (index, status) in items(&pod["status"], "resourceClaimStatuses").iter().enumerate() {
         let at = list.index(index);
         let name = text(status, "name");
-        if !known.iter().any(|claim| text(claim, "name") == name) {
+        if !known.has(name) {
             let why = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(Error::invalid(&at.child("name"), name, why));
         }
@@ -194,13 +197,13 @@ fn extended_claim(status: &Value, spec: &Value, path: &Path<'_>, errors: &mut Er
     if mappings.is_empty() {
         errors.push(Error::required(&list, "at least one request mapping is required"));
     }
+    let lists = ["containers", "initContainers"].map(|list| Lookup::by("name", items(spec, list)));
     let mut seen = BTreeSet::new();
     for (index, mapping) in mappings.iter().enumerate() {
         let at = list.index(index);
         let of = |field: &str| text(mapping, field);
         let (container, resource, request) = (of("containerName"), of("resourceName"), of("requestName"));
-        let mut all = items(spec, "containers").iter().chain(items(spec, "initContainers"));
-        match all.find(|own| text(own, "name") == container) {
+        match lists.iter().find_map(|list| list.get(container)) {
             Some(own) if own["resources"]["requests"].get(resource).is_none() => {
                 let why = "must match the extended resource name of an entry in \
                            spec.initContainers.resources.requests or spec.containers.resources.requests";
@@ -229,15 +232,16 @@ fn extended_claim(status: &Value, spec: &Value, path: &Path<'_>, errors: &mut Er
 }
 
 fn allocatable_claims(pod: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    let all =
+        items(&pod["spec"], "resourceClaims").iter().chain(items(&pod["status"], "resourceClaimStatuses"));
+    let known: BTreeSet<&str> = all.filter_map(|claim| claim["resourceClaimName"].as_str()).collect();
     for (index, status) in items(&pod["status"], "nodeAllocatableResourceClaimStatuses").iter().enumerate() {
         let at = path.index(index);
         let name = text(status, "resourceClaimName");
         if name.is_empty() {
             errors.push(Error::required(&at.child("resourceClaimName"), "must not be empty"));
         }
-        let own = items(&pod["spec"], "resourceClaims").iter();
-        let mut all = own.chain(items(&pod["status"], "resourceClaimStatuses"));
-        if !all.any(|claim| present(claim, "resourceClaimName").is_some_and(|claim| claim == name)) {
+        if !known.contains(name) {
             let why = "no mapping found in pod reference";
             errors.push(Error::invalid(&at.child("resourceClaimName"), name, why));
         }
@@ -308,10 +312,11 @@ fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) 
 fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     const STATES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
     const LONGEST: usize = 1024;
+    let containers = Lookup::by("name", containers);
     for (index, status) in list.iter().enumerate() {
         let at = path.index(index);
         let list = at.child("allocatedResourcesStatus");
-        let container = containers.iter().find(|own| text(own, "name") == text(status, "name"));
+        let container = containers.get(text(status, "name"));
         for (index, resource) in items(status, "allocatedResourcesStatus").iter().enumerate() {
             let at = list.index(index);
             let name = text(resource, "name");

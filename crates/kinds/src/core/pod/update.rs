@@ -1,12 +1,14 @@
 //! What of a pod may change after its creation: hardly anything.
 
+use std::collections::HashSet;
+
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
 
 use super::options::Options;
 use super::{annotations, container, validate};
-use crate::check::{int, items, present, text};
+use crate::check::{Lookup, int, items, present, text};
 use crate::core::diff;
 use crate::meta::same;
 
@@ -43,9 +45,9 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
         return;
     }
     tolerations(after, before, options, &path.child("tolerations"), errors);
-    let list = path.child("schedulingGates");
+    let (list, gates) = (path.child("schedulingGates"), Lookup::by("name", items(before, "schedulingGates")));
     for (index, gate) in items(after, "schedulingGates").iter().enumerate() {
-        if !items(before, "schedulingGates").contains(gate) {
+        if !gates.has(text(gate, "name")) {
             let why =
                 format!("only deletion is allowed, but found new scheduling gate '{}'", text(gate, "name"));
             errors.push(Error::forbidden(&list.index(index).child("name"), why));
@@ -72,17 +74,12 @@ pub fn equal(a: &Value, b: &Value) -> bool {
 
 fn tolerations(after: &Value, before: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     let now = items(after, "tolerations");
-    for toleration in items(before, "tolerations") {
-        let same = |candidate: &&Value| {
-            ["key", "operator", "value", "effect"]
-                .iter()
-                .all(|field| text(candidate, field) == text(toleration, field))
-        };
-        if now.iter().find(same).is_none() {
-            let why = "existing toleration can not be modified except its tolerationSeconds";
-            errors.push(Error::forbidden(path, why));
-            return;
-        }
+    let fixed = |toleration| ["key", "operator", "value", "effect"].map(|field| text(toleration, field));
+    let kept: HashSet<[&str; 4]> = now.iter().map(fixed).collect();
+    if !items(before, "tolerations").iter().all(|toleration| kept.contains(&fixed(toleration))) {
+        let why = "existing toleration can not be modified except its tolerationSeconds";
+        errors.push(Error::forbidden(path, why));
+        return;
     }
     validate::pod_tolerations(now, options, path, errors);
 }
@@ -209,10 +206,10 @@ pub fn ephemeral_containers(new: &Value, old: &Value, errors: &mut ErrorList) {
     validate::whole(new, options, errors);
     annotations::update(new, old, options, &Path::new("metadata.annotations"), errors);
     let path = Path::new("spec.ephemeralContainers");
-    let now = items(&new["spec"], "ephemeralContainers");
+    let now = Lookup::by("name", items(&new["spec"], "ephemeralContainers"));
     for was in items(&old["spec"], "ephemeralContainers") {
         let name = text(was, "name");
-        match now.iter().rev().find(|container| text(container, "name") == name) {
+        match now.get(name) {
             None => {
                 let why = format!("existing ephemeral containers \"{name}\" may not be removed\n");
                 errors.push(Error::forbidden(&path, why));

@@ -66,7 +66,7 @@ pub fn volumes<'a>(
         .collect();
     for (index, volume) in list.iter().enumerate() {
         let at = path.index(index);
-        let before = errors.len();
+        let before = errors.found();
         source(volume, pod, options, &at, errors);
         let name = text(volume, "name");
         match name {
@@ -76,7 +76,7 @@ pub fn volumes<'a>(
         if good.contains_key(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
-        if errors.len() == before {
+        if errors.found() == before {
             good.insert(name, volume);
         }
         if let Some(claim) = present(volume, "persistentVolumeClaim") {

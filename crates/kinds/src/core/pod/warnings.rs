@@ -1,7 +1,7 @@
 //! What is allowed in pods and templates but likely a mistake, or on its way out (upstream's
 //! `pkg/api/pod/warnings.go`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::Path;
 use apimachinery::names;
@@ -12,6 +12,7 @@ use super::overlaps::overlapping_paths;
 use super::{annotations, visit};
 use crate::check::{entries, int, items, present, text};
 use crate::core::claim;
+use crate::strategy::MOST_WARNINGS;
 use crate::{ip, meta};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -312,7 +313,11 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
             });
         }
     });
-    for (index, port) in all.iter().enumerate() {
+    let mut earlier: BTreeMap<(i64, &str), Vec<&Port<'_>>> = BTreeMap::new();
+    for port in &all {
+        if warnings.len() >= MOST_WARNINGS {
+            return;
+        }
         if !port.ip.is_empty() && port.host == 0 {
             // Go prints the structure.
             let Port { at, key: (number, protocol), ip, host, name } = port;
@@ -321,7 +326,8 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
                  Protocol:{protocol} HostIP:{ip}}}"
             ));
         }
-        for other in all[..index].iter().filter(|other| other.key == port.key) {
+        let alike = earlier.entry(port.key).or_default();
+        for other in alike.iter().take(MOST_WARNINGS) {
             let what = if port.ip == other.ip && port.host == other.host {
                 "duplicate"
             } else if port.host == 0 || other.host == 0 {
@@ -333,10 +339,12 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
             };
             warnings.push(format!("{}: {what} port definition with {}", port.at, other.at));
         }
+        alike.push(port);
     }
-    for (index, port) in all.iter().enumerate().filter(|(_, port)| !port.name.is_empty()) {
-        if let Some(first) = all[..index].iter().find(|other| other.name == port.name) {
-            let (at, other, name) = (&port.at, &first.at, port.name);
+    let mut first: BTreeMap<&str, &str> = BTreeMap::new();
+    for Port { at, name, .. } in all.iter().filter(|port| !port.name.is_empty()) {
+        let other = *first.entry(name).or_insert(at);
+        if other != at {
             warnings.push(format!(
                 "{at}: duplicate port name \"{name}\" with {other}, services and probes that select ports by name \
                  will use {other}"

@@ -1,5 +1,7 @@
 //! Cluster IPs and families of a Service: what they may be, and what of them may change (KEP-563).
 
+use std::collections::BTreeSet;
+
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
 
@@ -12,7 +14,7 @@ fn is_external_name(spec: &Value) -> bool {
 }
 
 fn list(spec: &Value, field: &str) -> Value {
-    json!(items(spec, field))
+    spec.get(field).cloned().unwrap_or_else(|| json!([]))
 }
 
 /// Upstream's `ValidateServiceClusterIPsRelatedFields`.
@@ -36,11 +38,12 @@ pub fn cluster(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLis
     }
     let families: Vec<&str> = meta::texts(spec, "ipFamilies").collect();
     let families_path = path.child("ipFamilies");
+    let mut seen = BTreeSet::new();
     for (index, family) in families.iter().enumerate() {
         if !["IPv4", "IPv6"].contains(family) {
             errors.push(Error::not_supported(&families_path.index(index), *family, ["IPv4", "IPv6"]));
         }
-        if families[..index].contains(family) {
+        if !seen.insert(family) {
             errors.push(Error::duplicate(&families_path.index(index), *family));
         }
     }
@@ -57,9 +60,9 @@ pub fn cluster(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLis
             }
             continue;
         }
-        let start = errors.len();
+        let start = errors.found();
         ip::legacy(address, &known, &at.index(index), errors);
-        bad |= errors.len() > start;
+        bad |= errors.found() > start;
     }
     if addresses.len() > 2 {
         errors.push(Error::invalid(&at, shown(), "may only hold up to 2 values"));

@@ -123,9 +123,9 @@ fn validate(service: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     let known: Vec<&str> = meta::texts(before, "externalIPs").collect();
     let list = path.child("externalIPs");
     for (index, address) in meta::texts(spec, "externalIPs").enumerate() {
-        let start = errors.len();
+        let start = errors.found();
         ip::legacy(address, &known, &list.index(index), errors);
-        if errors.len() == start {
+        if errors.found() == start {
             ip::endpoint(address, &list.index(index), errors);
         }
     }

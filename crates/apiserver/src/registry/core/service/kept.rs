@@ -1,5 +1,9 @@
 //! What a Service was given stays with it, though an update does not repeat it.
 
+use std::collections::BTreeSet;
+
+use kinds::check::{Lookup, items, text};
+
 use super::{Value, json, needs_health_check, node_port, strings};
 
 /// `clusterIP` and `clusterIPs` say the same, also for a client that knows only the former. `old` is null for a new
@@ -36,13 +40,10 @@ pub(super) fn ports(service: &mut Value, old: &Value) {
         return;
     }
     let Some(ports) = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return };
-    let asked: Vec<u16> = ports.iter().map(node_port).collect();
+    let asked: BTreeSet<u16> = ports.iter().map(node_port).collect();
+    let known = Lookup::by("name", items(&old["spec"], "ports"));
     for port in ports.iter_mut().filter(|port| port["nodePort"].is_null()) {
-        let before = old["spec"]["ports"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|before| before["name"] == port["name"]);
+        let before = known.get(text(port, "name"));
         if let Some(had) = before.map(node_port).filter(|had| *had != 0 && !asked.contains(had)) {
             port["nodePort"] = json!(had);
         }

@@ -1,0 +1,104 @@
+//! The faults of one object, as many as an answer can tell.
+
+use std::ops::Deref;
+
+use super::{Error, ErrorType, Path};
+
+/// Bytes of faults that are kept: some thousands of them. A body may have a million elements, each wrong in several ways,
+/// and upstream, which tells them all, answers it with a gigabyte.
+pub(crate) const ROOM: usize = 1 << 20;
+
+/// The faults that were found, in the order of finding, until their texts fill a mebibyte. Then a last one says that there
+/// are more.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ErrorList {
+    told: Vec<Error>,
+    bytes: usize,
+    untold: usize,
+}
+
+impl ErrorList {
+    pub const fn new() -> ErrorList {
+        ErrorList { told: Vec::new(), bytes: 0, untold: 0 }
+    }
+
+    pub fn push(&mut self, error: Error) {
+        if self.bytes < ROOM {
+            self.bytes += error.field.len() + error.body().len();
+            self.told.push(error);
+            return;
+        }
+        if self.untold == 0 {
+            self.told.push(Error::new(ErrorType::TooMany, &Path::NIL, None, "further faults are not told"));
+        }
+        self.untold += 1;
+    }
+
+    /// How many were found, told or not: a check can see by it whether it has added one.
+    pub fn found(&self) -> usize {
+        self.told.len() + self.untold.saturating_sub(1)
+    }
+
+    /// Whether one has been left out. A check whose faults are dear to word, or come in pairs, may then stop.
+    pub fn is_full(&self) -> bool {
+        self.untold > 0
+    }
+}
+
+/// Those that are told.
+impl Deref for ErrorList {
+    type Target = [Error];
+
+    fn deref(&self) -> &[Error] {
+        &self.told
+    }
+}
+
+impl Extend<Error> for ErrorList {
+    fn extend<I: IntoIterator<Item = Error>>(&mut self, errors: I) {
+        errors.into_iter().for_each(|error| self.push(error));
+    }
+}
+
+impl FromIterator<Error> for ErrorList {
+    fn from_iter<I: IntoIterator<Item = Error>>(errors: I) -> ErrorList {
+        let mut list = ErrorList::new();
+        list.extend(errors);
+        list
+    }
+}
+
+impl From<Error> for ErrorList {
+    fn from(error: Error) -> ErrorList {
+        ErrorList::from_iter([error])
+    }
+}
+
+impl IntoIterator for ErrorList {
+    type Item = Error;
+    type IntoIter = std::vec::IntoIter<Error>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.told.into_iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_does_not_fit_is_counted_and_said_to_be_missing() {
+        let path = Path::new("a");
+        let fault = |n: usize| Error::invalid(&path.index(n), "x".repeat(1000), "");
+        let few: ErrorList = (0..1000).map(fault).collect();
+        assert_eq!((few.found(), few.len(), few.is_full()), (1000, 1000, false));
+
+        let many: ErrorList = (0..5000).map(fault).collect();
+        assert_eq!((many.found(), many.is_full()), (5000, true));
+        let (last, told) = many.split_last().unwrap();
+        assert_eq!(told, (0..told.len()).map(fault).collect::<Vec<_>>());
+        assert!((1000..1050).contains(&told.len()), "{}", told.len());
+        assert_eq!(last.to_string(), "<nil>: Too many: further faults are not told");
+    }
+}
