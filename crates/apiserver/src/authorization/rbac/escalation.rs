@@ -13,6 +13,33 @@ pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     atoms.filter(|atom| !held.iter().any(|own| own.covers(atom))).collect()
 }
 
+/// What [`missing`] finds of a client's rules, up to about a mebibyte of it. `None`: it would take seconds to tell.
+fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
+    /// Bytes of rules that may be looked through: those of 2,000 rules for each of 20,000 atoms.
+    const WORK: u64 = 1 << 33;
+    /// Making an atom costs as much as looking through it so often.
+    const MAKING: usize = 16;
+    const ROOM: usize = 1 << 20;
+    let weights: Vec<usize> = held.iter().map(Rule::weight).collect();
+    let (mut missing, mut work, mut bytes) = (Vec::new(), 0, 0);
+    for atom in wanted.iter().flat_map(Rule::breakdown) {
+        let weight = atom.weight();
+        work += (MAKING * weight) as u64;
+        let is_held = held.iter().zip(&weights).any(|(own, weight)| {
+            work += *weight as u64;
+            own.covers(&atom)
+        });
+        if !is_held {
+            bytes += weight;
+            missing.push(atom);
+        }
+        if work > WORK || bytes > ROOM {
+            return (!missing.is_empty()).then_some(missing);
+        }
+    }
+    Some(missing)
+}
+
 /// `Err` carries upstream's text, for the "forbidden" of a role or binding.
 pub fn confirm_no_escalation(
     rbac: &Rbac,
@@ -21,7 +48,13 @@ pub fn confirm_no_escalation(
     wanted: &[Rule],
 ) -> Result<(), String> {
     let (held, errors) = rbac.rules_for(user, namespace);
-    let missing = missing(&held, wanted);
+    let Some(missing) = missing_within_limits(&held, wanted) else {
+        return Err(format!(
+            "the rules combine too many verbs, groups, resources and names to tell whether user {:?} holds them all; \
+             split the role, or have it written by somebody who may `escalate` and `bind`",
+            user.name
+        ));
+    };
     if missing.is_empty() {
         return Ok(());
     }

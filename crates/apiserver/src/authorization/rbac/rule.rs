@@ -140,26 +140,31 @@ impl Rule {
     }
 
     /// The smallest rules that together say the same: one group, resource, verb and name each.
-    pub(super) fn breakdown(&self) -> Vec<Self> {
-        let mut out = Vec::new();
-        for group in &self.groups {
-            for resource in &self.resources {
-                for verb in &self.verbs {
-                    if self.names.is_empty() {
-                        out.push(Self::resources(&[verb], &[group], &[resource], &[]));
-                    }
-                    for name in &self.names {
-                        out.push(Self::resources(&[verb], &[group], &[resource], &[name]));
-                    }
-                }
-            }
-        }
-        for url in &self.urls {
-            for verb in &self.verbs {
-                out.push(Self::urls(&[verb], &[url]));
-            }
-        }
-        out
+    /// They come one by one: four lists of a hundred make a hundred million.
+    pub(super) fn breakdown(&self) -> impl Iterator<Item = Self> {
+        // Without verbs there are none, however many pairs.
+        let groups = self.groups.iter().filter(|_| !self.verbs.is_empty());
+        let pairs = groups.flat_map(|group| self.resources.iter().map(move |resource| (group, resource)));
+        let of_resources = pairs.flat_map(move |(group, resource)| {
+            self.verbs.iter().flat_map(move |verb| {
+                let all = self.names.is_empty().then(|| Self::resources(&[verb], &[group], &[resource], &[]));
+                let named = self
+                    .names
+                    .iter()
+                    .map(move |name| Self::resources(&[verb], &[group], &[resource], &[name]));
+                all.into_iter().chain(named)
+            })
+        });
+        let of_urls =
+            self.urls.iter().flat_map(|url| self.verbs.iter().map(move |verb| Self::urls(&[verb], &[url])));
+        of_resources.chain(of_urls)
+    }
+
+    /// About how many bytes it has.
+    pub(super) fn weight(&self) -> usize {
+        let lists = [&self.verbs, &self.groups, &self.resources, &self.names, &self.urls];
+        size_of::<Self>()
+            + lists.into_iter().flatten().map(|word| size_of_val(word) + word.len()).sum::<usize>()
     }
 
     /// Whether this rule grants everything that `part`, an atom from [`breakdown`](Self::breakdown), grants.

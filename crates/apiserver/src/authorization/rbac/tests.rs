@@ -232,3 +232,27 @@ fn escalation_text() {
     let root = UserInfo::new("root", &[]);
     assert!(escalation::confirm_no_escalation(&rbac, &root, "n", &wanted[..1]).is_ok());
 }
+
+/// Four lists of a thousand are 20 KB, and a million million atoms.
+#[test]
+fn rules_that_multiply_are_refused_and_not_unfolded() {
+    let rbac = state();
+    let words = |word: &dyn Fn(usize) -> String| (0..1000).map(word).collect::<Vec<String>>();
+    let confirm = |rule: Value| {
+        let eve = UserInfo { name: "eve".into(), ..Default::default() };
+        escalation::confirm_no_escalation(&rbac, &eve, "n", &[Rule::from_value(&rule)])
+    };
+    let any = words(&|n| n.to_string());
+    let told =
+        confirm(json!({"verbs": any, "apiGroups": any, "resources": any, "resourceNames": any})).unwrap_err();
+    assert!(told.contains("not currently held") && told.len() < 1 << 20, "{told:.300}");
+
+    // She holds each of these, and long names use up the work sooner.
+    let long = words(&|n| format!("{n:01000}"));
+    let [verbs, groups, pods] = ["get", "", "pods"].map(|word| words(&|_| word.to_owned()));
+    let held = |verbs: &[String], groups: &[String], pods: &[String]| {
+        confirm(json!({"verbs": verbs, "apiGroups": groups, "resources": pods, "resourceNames": long}))
+    };
+    assert_eq!(held(&verbs[..10], &groups[..1], &pods[..1]), Ok(()));
+    assert!(held(&verbs, &groups, &pods).unwrap_err().contains("split the role"));
+}
