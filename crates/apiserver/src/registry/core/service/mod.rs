@@ -16,7 +16,7 @@ mod range;
 pub mod repair;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -317,7 +317,10 @@ impl Allocators {
                 _ => tree::List::new(),
             };
             // Ports of one number and several protocols share a node port.
-            let mut by_port: Vec<(i64, u16)> = Vec::new();
+            let mut by_port: BTreeMap<i64, u16> = BTreeMap::new();
+            let asking = ports.iter().rev().filter(|port| old.is_none() && node_port(port) != 0);
+            let asked: BTreeMap<i64, u16> =
+                asking.map(|port| (port["port"].as_i64().unwrap_or_default(), node_port(port))).collect();
             for index in 0..ports.len() {
                 let own = node_port(&ports[index]);
                 let refuse = |wanted: i64, why: String| {
@@ -334,17 +337,14 @@ impl Allocators {
                     continue;
                 }
                 let number = ports[index]["port"].as_i64().unwrap_or_default();
-                let shared = by_port.iter().find(|(n, _)| *n == number).map(|(_, p)| *p);
+                let shared = by_port.get(&number).copied();
                 let requested = match (own, shared) {
                     (0, Some(shared)) => {
                         ports[index]["nodePort"] = json!(shared);
                         continue;
                     }
                     (own, Some(shared)) if own == shared => continue,
-                    (0, None) if old.is_none() => {
-                        ports.iter().filter(|p| p["port"] == number).map(node_port).find(|p| *p != 0)
-                    }
-                    (0, None) => None,
+                    (0, None) => asked.get(&number).copied(),
                     (own, _) => Some(own),
                 };
                 let given = match requested {
@@ -359,9 +359,7 @@ impl Allocators {
                     })?,
                 };
                 ports[index]["nodePort"] = json!(given);
-                if shared.is_none() {
-                    by_port.push((number, given));
-                }
+                by_port.entry(number).or_insert(given);
             }
             service["spec"]["ports"] = Value::Array(ports);
         }
