@@ -22,8 +22,11 @@ pub fn run(bytes: &[u8]) {
     let live = match live.is_empty() {
         true => None,
         false => match json::decode(schema, kind.ty, live) {
-            Ok(decoded) => Some(decoded.value),
-            Err(_) => return,
+            // Owners that cannot be read are never stored.
+            Ok(decoded) if decode(decoded.value["metadata"].get("managedFields")).is_ok() => {
+                Some(decoded.value)
+            }
+            _ => return,
         },
     };
 
@@ -63,7 +66,9 @@ pub fn run(bytes: &[u8]) {
     let Ok(()) = normal::normalize(schema, kind.ty, &mut changed) else { return };
     writer("second", 3).update(Some(&stored), &mut changed);
     let owners = decode(changed["metadata"].get("managedFields")).expect("managed fields that were written");
-    if changed["metadata"]["labels"] != stored["metadata"]["labels"] {
+    // Of an object that has no owners, only an apply starts to record them.
+    let is_tracked = stored["metadata"].get("managedFields").is_some();
+    if is_tracked && changed["metadata"]["labels"] != stored["metadata"]["labels"] {
         assert!(owners.iter().any(|entry| entry.manager == "second"), "{changed}");
     }
     // and what an applier gives up that nobody else owns is gone

@@ -1,5 +1,6 @@
 //! `metadata.managedFields` in memory: who owns what.
 
+use indexmap::IndexMap;
 use jiff::Timestamp;
 use tree::{Map, Value};
 
@@ -49,12 +50,15 @@ pub enum Error {
 }
 
 impl Entry {
-    /// Whether both are of one manager. An applier is the same one in every version of the API.
+    /// Whether both are of one manager.
     pub fn same_manager(&self, other: &Entry) -> bool {
-        self.manager == other.manager
-            && self.operation == other.operation
-            && self.subresource == other.subresource
-            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+        self.identity() == other.identity()
+    }
+
+    /// Whose it is. An applier is the same one in every version of the API.
+    fn identity(&self) -> (String, String, Option<String>) {
+        let version = (self.operation == Operation::Update).then(|| self.api_version.clone());
+        (self.manager.clone(), self.subresource.clone(), version)
     }
 
     pub(super) fn seconds(&self) -> i64 {
@@ -110,7 +114,7 @@ fn operation(at: usize, value: &Value) -> Result<Operation, Error> {
 
 /// Reads the list; absent or null is an empty one. Of several entries of one manager the last counts.
 pub fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Error> {
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries = IndexMap::new();
     for (at, value) in managed.and_then(Value::as_array).into_iter().flatten().enumerate() {
         let text = |key: &str| value[key].as_str().unwrap_or_default();
         let operation = operation(at, value)?;
@@ -127,12 +131,9 @@ pub fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Error> {
             time: text("time").parse().ok(),
             fields,
         };
-        match entries.iter_mut().find(|known| known.same_manager(&entry)) {
-            Some(known) => *known = entry,
-            None => entries.push(entry),
-        }
+        entries.insert(entry.identity(), entry);
     }
-    Ok(entries)
+    Ok(entries.into_values().collect())
 }
 
 /// The list in its canonical order: appliers first, older entries first. `None` if there is none.

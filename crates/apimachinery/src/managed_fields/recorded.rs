@@ -43,3 +43,20 @@ fn shares(tree: &Tree<'_>, at: usize, set: &FieldSet) -> bool {
         (child.member && shared()) || shares(tree, *inner, child.children)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As upstream's server records a mount at `/a&b`, and a member `<` of a set.
+    #[test]
+    fn what_upstream_has_escaped_is_found() {
+        for element in [r#"k:{\"mountPath\":\"/a\\u0026b\"}"#, r#"v:\"\\u003c\""#] {
+            let recorded = format!(r#"{{"f:a":{{}},"f:list":{{"{element}":{{}}}}}}"#);
+            let set = FieldSet::from_json(&format!(r#"{{"f:list":{{"{element}":{{}}}}}}"#)).unwrap();
+            assert_eq!(FieldSet::from_json(&recorded).unwrap().to_text(), recorded);
+            assert!(intersects(&recorded, &set));
+            assert_eq!(subtract(&recorded, &set).as_deref(), Some(r#"{"f:a":{}}"#));
+        }
+    }
+}

@@ -58,46 +58,32 @@ impl PathElement {
         })
     }
 
-    /// As in FieldsV1.
+    /// As in FieldsV1: `k:{"name":"x"}`. With Go's escapes, for what upstream has recorded is looked up by this text.
     pub fn text(&self) -> String {
+        let write = |value: &Value, out: &mut Vec<u8>| match value {
+            Value::String(text) => json::write_string(text, out),
+            other => out.extend_from_slice(other.to_string().as_bytes()),
+        };
+        let mut out = Vec::new();
         match self {
-            PathElement::Field(name) => ["f:", name].concat(),
-            PathElement::Value(value) => format!("v:{value}"),
-            PathElement::Index(index) => format!("i:{index}"),
+            PathElement::Field(name) => return ["f:", name].concat(),
+            PathElement::Index(index) => return format!("i:{index}"),
+            PathElement::Value(value) => {
+                out.extend_from_slice(b"v:");
+                write(value, &mut out);
+            }
             PathElement::Key(keys) => {
-                let mut out = String::new();
-                write_key(&mut out, keys.iter().map(|(name, value)| (&**name, value)));
-                out
+                out.extend_from_slice(b"k:{");
+                for (at, (name, value)) in keys.iter().enumerate() {
+                    out.extend((at > 0).then_some(b','));
+                    json::write_string(name, &mut out);
+                    out.push(b':');
+                    write(value, &mut out);
+                }
+                out.push(b'}');
             }
         }
-    }
-}
-
-/// `k:{"name":"x"}`; the keys come sorted by name.
-pub(super) fn write_key<'k>(out: &mut String, keys: impl Iterator<Item = (&'k str, &'k Value)>) {
-    out.push_str("k:{");
-    for (at, (name, value)) in keys.enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        write_string(out, name);
-        out.push(':');
-        match value {
-            Value::String(text) => write_string(out, text),
-            other => out.push_str(&other.to_string()),
-        }
-    }
-    out.push('}');
-}
-
-fn write_string(out: &mut String, text: &str) {
-    let plain = |b: u8| b >= 0x20 && b != b'"' && b != b'\\';
-    if text.bytes().all(plain) {
-        out.push('"');
-        out.push_str(text);
-        out.push('"');
-    } else {
-        out.push_str(&Value::from(text).to_string());
+        String::from_utf8(out).unwrap_or_default()
     }
 }
 

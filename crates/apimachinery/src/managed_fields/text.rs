@@ -179,7 +179,7 @@ pub(super) struct Cut<'x, 't> {
 
 impl Cut<'_, '_> {
     /// Writes what is below `at`, an object, of which `member` tells whether the element itself stays. Of the
-    /// elements that `cuts` names, in any order, goes what [`Cut::element`] says.
+    /// elements that [`cuts`] names goes what [`Cut::element`] says.
     ///
     /// # Returns
     /// Whether anything below stays.
@@ -190,7 +190,9 @@ impl Cut<'_, '_> {
             self.out.push_str("\".\":{}");
         }
         let bare = self.out.len();
+        let mut cuts = cuts.iter().peekable();
         for child in self.tree.children(at) {
+            let cut = cuts.next_if(|(cut, _)| *cut == child);
             if self.tree.name(child) == "." {
                 continue;
             }
@@ -198,7 +200,7 @@ impl Cut<'_, '_> {
             if before > begin {
                 self.out.push(',');
             }
-            let stays = match cuts.iter().find(|(cut, _)| *cut == child) {
+            let stays = match cut {
                 Some((_, set)) => self.element(child, set),
                 None => {
                     self.out.push_str(self.tree.whole(child));
@@ -227,7 +229,7 @@ impl Cut<'_, '_> {
     }
 }
 
-/// Which elements below one a set has something to say about.
+/// Which elements below one a set has something to say about, in their order.
 pub(super) fn cuts<'s>(
     tree: &Tree<'_>,
     at: usize,
@@ -238,7 +240,9 @@ pub(super) fn cuts<'s>(
     let find = |(element, child): (&super::set::PathElement, super::set::Child<'s>)| {
         Some((children.find(escaped(&element.text(), &mut name))?, child))
     };
-    set.children().filter_map(find).collect()
+    let mut cuts: Vec<_> = set.children().filter_map(find).collect();
+    cuts.sort_unstable_by_key(|(at, _)| *at);
+    cuts
 }
 
 #[cfg(test)]
