@@ -81,7 +81,7 @@ fn read(dir: &Path, node_name: &str) -> BTreeMap<String, Arc<Pod>> {
 /// A pod from its manifest (YAML or JSON): named after the node, with upstream's annotations and the defaults
 /// that the API server would have set.
 pub fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
-    let value: tree::Value = serde_saphyr::from_str(text).map_err(|e| e.to_string())?;
+    let (value, _) = apimachinery::codec::yaml::parse(text.as_bytes()).map_err(|e| e.to_string())?;
     let kind = value.get("kind").and_then(|k| k.as_str()).unwrap_or_default();
     if kind != "Pod" {
         return Err(format!("it is a {kind:?}, not a Pod"));
@@ -188,6 +188,9 @@ mod tests {
         assert!(spec::is_static(&pod) && !spec::is_mirror(&pod));
         assert_eq!(spec::uid(&pod).len(), 32);
         assert_ne!(spec::uid(&pod), spec::uid(&parse(text, "Node2").expect("a pod")));
+        let mode = parse(&format!("{text}  volumes:\n  - {{name: v, secret: {{defaultMode: 0644}}}}\n"), "n");
+        let volume = mode.expect("a pod").spec.and_then(|spec| spec.volumes?.pop());
+        assert_eq!(volume.and_then(|volume| volume.secret?.default_mode), Some(0o644));
         for bad in ["", "kind: Service", "kind: Pod\nmetadata: {}", ": :"] {
             assert!(parse(bad, "n").is_err(), "{bad}");
         }

@@ -1,6 +1,6 @@
 //! YAML as manifests are written, read line by line: blocks of keys and lists with one scalar to a line.
 //!
-//! Whatever could mean something else than it seems to is left to the library, which takes ten times as long.
+//! Whatever could mean something else than it seems to is left to the parser, which takes ten times as long.
 
 use std::cmp::Ordering;
 
@@ -8,14 +8,14 @@ use tree::{List, Map, Value};
 
 /// Deeper than manifests nest, and far from what the stack holds.
 const MAX_DEPTH: usize = 48;
-/// More lines, or more lists and objects, are the library's, which counts what comes of them. So many objects of one key
+/// More lines, or more lists and objects, are left to the parser, whose values are counted. So many objects of one key
 /// take some 20 MiB.
 const MOST: usize = 30_000;
 /// Words that are no texts, in whatever case, or are not to every reader.
 const WORDS: [&str; 12] =
     ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];
 
-/// The document, if every line of it is of the plain sort. It is what the library reads, and no key is there twice.
+/// The document, if every line of it is of the plain sort. It is what [`super::document`] reads, and no key is there twice.
 pub(super) fn read(text: &str) -> Option<Value> {
     let text = text.strip_prefix("---\n").unwrap_or(text);
     if !text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {

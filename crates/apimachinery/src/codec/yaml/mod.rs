@@ -3,13 +3,14 @@
 //! Reading goes through the values of JSON (`yes` and `on` are true, as in YAML 1.1); writing sorts keys and
 //! quotes what another reader could take for something else.
 
-use serde_saphyr::options::DuplicateKeyPolicy;
 use tree::Value;
 
-use super::{Decoded, Error, MAX_DEPTH, normal};
+use super::{Decoded, Error, normal};
 use crate::schema::{Schema, TypeId};
 
+mod document;
 mod everyday;
+mod plain;
 mod write;
 
 pub use write::to_string;
@@ -34,20 +35,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     if let Some(value) = everyday::read(text) {
         return Ok((value, None));
     }
-    let text = first_document(text);
-    match read(text, DuplicateKeyPolicy::Error) {
-        Ok(value) => Ok((value, None)),
-        Err(error) => {
-            let serde_saphyr::Error::DuplicateMappingKey { key, location } = error.without_snippet() else {
-                return Err(syntax(&error));
-            };
-            let key = key.as_deref().unwrap_or_default();
-            let line = location.line();
-            let said = format!("yaml: unmarshal errors:\n  line {line}: key {key:?} already set in map");
-            let value = read(text, DuplicateKeyPolicy::LastWins).map_err(|e| syntax(&e))?;
-            Ok((value, Some(said)))
-        }
-    }
+    document::read(first_document(text))
 }
 
 /// What follows the first document is not looked at.
@@ -65,33 +53,6 @@ fn first_document(text: &str) -> &str {
         length += line.len();
     }
     &text[..length]
-}
-
-fn read(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Value, serde_saphyr::Error> {
-    // a level takes far more stack here than in JSON, more still without optimisation;
-    // aliases multiply what is written once: ten thousand nodes of them serve every real manifest
-    let options = serde_saphyr::options! {
-        duplicate_keys: duplicates,
-        legacy_octal_numbers: true,
-        with_snippet: false,
-        budget: serde_saphyr::budget! {
-            max_depth: MAX_DEPTH / 3,
-            // objects of one key weigh most: so many of them take 45 MiB
-            max_nodes: 200_000,
-        },
-        alias_limits: serde_saphyr::alias_limits! {
-            max_total_replayed_events: 10_000,
-        },
-    };
-    serde_saphyr::from_str_with_options(text, options)
-}
-
-fn syntax(error: &serde_saphyr::Error) -> Error {
-    let line = error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
-    let text = error.without_snippet().to_string();
-    let text = text.lines().next().unwrap_or_default();
-    let what = text.rsplit_once(" at line ").map_or(text, |(what, _)| what);
-    Error::Syntax(format!("yaml: {line}{what}"))
 }
 
 #[cfg(test)]

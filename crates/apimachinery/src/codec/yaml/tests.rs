@@ -15,9 +15,42 @@ fn yaml_is_read_as_json() {
     check("1: a\ntrue: b\n", json!({"1": "a", "true": "b"}));
     check("a: yes\nb: \"yes\"\n", json!({"a": true, "b": "yes"}));
     check("a: |\n  x\n  y\nb: >-\n  x\n  y\n", json!({"a": "x\ny\n", "b": "x y"}));
-    check("x: &x {a: 1}\ny: *x\n", json!({"x": {"a": 1}, "y": {"a": 1}}));
+    check("x: &x {a: 1}\nz: *x\n", json!({"x": {"a": 1}, "z": {"a": 1}}));
     check("# c\n---\na: 1\n---\nb: [\n", json!({"a": 1}));
     check("d: 2026-11-21\n", json!({"d": "2026-11-21"}));
+}
+
+/// Each line has a value as it was written, and what upstream's server (v1.36.2) stored of it unless it refused it.
+#[test]
+fn values_mean_what_they_mean_upstream() {
+    let mut wrong = Vec::new();
+    for line in include_str!("upstream.jsonl").lines() {
+        let row: Value = serde_json::from_str(line).unwrap();
+        let text = format!("data:\n  v: {}\n", row[0].as_str().unwrap());
+        let ours = parse(text.as_bytes()).map(|(value, _)| value["data"]["v"].clone());
+        let same = |ours: &Value, theirs: &Value| {
+            ours == theirs || ours.is_f64() && ours.as_f64() == theirs.as_f64()
+        };
+        match (&ours, row.get(1)) {
+            (Ok(ours), Some(theirs)) if same(ours, theirs) => {}
+            (Err(_), None) => {}
+            _ => wrong.push(format!("{line}: {ours:?}")),
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn aliases_make_nothing_deeper_or_larger_than_a_body_can() {
+    let lists = |inner: &str| format!("{}{inner}{}", "[".repeat(100), "]".repeat(100));
+    let read = |first: &str, second: &str| parse(format!("a: &a {first}\nb: {second}\n").as_bytes());
+    assert!(read(&lists("x"), "[*a]").is_ok());
+    assert!(read(&lists("x"), &lists("*a")).unwrap_err().to_string().contains("depth"));
+    assert!(read(&"x".repeat(1 << 20), "[*a, *a]").is_ok());
+    assert!(read(&"x".repeat(1 << 20), "[*a, *a, *a, *a]").unwrap_err().to_string().contains("aliases"));
+    // a key that a merge has brought may be given once more, not twice
+    assert_eq!(read("{k: 1}", "{<<: *a, k: 2}").unwrap().1, None);
+    assert!(read("{k: 1}", "{<<: *a, k: 2, k: 3}").unwrap().1.is_some());
 }
 
 #[test]
@@ -78,7 +111,7 @@ fn everyday_yaml() {
         let quick = everyday::read(text);
         assert_eq!(quick.is_some(), is_everyday, "{text}");
         if let Some(value) = quick {
-            assert_eq!(value, read(text, DuplicateKeyPolicy::Error).unwrap(), "{text}");
+            assert_eq!((value, None), document::read(text).unwrap(), "{text}");
         }
     };
     let manifest = "---

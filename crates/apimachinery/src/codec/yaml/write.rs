@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use tree::{Map, Number, Value};
 
+use super::plain::resolve;
 use crate::codec::json;
 
 const WIDTH: usize = 80;
@@ -296,60 +297,10 @@ impl Look {
 
 /// Text that a YAML 1.1 reader takes for something else when it is not quoted.
 fn is_ambiguous(text: &str) -> bool {
-    const WORDS: [&str; 22] = [
-        "", "~", "null", "y", "n", "yes", "no", "true", "false", "on", "off", ".nan", ".inf", "+.inf",
-        "-.inf", "<<", ".NaN", ".NAN", ".Inf", ".INF", "+.Inf", "-.Inf",
-    ];
-    let Some(first) = text.bytes().next() else { return true };
-    if WORDS.contains(&text) || matches!(text, "+.INF" | "-.INF") {
-        return true;
-    }
-    if first.is_ascii_alphabetic() {
-        // `True` and `TRUE`, not `tRUE`
-        let lower = text.to_ascii_lowercase();
-        let rest = &text[1..];
-        let cased = rest == &lower[1..] && first.is_ascii_uppercase() || text.to_ascii_uppercase() == text;
-        return cased && WORDS.contains(&&*lower) && !lower.starts_with('.');
-    }
-    match first {
-        b'.' => is_go_float(text),
-        b'+' | b'-' | b'0'..=b'9' => is_timestamp(text) || is_number(text) || is_base60(text),
-        _ => false,
-    }
-}
-
-fn is_number(text: &str) -> bool {
-    let plain = text.replace('_', "");
-    let digits = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
-    let radix = |prefixes: [&str; 2], radix: u32| {
-        let rest = prefixes.iter().find_map(|p| digits.strip_prefix(p));
-        rest.is_some_and(|rest| u64::from_str_radix(rest, radix).is_ok() && !rest.starts_with('+'))
-    };
-    if radix(["0x", "0X"], 16) || radix(["0o", "0O"], 8) || radix(["0b", "0B"], 2) {
-        return true;
-    }
-    // an optional sign, digits with at most one point, an optional exponent
-    let (mantissa, exponent) = match digits.find(['e', 'E']) {
-        Some(at) => (&digits[..at], Some(&digits[at + 1..])),
-        None => (digits, None),
-    };
-    let exponent = exponent.is_none_or(|e| {
-        let e = e.strip_prefix(['+', '-']).unwrap_or(e);
-        !e.is_empty() && e.bytes().all(|b| b.is_ascii_digit())
-    });
-    let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
-    let mantissa = match mantissa.split_once('.') {
-        Some((whole, fraction)) => {
-            all_digits(whole) && all_digits(fraction) && !(whole.is_empty() && fraction.is_empty())
-        }
-        None => !mantissa.is_empty() && all_digits(mantissa),
-    };
-    mantissa && exponent
-}
-
-/// What Go's `ParseFloat` takes of texts that begin with a point.
-fn is_go_float(text: &str) -> bool {
-    is_number(text) && !text.contains('_')
+    let is_time = || is_timestamp(text) || is_base60(text);
+    text == "<<"
+        || resolve(text).is_some()
+        || text.starts_with(|c| matches!(c, '+' | '-' | '0'..='9')) && is_time()
 }
 
 /// `1:30`: sixty-based numbers of YAML 1.1.

@@ -1,0 +1,212 @@
+//! A document's value, from the events of the parser. What scalars, keys and merges mean is decided here, as go-yaml v2 and
+//! `sigs.k8s.io/yaml` decide it; the library that the parser belongs to goes by YAML 1.2.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt::Display;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use tree::{List, Map, Text, Value};
+
+use super::plain::{Plain, resolve};
+use crate::codec::{Error, MAX_DEPTH};
+use crate::field::quote;
+
+/// Values of a document, with those that aliases and merges repeat. Objects of one key weigh most: so many take 45 MiB.
+const MOST_NODES: usize = 200_000;
+/// Bytes of texts that aliases may repeat: as many as a body has.
+const MOST_REPEATED: usize = 3 << 20;
+
+/// The value of the first document, and what is to be said of the first key that is given twice.
+pub(super) fn read(text: &str) -> Result<(Value, Option<String>), Error> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let events = Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false });
+    let mut reader = Reader {
+        events,
+        line: 1,
+        anchors: HashMap::new(),
+        read: Size::default(),
+        repeated: 0,
+        duplicate: None,
+    };
+    let mut value = None;
+    loop {
+        match reader.next()? {
+            Event::StreamEnd => break,
+            Event::DocumentStart(..) if value.is_some() => break,
+            Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+            event => value = Some(reader.node(event, 0)?.0),
+        }
+    }
+    Ok((value.unwrap_or_default(), reader.duplicate))
+}
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    nodes: usize,
+    bytes: usize,
+}
+
+/// A value, and how many lists and objects lie in each other in it.
+type Node = (Value, usize);
+
+struct Reader<I> {
+    events: I,
+    /// Of the last event.
+    line: usize,
+    anchors: HashMap<usize, (Node, Size)>,
+    read: Size,
+    /// Bytes that came by aliases.
+    repeated: usize,
+    duplicate: Option<String>,
+}
+
+impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
+    fn fault(&self, what: impl Display) -> Error {
+        Error::Syntax(format!("yaml: line {}: {what}", self.line))
+    }
+
+    fn next(&mut self) -> Result<Event<'t>, Error> {
+        match self.events.next() {
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
+            Some(Err(error)) => {
+                self.line = error.marker().line();
+                Err(self.fault(error.info()))
+            }
+            None => Ok(Event::StreamEnd),
+        }
+    }
+
+    fn count(&mut self, more: Size) -> Result<(), Error> {
+        self.read = Size { nodes: self.read.nodes + more.nodes, bytes: self.read.bytes + more.bytes };
+        match self.read.nodes > MOST_NODES || self.repeated > MOST_REPEATED {
+            true => Err(self.fault("too many values, or too much that aliases repeat")),
+            false => Ok(()),
+        }
+    }
+
+    /// The node that begins with this event, inside so many others.
+    fn node(&mut self, event: Event<'t>, depth: usize) -> Result<Node, Error> {
+        let (before, anchor) = (self.read, event.anchor_id());
+        self.count(Size { nodes: 1, bytes: event.scalar().map_or(0, |(text, _)| text.len()) })?;
+        let node = match event {
+            Event::Scalar(text, style, _, tag) => {
+                (scalar(&text, style, tag.as_deref()).map_err(|why| self.fault(why))?, 0)
+            }
+            Event::Alias(id) => {
+                let known = self.anchors.get(&id).cloned();
+                let (node, size) = known.ok_or_else(|| self.fault("an anchor's value contains itself"))?;
+                self.repeated += size.bytes;
+                self.count(size)?;
+                node
+            }
+            Event::SequenceStart(..) if depth < MAX_DEPTH => self.list(depth + 1)?,
+            Event::MappingStart(..) if depth < MAX_DEPTH => self.object(depth + 1)?,
+            Event::SequenceStart(..) | Event::MappingStart(..) => (Value::Null, 1),
+            _ => return Err(self.fault("a value is missing")),
+        };
+        if depth + node.1 > MAX_DEPTH {
+            return Err(self.fault(format_args!("exceeded max depth of {MAX_DEPTH}")));
+        }
+        if let Some(id) = anchor {
+            let size = Size { nodes: self.read.nodes - before.nodes, bytes: self.read.bytes - before.bytes };
+            self.anchors.insert(id, (node.clone(), size));
+        }
+        Ok(node)
+    }
+
+    fn list(&mut self, depth: usize) -> Result<Node, Error> {
+        let (mut list, mut height) = (List::new(), 0);
+        loop {
+            let event = self.next()?;
+            if event == Event::SequenceEnd {
+                return Ok((list.into(), height + 1));
+            }
+            let (element, own) = self.node(event, depth)?;
+            list.push(element);
+            height = height.max(own);
+        }
+    }
+
+    /// Whatever comes later counts, a merge as well as a key.
+    fn object(&mut self, depth: usize) -> Result<Node, Error> {
+        let (mut map, mut height) = (Map::new(), 0);
+        // To give these again is what a merge is for.
+        let mut merged = HashSet::new();
+        loop {
+            let event = self.next()?;
+            if event == Event::MappingEnd {
+                return Ok((map.into(), height + 1));
+            }
+            let is_merge = event.scalar() == Some(("<<", ScalarStyle::Plain)) && event.tag().is_none();
+            let key = self.key(event, depth)?;
+            let event = self.next()?;
+            let line = self.line;
+            let (value, own) = self.node(event, depth)?;
+            height = height.max(own);
+            if is_merge {
+                self.merge(&value, &mut map, &mut merged)?;
+            } else if map.insert(key.clone(), value).is_some() && !merged.remove(&key) {
+                let said = || {
+                    format!("yaml: unmarshal errors:\n  line {line}: key {} already set in map", quote(&key))
+                };
+                self.duplicate.get_or_insert_with(said);
+            }
+        }
+    }
+
+    /// A key is read as a value first, so that `on` becomes `true` and `0x10` becomes `16`.
+    fn key(&mut self, event: Event<'t>, depth: usize) -> Result<Text, Error> {
+        match self.node(event, depth)?.0 {
+            Value::String(text) => Ok(text),
+            key @ (Value::Bool(_) | Value::Number(_)) => Ok(key.to_string().into()),
+            _ => Err(self.fault("invalid map key")),
+        }
+    }
+
+    /// Of several objects, the first counts most.
+    fn merge(&mut self, from: &Value, into: &mut Map, merged: &mut HashSet<Text>) -> Result<(), Error> {
+        for object in from.as_array().map_or(std::slice::from_ref(from), List::as_slice).iter().rev() {
+            let fields = object.as_object().ok_or_else(|| self.fault("only maps can be merged"))?;
+            self.count(Size { nodes: fields.len(), bytes: 0 })?;
+            for (key, value) in fields {
+                into.insert(key.clone(), value.clone());
+                merged.insert(key.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
+    let name = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
+    let plain = match name.as_deref() {
+        None if tag.is_none() && style == ScalarStyle::Plain => resolve(text),
+        Some(name @ ("null" | "bool" | "int" | "float")) => match (name, resolve(text)) {
+            ("null", plain @ Some(Plain::Null))
+            | ("bool", plain @ Some(Plain::Bool(_)))
+            | ("int" | "float", plain @ Some(Plain::Integer(_)))
+            | ("float", plain @ Some(Plain::Float(_))) => plain,
+            _ => return Err(format!("the value is no !!{name}")),
+        },
+        Some("binary") => {
+            let bytes =
+                STANDARD.decode(text.replace(['\n', '\r'], "")).map_err(|_| "!!binary is not base64")?;
+            return Ok(String::from_utf8_lossy(&bytes).as_ref().into());
+        }
+        _ => None,
+    };
+    Ok(match plain {
+        None => text.into(),
+        Some(Plain::Null) => Value::Null,
+        Some(Plain::Bool(flag)) => flag.into(),
+        Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
+        Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
+        // Upstream goes by way of JSON, where `1.0` is written `1`.
+        Some(Plain::Float(number)) => number.to_string().parse::<i64>().map_or(number.into(), Value::from),
+    })
+}

@@ -1,0 +1,61 @@
+//! What a scalar without quotes stands for, by the rules of go-yaml v2: those of YAML 1.1, with Go's numbers.
+
+/// A scalar that is no text.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Plain {
+    Null,
+    Bool(bool),
+    /// Within `i64` or `u64`.
+    Integer(i128),
+    Float(f64),
+}
+
+/// `None`: it is the text that it spells. So are dates, and numbers too large for a double, like the hash `1234e567`.
+pub(super) fn resolve(text: &str) -> Option<Plain> {
+    Some(match text {
+        "" | "~" | "null" | "Null" | "NULL" => Plain::Null,
+        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
+            Plain::Bool(true)
+        }
+        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
+            Plain::Bool(false)
+        }
+        ".nan" | ".NaN" | ".NAN" => Plain::Float(f64::NAN),
+        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Plain::Float(f64::INFINITY),
+        "-.inf" | "-.Inf" | "-.INF" => Plain::Float(f64::NEG_INFINITY),
+        _ => {
+            let is_number = match text.as_bytes() {
+                [b'+' | b'-' | b'0'..=b'9', ..] => true,
+                [b'.', ..] => text.match_indices('_').all(|(at, _)| is_between_digits(text, at)),
+                _ => false,
+            };
+            let digits = is_number.then(|| text.replace('_', ""))?;
+            return integer(&digits).map(Plain::Integer).or_else(|| float(&digits).map(Plain::Float));
+        }
+    })
+}
+
+fn is_between_digits(text: &str, at: usize) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit)
+}
+
+/// A leading zero makes it octal: `0644`.
+fn integer(text: &str) -> Option<i128> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let (radix, digits) = match unsigned.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (16, &unsigned[2..]),
+        [b'0', b'o' | b'O', ..] => (8, &unsigned[2..]),
+        [b'0', b'b' | b'B', ..] => (2, &unsigned[2..]),
+        [b'0', ..] => (8, unsigned),
+        _ => (10, unsigned),
+    };
+    let amount = i128::from(u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?);
+    let number = if text.starts_with('-') { -amount } else { amount };
+    (unsigned == text || i64::try_from(number).is_ok()).then_some(number)
+}
+
+/// Rust's grammar is the one wanted, but for `inf` and `nan`.
+fn float(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|number: &f64| number.is_finite())
+}
