@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use tree::{Map, Number, Value};
+use tree::{Number, Value};
 
 use super::text::{ROOT, Tree};
 use crate::codec::json;
@@ -41,12 +41,14 @@ impl PathElement {
     /// From FieldsV1; `None` if it is no path element.
     pub fn parse(text: &str) -> Option<PathElement> {
         let (sort, rest) = text.split_once(':')?;
+        // Our own reader, for serde_json's may be off in a double's last place.
+        let value = || json::parse(rest.as_bytes()).ok().map(|(value, _)| value);
         Some(match sort {
             "f" => PathElement::Field(rest.into()),
-            "v" => PathElement::Value(serde_json::from_str(rest).ok().filter(is_scalar)?),
+            "v" => PathElement::Value(value().filter(is_scalar)?),
             "i" => PathElement::Index(rest.parse().ok()?),
             "k" => {
-                let map: Map = serde_json::from_str(rest).ok()?;
+                let Value::Object(map) = value()? else { return None };
                 if !map.values().all(is_scalar) {
                     return None;
                 }

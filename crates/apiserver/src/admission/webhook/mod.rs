@@ -48,9 +48,6 @@ pub const VALIDATING: &str = "ValidatingAdmissionWebhook";
 /// is larger could not be stored.
 const LARGEST_ANSWER: usize = 3 << 20;
 
-/// More would not fit into the answer's headers.
-const MOST_WARNINGS: usize = 1024;
-
 /// Both plugins' configurations.
 pub struct Webhooks {
     mutating: Option<Configurations>,
@@ -404,7 +401,7 @@ impl<'a> Asking<'a> {
                 trail.annotate(format!("{}/{key}", hook.name), value);
             }
         }
-        for warning in answer.warnings.iter().take(MOST_WARNINGS) {
+        for warning in &answer.warnings {
             scope.warnings.add(warning.as_str());
         }
         match answer.allowed {
