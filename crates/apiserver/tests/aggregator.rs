@@ -447,11 +447,11 @@ async fn an_extension_server() {
     assert_eq!(&heard, b"olleh");
     assert_eq!(e.last(&format!("POST {THINGS}/x/exec"))["x-remote-user"], "admin");
 
-    // Discovery, in each form and in its place: after what is built in, before custom kinds and metrics.
+    // Discovery, in each form and in its place: after what is built in, before custom kinds.
     assert_eq!(e.get(V1).await.ok()["resources"], resources());
     let (mine, names) = e.discovery().await;
     assert_eq!((names[0].as_str(), names.len() > 20), ("apiregistration.k8s.io", true));
-    assert_eq!(names[names.len() - 2..], ["ext.test", "metrics.k8s.io"]);
+    assert_eq!(names[names.len() - 1], "ext.test");
     let version = &mine["versions"][0];
     assert_eq!((&version["version"], &version["freshness"]), (&json!("v1"), &json!("Current")));
     assert_eq!(version["resources"][0]["resource"], "things");

@@ -183,3 +183,11 @@ async fn it_steps_aside() {
     world.delete(&format!("{services}/v1beta1.metrics.k8s.io")).await.ok();
     assert_eq!(names(&world.get(&format!("{METRICS}/nodes")).await.ok()), ["n1"]);
 }
+
+/// Else whoever lists all that discovery names, as backups do, fails at it.
+#[tokio::test]
+async fn a_server_that_cannot_ask_kubelets_does_not_offer_it() {
+    let world = World::new().await;
+    assert!(!world.get("/apis").await.ok().to_string().contains("metrics.k8s.io"));
+    assert_eq!(world.get(&format!("{METRICS}/nodes")).await.code, 404);
+}

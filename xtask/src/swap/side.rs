@@ -486,9 +486,9 @@ impl Side {
         }
         let kinds = self.kubectl(&["api-resources", "--verbs=list", "-o", "name"])?;
         let kinds: Vec<&str> = kinds.lines().filter(|kind| *kind != "events.events.k8s.io").collect();
+        // First, for they cannot be had again.
+        self.write("figures.json", &json!({"processes": used, "figures": self.figures, "resources": kinds}))?;
         let state = self.get(&[&kinds.join(","), "--all-namespaces", "--show-managed-fields"])?;
-        let figures = json!({"processes": used, "figures": self.figures, "resources": kinds});
-        self.write("figures.json", &figures)?;
         self.write("state.json", &state)
     }
 

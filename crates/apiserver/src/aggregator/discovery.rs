@@ -22,7 +22,7 @@ impl Aggregator {
     pub(crate) fn extras(&self, store: &Store) -> Vec<Extra> {
         let services = self.services(store);
         let mut extras = Vec::new();
-        if !services.iter().any(|service| service.description.name == metrics_api::NAME) {
+        if self.has_metrics && !services.iter().any(|service| service.description.name == metrics_api::NAME) {
             let place = Place {
                 group: metrics_api::GROUP.into(),
                 version: metrics_api::VERSION.into(),

@@ -72,6 +72,8 @@ pub struct Aggregator {
     config: Config,
     /// How extension servers are reached.
     way: Way,
+    /// Whether the server can answer for `metrics.k8s.io` itself: it has credentials for kubelets.
+    has_metrics: bool,
     followed: Set,
     /// By name.
     known: RwLock<BTreeMap<String, Arc<Service>>>,
@@ -87,10 +89,11 @@ pub struct Aggregator {
 }
 
 impl Aggregator {
-    pub fn new(config: Config, way: Way) -> Self {
+    pub fn new(config: Config, way: Way, has_metrics: bool) -> Self {
         Self {
             config,
             way,
+            has_metrics,
             followed: Set::new(api::resource(service::OWN_GROUP, "v1", "apiservices").into_iter().collect()),
             known: RwLock::default(),
             remote: AtomicUsize::new(0),

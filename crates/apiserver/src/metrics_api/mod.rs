@@ -1,6 +1,6 @@
 //! `metrics.k8s.io/v1beta1` without anything installed: what nodes and pods use, as `kubectl top` and autoscalers ask
 //! for it. It answers only while there is no APIService `v1beta1.metrics.k8s.io`: whoever registers one, as
-//! metrics-server's manifest does, has it to himself.
+//! metrics-server's manifest does, has it to himself. A server without credentials for kubelets does not have it.
 //!
 //! Nothing is measured unless somebody asks ([`scrape`]); forms, selectors and texts are metrics-server's.
 
@@ -53,6 +53,7 @@ fn resources() -> Value {
 /// Whether a request is answered here.
 pub(crate) fn serves(server: &ApiServer, path: &str) -> bool {
     crate::aggregator::service::group_version(path) == Some((GROUP, VERSION))
+        && server.kubelets.is_some()
         && server.aggregator.service(server.storage.store(), NAME).is_none()
 }
 

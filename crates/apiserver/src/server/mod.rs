@@ -249,6 +249,7 @@ impl ApiServer {
         let mut storage = Storage::new(store, config.encoding_bytes, config.event_ttl);
         storage.times = metrics.store_times();
         let shutdown = CancellationToken::new();
+        let has_metrics = config.kubelet_tls.is_some();
         let server = Arc::new(Self {
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::custom::Catalog::new(storage.store(), shutdown.clone()),
@@ -271,7 +272,11 @@ impl ApiServer {
             flow: flow::FlowControl::new(config.fair, config.max_in_flight, config.request_timeout),
             metrics,
             openapi: crate::openapi::Documents::new(config.served.clone()),
-            aggregator: crate::aggregator::Aggregator::new(config.aggregator, config.egress.cluster.clone()),
+            aggregator: crate::aggregator::Aggregator::new(
+                config.aggregator,
+                config.egress.cluster.clone(),
+                has_metrics,
+            ),
             scrapes: crate::metrics_api::Scrapes::default(),
             served: config.served,
             gates: config.gates,
