@@ -67,7 +67,7 @@ async fn one_object_and_several_appliers() {
     let again = world.apply(&path, "a", map("m", json!({"x": "1", "y": "1"}))).await;
     assert_eq!((again.code, again.json()), (200, created.clone()));
     // the same in YAML, with what upstream's clients send of the metadata
-    let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\n  creationTimestamp: null\ndata: {x: '1', y: '1'}\n";
+    let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\n  creationTimestamp: null\ndata: {x: '1', 'y': '1'}\n";
     assert_eq!(world.apply_text(&path, "a", yaml).await.ok(), created);
     // a conflict, and the same by force
     let other = || map("m", json!({"x": "2", "z": "1"}));

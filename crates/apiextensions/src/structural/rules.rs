@@ -22,9 +22,8 @@ pub fn check(schema: &Value, path: &Path<'_>) -> ErrorList {
         node(fields, Level::Root, path, &mut errors);
         complete(fields, Some(fields), path, path, &mut errors);
     }
-    let mut sorted = Vec::from_iter(errors);
-    sorted.sort_by_cached_key(Error::to_string);
-    sorted.into_iter().collect()
+    errors.sort();
+    errors
 }
 
 fn properties(fields: &Map) -> impl Iterator<Item = (&Text, &Map)> {

@@ -39,6 +39,12 @@ impl ErrorList {
         self.told.len() + self.untold.saturating_sub(1)
     }
 
+    /// By their texts. The one that says that there are more stays last.
+    pub fn sort(&mut self) {
+        let faults = self.told.len() - usize::from(self.is_full());
+        self.told[..faults].sort_by_cached_key(Error::to_string);
+    }
+
     /// Whether one has been left out. A check whose faults are dear to word, or come in pairs, may then stop.
     pub fn is_full(&self) -> bool {
         self.untold > 0
