@@ -5,7 +5,7 @@ use std::ops::Deref;
 use super::{Error, ErrorType, Path};
 
 /// Bytes of faults that are kept: some thousands of them. A body may have a million elements, each wrong in several ways,
-/// and upstream, which tells them all, answers it with a gigabyte.
+/// and upstream tells them all.
 pub(crate) const ROOM: usize = 1 << 20;
 
 /// The faults that were found, in the order of finding, until their texts fill a mebibyte. Then a last one says that there

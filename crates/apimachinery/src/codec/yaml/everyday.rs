@@ -1,6 +1,6 @@
 //! YAML as manifests are written, read line by line: blocks of keys and lists with one scalar to a line.
 //!
-//! Whatever could mean something else than it seems to is left to the parser, which takes ten times as long.
+//! Whatever could mean something else than it seems to is left to the parser, which is slower.
 
 use std::cmp::Ordering;
 
