@@ -217,11 +217,11 @@ impl Containerd {
             .map_err(|source| Error::Io { doing: "starting", path: self.binary.clone(), source })?;
         if let Some(id) = child.id() {
             let path = config.pid_file();
-            fs::write(&path, id.to_string()).map_err(|source| Error::Io {
-                doing: "writing the pid file",
-                path,
-                source,
-            })?;
+            // By a rename, so that a reader finds the old number or the new one, and never an empty file.
+            let new = path.with_extension("pid.new");
+            fs::write(&new, id.to_string())
+                .and_then(|()| fs::rename(&new, &path))
+                .map_err(|source| Error::Io { doing: "writing the pid file", path, source })?;
         }
         Ok(Process::Child(child))
     }
