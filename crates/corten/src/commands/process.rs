@@ -1,19 +1,22 @@
 //! The one process of a cluster: `D/corten.pid` is locked while it runs.
 
-use std::io::{Read, Seek, Write};
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 /// Held as long as the process runs; the lock goes with it, however it ends.
 #[derive(Debug)]
 pub struct Claim {
-    _lock: Flock<std::fs::File>,
+    _lock: Flock<File>,
 }
 
-fn open(path: &Path) -> Result<std::fs::File> {
+fn open(path: &Path) -> Result<File> {
     std::fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -23,33 +26,50 @@ fn open(path: &Path) -> Result<std::fs::File> {
         .with_context(|| format!("opening {}", path.display()))
 }
 
-/// Claims the directory for this process, or names the process that has it.
-pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
+/// `D/corten.lock`, held while the pid file's lock is tried and its number written or read. So whoever finds that file
+/// locked finds its holder's number in it, and one who only looks is never taken for a holder.
+fn gate(path: &Path) -> Result<Flock<File>> {
+    let path = path.with_extension("lock");
+    // Whoever can open it can keep the others waiting.
+    let locked = (File::options().append(true).create(true).mode(0o600).open(&path))
+        .and_then(|file| Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into()));
+    locked.with_context(|| format!("locking {}", path.display()))
+}
+
+/// The file's lock, or the number of the process that has it.
+fn try_lock(path: &Path) -> Result<Result<Flock<File>, i32>> {
     match Flock::lock(open(path)?, FlockArg::LockExclusiveNonblock) {
-        Ok(mut lock) => {
-            lock.set_len(0)?;
-            lock.rewind()?;
-            writeln!(lock, "{}", std::process::id())?;
-            Ok(Ok(Claim { _lock: lock }))
-        }
-        Err((mut file, nix::errno::Errno::EWOULDBLOCK)) => {
-            let mut text = String::new();
-            file.read_to_string(&mut text)?;
-            Ok(Err(text.trim().parse().unwrap_or(0)))
+        Ok(lock) => Ok(Ok(lock)),
+        Err((file, Errno::EWOULDBLOCK)) => {
+            // A signal to zero or less would go to whole groups of processes.
+            let pid = std::io::read_to_string(file)?.trim().parse().ok().filter(|pid| *pid > 0);
+            pid.map(Err).with_context(|| format!("{} is locked, but names no process", path.display()))
         }
         Err((_, errno)) => Err(errno).with_context(|| format!("locking {}", path.display())),
     }
 }
 
+/// Claims the directory for this process, or names the process that has it.
+pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
+    let _gate = gate(path)?;
+    let mut lock = match try_lock(path)? {
+        Ok(lock) => lock,
+        Err(pid) => return Ok(Err(pid)),
+    };
+    lock.set_len(0)?;
+    writeln!(lock, "{}", std::process::id())?;
+    Ok(Ok(Claim { _lock: lock }))
+}
+
 /// Waits for a turn that one process of the machine has at a time, and goes on without it after a while or where
 /// there is no place for the lock.
-pub fn turn(path: &str, within: Duration) -> Option<Flock<std::fs::File>> {
+pub fn turn(path: &str, within: Duration) -> Option<Flock<File>> {
     let begin = Instant::now();
     let mut file = open(Path::new(path)).ok()?;
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Some(lock),
-            Err((back, nix::errno::Errno::EWOULDBLOCK)) if begin.elapsed() < within => file = back,
+            Err((back, Errno::EWOULDBLOCK)) if begin.elapsed() < within => file = back,
             Err(_) => return None,
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -61,6 +81,34 @@ pub fn running(path: &Path) -> Result<Option<i32>> {
     if !path.exists() {
         return Ok(None);
     }
-    // A claim that succeeds is given back at once: nobody has the directory.
-    Ok(claim(path)?.err())
+    let _gate = gate(path)?;
+    let holder = try_lock(path)?.err();
+    Ok(holder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As a script does that calls `corten status` until `corten up` has started.
+    #[test]
+    fn looking_keeps_nobody_out_and_finds_only_a_holder() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("corten.pid");
+        let own = i32::try_from(std::process::id()).unwrap();
+        std::thread::scope(|scope| {
+            let claims = scope.spawn(|| (0..2000).for_each(|_| assert!(claim(&path).unwrap().is_ok())));
+            while !claims.is_finished() {
+                assert!(running(&path).unwrap().is_none_or(|pid| pid == own));
+            }
+        });
+        assert_eq!(running(&path).unwrap(), None);
+        let _held = claim(&path).unwrap().unwrap();
+        assert_eq!((running(&path).unwrap(), claim(&path).unwrap().err()), (Some(own), Some(own)));
+
+        for text in ["", "0", "-1"] {
+            std::fs::write(&path, text).unwrap();
+            assert!(running(&path).unwrap_err().to_string().ends_with("is locked, but names no process"));
+        }
+    }
 }
