@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 use tree::{List, Map, Text, Value};
 
-use super::plain::{Plain, resolve};
+use super::plain::{self, Plain, resolve};
 use crate::codec::{Error, MAX_DEPTH};
 use crate::field::quote;
 
@@ -200,13 +200,5 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
         }
         _ => None,
     };
-    Ok(match plain {
-        None => text.into(),
-        Some(Plain::Null) => Value::Null,
-        Some(Plain::Bool(flag)) => flag.into(),
-        Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
-        Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
-        // Upstream goes by way of JSON, where `1.0` is written `1`.
-        Some(Plain::Float(number)) => number.to_string().parse::<i64>().map_or(number.into(), Value::from),
-    })
+    plain::value(plain, text)
 }

@@ -6,14 +6,13 @@ use std::cmp::Ordering;
 
 use tree::{List, Map, Value};
 
+use super::plain::{self, resolve};
+
 /// Deeper than manifests nest, and far from what the stack holds.
 const MAX_DEPTH: usize = 48;
 /// More lines, or more lists and objects, are left to the parser, whose values are counted. So many objects of one key
 /// take some 20 MiB.
 const MOST: usize = 30_000;
-/// Words that are no texts, in whatever case, or are not to every reader.
-const WORDS: [&str; 12] =
-    ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];
 
 /// The document, if every line of it is of the plain sort. It is what [`super::document`] reads, and no key is there twice.
 pub(super) fn read(text: &str) -> Option<Value> {
@@ -118,13 +117,9 @@ fn entry(line: &str) -> Option<(&str, &str)> {
     let (key, rest) = line.split_once(':')?;
     let is_plain = key.starts_with(|c: char| c.is_ascii_alphabetic())
         && key.bytes().all(|byte| matches!(byte, b'-' | b'.' | b'/' | b'_') || byte.is_ascii_alphanumeric())
-        && !is_word(key);
+        && resolve(key).is_none();
     let rest = if rest.is_empty() { rest } else { rest.strip_prefix(' ')?.trim_start_matches(' ') };
     is_plain.then_some((key, rest))
-}
-
-fn is_word(text: &str) -> bool {
-    WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
 /// A scalar that ends with its line.
@@ -133,9 +128,6 @@ fn scalar(text: &str) -> Option<Value> {
     match text {
         "{}" => return Some(Value::Object(Map::new())),
         "[]" => return Some(Value::Array(List::new())),
-        "true" => return Some(Value::Bool(true)),
-        "false" => return Some(Value::Bool(false)),
-        "null" => return Some(Value::Null),
         _ => {}
     }
     if let Some(inner) = quoted('"').or_else(|| quoted('\'')) {
@@ -144,22 +136,10 @@ fn scalar(text: &str) -> Option<Value> {
     if text.contains(": ") || text.contains(" #") || text.ends_with(':') {
         return None;
     }
-    let is_text = match text.as_bytes() {
-        [b'0'] => return Some(0.into()),
-        [b'1'..=b'9', rest @ ..] if rest.len() < 18 && rest.iter().all(u8::is_ascii_digit) => {
-            return text.parse::<i64>().ok().map(Value::from);
-        }
-        // `100m`, `1Gi`, `25%`: no number of any kind has one of these letters and no `x`
-        [b'0'..=b'9', rest @ ..] => {
-            rest.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'%'))
-                && rest
-                    .iter()
-                    .any(|byte| matches!(byte, b'G'..=b'N' | b'g'..=b'n' | b'P'..=b'W' | b'p'..=b'w' | b'%'))
-                && !text.contains(['x', 'X'])
-        }
+    let begins_plainly = match text.as_bytes() {
         [b'-', b'-', letter, ..] => letter.is_ascii_alphabetic(),
-        [b'/' | b'_' | b'$' | b'a'..=b'z' | b'A'..=b'Z', ..] => !is_word(text),
-        _ => false,
+        [first, ..] => first.is_ascii_alphanumeric() || matches!(first, b'/' | b'_' | b'$'),
+        [] => false,
     };
-    is_text.then(|| text.into())
+    begins_plainly.then(|| plain::value(resolve(text), text).ok())?
 }

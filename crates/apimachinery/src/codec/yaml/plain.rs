@@ -1,5 +1,7 @@
 //! What a scalar without quotes stands for, by the rules of go-yaml v2: those of YAML 1.1, with Go's numbers.
 
+use tree::Value;
+
 /// A scalar that is no text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Plain {
@@ -32,6 +34,19 @@ pub(super) fn resolve(text: &str) -> Option<Plain> {
             let digits = is_number.then(|| text.replace('_', ""))?;
             return integer(&digits).map(Plain::Integer).or_else(|| float(&digits).map(Plain::Float));
         }
+    })
+}
+
+/// As JSON; `plain` is what `text` was resolved to.
+pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
+    Ok(match plain {
+        None => text.into(),
+        Some(Plain::Null) => Value::Null,
+        Some(Plain::Bool(flag)) => flag.into(),
+        Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
+        Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
+        // Upstream goes by way of JSON, where `1.0` is written `1`.
+        Some(Plain::Float(number)) => number.to_string().parse::<i64>().map_or(number.into(), Value::from),
     })
 }
 

@@ -94,6 +94,10 @@ fn yaml_is_written_as_go_writes_it() {
         json!({"a": "x\ny\n", "b": "x\ny", "c": "x\n\n", "d": " x\ny", "e": "x \ny", "f": "tab\there", "g": "\u{1f600}"}),
         "a: |\n  x\n  y\nb: |-\n  x\n  y\nc: |+\n  x\n\nd: |2-\n   x\n  y\ne: \"x \\ny\"\nf: \"tab\\there\"\ng: \"\\U0001F600\"\n",
     );
+    check(
+        json!({"a": "x\u{2028}y", "b\u{2029}": "x\n\u{2029}"}),
+        "a: \"x\\Ly\"\n? \"b\\P\"\n: \"x\\n\\P\"\n",
+    );
     check(json!({"a10": 1, "a9": 2, "b.c": 3, "b": 4}), "a9: 2\na10: 1\nb: 4\nb.c: 3\n");
     check(json!([]), "[]\n");
     check(json!({}), "{}\n");
@@ -145,10 +149,11 @@ spec:
     ] {
         check(text, true);
     }
-    let plain = r#"0 7 100 true false null 100m 1Gi 128Mi 1.5Gi 30s 25% v1 $(A) a.b "" 'true' "1" --x"#;
-    let odd = r#"01 0x1f 1e3 1_000 0b1 1.5 1:30 2026-11-21 -1 - ~ yes Off NaN Null .5 *a &a !a | > [a {a "a\n" '''' 1d <a"#;
+    let plain = r#"0 7 100 true false null 100m 1Gi 128Mi 1.5Gi 30s 25% v1 $(A) a.b "" 'true' "1" --x 1d
+        01 0x1f 1e3 1e999 1_000 0b1 1.5 1:30 2026-11-21 yes Off oFf NaN Null"#;
+    let odd = r#"-1 - ~ .5 *a &a !a | > [a {a "a\n" '''' <a"#;
     for (scalars, is_everyday) in [(plain, true), (odd, false)] {
-        for scalar in scalars.split(' ') {
+        for scalar in scalars.split_whitespace() {
             check(&format!("a: {scalar}\n"), is_everyday);
             check(&format!("- {scalar}\n"), is_everyday);
         }
