@@ -68,7 +68,12 @@ impl Scope<'_> {
                     let value = self.server.encode(self.resource, &mut object, Some((&kv, &last))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
                         Ok(written) => {
-                            storage::encoding::overwritten(&kv);
+                            self.server.storage.note_written(
+                                self.resource,
+                                &written,
+                                object.clone(),
+                                Some(&kv),
+                            );
                             revision = written.mod_revision;
                             kv_now = Some(written);
                         }
