@@ -4,6 +4,7 @@
 //! The texts follow upstream's `apimachinery/pkg/util/validation/field`.
 
 mod list;
+mod room;
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use indexmap::IndexSet;
 use tree::Value;
 
 pub use list::ErrorList;
-pub(crate) use list::ROOM;
+pub use room::Room;
 
 /// Where in an object something is: `spec.containers[0].env[1].name`.
 ///

@@ -105,3 +105,16 @@ async fn all_conflicts_are_counted_and_the_first_are_named() {
     assert!(status["message"].as_str().unwrap().starts_with("Apply failed with 30000 conflicts: "));
     assert!((5_000..10_000).contains(&status["details"]["causes"].as_array().unwrap().len()));
 }
+
+#[tokio::test]
+async fn an_apply_that_does_not_fit_its_type_says_that_it_has_more_faults() {
+    let w = world().await;
+    let data: tree::Map = (0..MANY).map(|n| (tree::Text::from(format!("k{n}")), json!([]))).collect();
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
+    let (path, headers) =
+        (format!("{MAPS}/m?fieldManager=a"), [("content-type", "application/apply-patch+yaml")]);
+    let status = refused(&w.send("PATCH", &path, &headers, map.to_string().into()).await, 500);
+    let message = status["message"].as_str().unwrap();
+    assert!(message.contains(".data.k0: ") && message.ends_with("\n  further faults are not told"));
+    assert!(message.lines().count() < MANY);
+}

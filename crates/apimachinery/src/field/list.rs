@@ -2,34 +2,29 @@
 
 use std::ops::Deref;
 
-use super::{Error, ErrorType, Path};
+use super::{Error, ErrorType, Path, Room};
 
-/// Bytes of faults that are kept: some thousands of them. A body may have a million elements, each wrong in several ways,
-/// and upstream tells them all.
-pub(crate) const ROOM: usize = 1 << 20;
-
-/// The faults that were found, in the order of finding, until their texts fill a mebibyte. Then a last one says that there
+/// The faults that were found, in the order of finding, until their texts fill the [`Room`]. Then a last one says that there
 /// are more.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ErrorList {
     told: Vec<Error>,
-    bytes: usize,
+    room: Room,
     untold: usize,
 }
 
 impl ErrorList {
     pub const fn new() -> ErrorList {
-        ErrorList { told: Vec::new(), bytes: 0, untold: 0 }
+        ErrorList { told: Vec::new(), room: Room::new(), untold: 0 }
     }
 
     pub fn push(&mut self, error: Error) {
-        if self.bytes < ROOM {
-            self.bytes += error.field.len() + error.body().len();
+        if self.room.admits(|| error.field.len() + error.body().len()) {
             self.told.push(error);
             return;
         }
         if self.untold == 0 {
-            self.told.push(Error::new(ErrorType::TooMany, &Path::NIL, None, "further faults are not told"));
+            self.told.push(Error::new(ErrorType::TooMany, &Path::NIL, None, Room::UNTOLD));
         }
         self.untold += 1;
     }

@@ -6,7 +6,7 @@ use tree::Value;
 
 use super::plan::Walk;
 use super::set::PathElement;
-use crate::field::{ROOM, quote};
+use crate::field::{Room, quote};
 use crate::patch::strategic::go_print;
 use crate::schema::{List, ListType, Schema, Shape, Type, TypeId};
 
@@ -16,8 +16,13 @@ pub(super) fn faults(schema: &Schema, ty: TypeId, object: &Value, duplicates: bo
     if (Fit { walk: Walk { schema }, duplicates }).message(&schema[ty], object) {
         return None;
     }
-    let mut check =
-        Check { walk: Walk { schema }, duplicates, path: Vec::new(), found: Vec::new(), bytes: 0 };
+    let mut check = Check {
+        walk: Walk { schema },
+        duplicates,
+        path: Vec::new(),
+        found: Vec::new(),
+        room: Some(Room::new()),
+    };
     check.message(&schema[ty], object);
     match check.found.as_slice() {
         [] => None,
@@ -31,19 +36,20 @@ struct Check<'a> {
     duplicates: bool,
     path: Vec<PathElement>,
     found: Vec<String>,
-    /// Of what was found. When an answer has no room for more, no more is said.
-    bytes: usize,
+    /// `None`: one has found none, and no more is said.
+    room: Option<Room>,
 }
 
 impl<'a> Check<'a> {
     fn say(&mut self, what: impl AsRef<str>) {
-        if self.bytes >= ROOM {
-            return;
-        }
+        let Some(room) = &mut self.room else { return };
         let path: String = self.path.iter().map(PathElement::to_string).collect();
         let what = what.as_ref();
-        self.bytes += path.len() + what.len();
-        self.found.push(if path.is_empty() { what.to_owned() } else { format!("{path}: {what}") });
+        let mut fault = if path.is_empty() { what.to_owned() } else { format!("{path}: {what}") };
+        if !room.admits(|| fault.len()) {
+            (fault, self.room) = (Room::UNTOLD.to_owned(), None);
+        }
+        self.found.push(fault);
     }
 
     fn inside(&mut self, element: PathElement, shape: &'a Shape, value: &Value) {

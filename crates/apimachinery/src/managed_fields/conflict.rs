@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::entries::Operation;
 use super::set::{FieldSet, PathElement};
 use super::slot::Slot;
-use crate::field::ROOM;
+use crate::field::Room;
 use crate::status::{Cause, Status, cause};
 
 /// One field and one of those who own it.
@@ -48,15 +48,12 @@ fn name(slot: &Slot) -> String {
 
 /// The 409. It counts all conflicts, and names as many as an answer has room for.
 pub(super) fn status(conflicts: &[Conflict]) -> Status {
-    let (mut told, mut bytes) = (Vec::new(), 0);
-    for conflict in conflicts {
-        let field = conflict.field();
-        bytes += conflict.manager.len() + field.len();
-        told.push((&*conflict.manager, field));
-        if bytes >= ROOM {
-            break;
-        }
-    }
+    let mut room = Room::new();
+    let told: Vec<(&str, String)> = conflicts
+        .iter()
+        .map(|conflict| (&*conflict.manager, conflict.field()))
+        .take_while(|(manager, field)| room.admits(|| manager.len() + field.len()))
+        .collect();
     let message = message(conflicts.len(), &told);
     let causes = told.into_iter().map(|(manager, field)| Cause {
         kind: cause::FIELD_MANAGER_CONFLICT.into(),

@@ -56,9 +56,9 @@ impl Entry {
     }
 
     /// Whose it is. An applier is the same one in every version of the API.
-    fn identity(&self) -> (String, String, Option<String>) {
-        let version = (self.operation == Operation::Update).then(|| self.api_version.clone());
-        (self.manager.clone(), self.subresource.clone(), version)
+    fn identity(&self) -> (&str, &str, Option<&str>) {
+        let version = (self.operation == Operation::Update).then_some(&*self.api_version);
+        (&self.manager, &self.subresource, version)
     }
 
     pub(super) fn seconds(&self) -> i64 {
@@ -131,7 +131,8 @@ pub fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Error> {
             time: text("time").parse().ok(),
             fields,
         };
-        entries.insert(entry.identity(), entry);
+        let (manager, subresource, version) = entry.identity();
+        entries.insert((manager.to_owned(), subresource.to_owned(), version.map(str::to_owned)), entry);
     }
     Ok(entries.into_values().collect())
 }

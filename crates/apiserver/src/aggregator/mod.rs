@@ -73,7 +73,7 @@ pub struct Aggregator {
     /// How extension servers are reached.
     way: Way,
     /// Whether the server can answer for `metrics.k8s.io` itself: it has credentials for kubelets.
-    has_metrics: bool,
+    pub(crate) has_metrics: bool,
     followed: Set,
     /// By name.
     known: RwLock<BTreeMap<String, Arc<Service>>>,

@@ -53,7 +53,7 @@ fn resources() -> Value {
 /// Whether a request is answered here.
 pub(crate) fn serves(server: &ApiServer, path: &str) -> bool {
     crate::aggregator::service::group_version(path) == Some((GROUP, VERSION))
-        && server.kubelets.is_some()
+        && server.aggregator.has_metrics
         && server.aggregator.service(server.storage.store(), NAME).is_none()
 }
 

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use apimachinery::field::Room;
+
 use super::{Rbac, RoleRef, Rule};
 use crate::authorization::{Attributes, Authorizer};
 use crate::request::UserInfo;
@@ -13,15 +15,14 @@ pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     atoms.filter(|atom| !held.iter().any(|own| own.covers(atom))).collect()
 }
 
-/// What [`missing`] finds of a client's rules, up to about a mebibyte of it. `None`: it would take seconds to tell.
+/// What [`missing`] finds of a client's rules, as far as an answer has room. `None`: it would take seconds to tell.
 fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
     /// Bytes of rules that may be looked through: those of 2,000 rules for each of 20,000 atoms.
     const WORK: u64 = 1 << 33;
     /// Making an atom costs as much as looking through it so often.
     const MAKING: usize = 16;
-    const ROOM: usize = 1 << 20;
     let weights: Vec<usize> = held.iter().map(Rule::weight).collect();
-    let (mut missing, mut work, mut bytes) = (Vec::new(), 0, 0);
+    let (mut missing, mut work, mut room) = (Vec::new(), 0, Room::new());
     for atom in wanted.iter().flat_map(Rule::breakdown) {
         let weight = atom.weight();
         work += (MAKING * weight) as u64;
@@ -30,10 +31,12 @@ fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
             own.covers(&atom)
         });
         if !is_held {
-            bytes += weight;
+            if !room.admits(|| weight) {
+                break;
+            }
             missing.push(atom);
         }
-        if work > WORK || bytes > ROOM {
+        if work > WORK {
             return (!missing.is_empty()).then_some(missing);
         }
     }
