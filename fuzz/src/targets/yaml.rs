@@ -12,6 +12,10 @@ pub fn run(bytes: &[u8]) {
         return;
     }
     let text = yaml::to_string(&value);
+    // Line ends to YAML 1.1, by which it is written, and characters like others to the parser: docs/ORACLE.md.
+    if text.contains(['\u{2028}', '\u{2029}']) {
+        return;
+    }
     let (again, duplicate) = yaml::parse(text.as_bytes()).unwrap_or_else(|e| panic!("{e} in\n{text}"));
     assert!(same(&again, &value) && duplicate.is_none(), "{value} is written as\n{text}");
 

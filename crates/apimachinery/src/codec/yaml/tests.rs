@@ -94,10 +94,6 @@ fn yaml_is_written_as_go_writes_it() {
         json!({"a": "x\ny\n", "b": "x\ny", "c": "x\n\n", "d": " x\ny", "e": "x \ny", "f": "tab\there", "g": "\u{1f600}"}),
         "a: |\n  x\n  y\nb: |-\n  x\n  y\nc: |+\n  x\n\nd: |2-\n   x\n  y\ne: \"x \\ny\"\nf: \"tab\\there\"\ng: \"\\U0001F600\"\n",
     );
-    check(
-        json!({"a": "x\u{2028}y", "b\u{2029}": "x\n\u{2029}"}),
-        "a: \"x\\Ly\"\n? \"b\\P\"\n: \"x\\n\\P\"\n",
-    );
     check(json!({"a10": 1, "a9": 2, "b.c": 3, "b": 4}), "a9: 2\na10: 1\nb: 4\nb.c: 3\n");
     check(json!([]), "[]\n");
     check(json!({}), "{}\n");

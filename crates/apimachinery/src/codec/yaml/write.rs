@@ -145,9 +145,14 @@ impl Writer {
     /// Plain or single-quoted text without line ends; a single space beyond the width becomes one.
     fn folded(&mut self, text: &str, indent: usize, key: bool, quoted: bool) {
         let bytes = text.as_bytes();
-        let mut spaces = false;
+        let (mut spaces, mut breaks) = (false, false);
         let mut column = self.column();
         for (at, c) in text.char_indices() {
+            if is_break(c) {
+                self.out.push(c);
+                (breaks, spaces, column) = (true, false, 0);
+                continue;
+            }
             if c == ' ' {
                 let alone = !spaces && bytes.get(at + 1) != Some(&b' ');
                 let inside = !quoted || (at > 0 && at < bytes.len() - 1);
@@ -160,6 +165,10 @@ impl Writer {
                 }
                 spaces = true;
                 continue;
+            }
+            if std::mem::take(&mut breaks) {
+                self.out.extend(std::iter::repeat_n(' ', indent.saturating_sub(column)));
+                column = indent;
             }
             if quoted && c == '\'' {
                 self.out.push('\'');
@@ -239,11 +248,9 @@ fn is_break(c: char) -> bool {
     matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
 }
 
-/// What go-yaml writes as it is; neither tabs nor anything beyond the first plane. Unlike there, U+2028 and U+2029 are
-/// escaped: they end a line in YAML 1.1 but not in 1.2, so that no other spelling means the same to all readers.
+/// What go-yaml writes as it is; neither tabs nor anything beyond the first plane.
 fn is_printable(c: char) -> bool {
-    matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{fffd}')
-        && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
+    matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{fffd}') && c != '\u{feff}'
 }
 
 /// Which styles can hold a text.
