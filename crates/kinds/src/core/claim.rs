@@ -73,13 +73,9 @@ fn remove(spec: &mut Value, field: &str) {
 
 /// The one data source is the other, unless it is in another namespace.
 fn agree(spec: &mut Value) {
-    let local = |reference: &Value| {
-        let mut copy = json!({"kind": text(reference, "kind"), "name": text(reference, "name")});
-        if let Some(group) = present(reference, "apiGroup") {
-            copy["apiGroup"] = group.clone();
-        }
-        copy
-    };
+    // Without a group it says `null`, as the other does.
+    let local =
+        |of: &Value| json!({"apiGroup": of["apiGroup"], "kind": text(of, "kind"), "name": text(of, "name")});
     match (present(spec, "dataSource"), present(spec, "dataSourceRef")) {
         (Some(source), None) => spec["dataSourceRef"] = local(source),
         (None, Some(reference)) if text(reference, "namespace").is_empty() => {
@@ -171,7 +167,7 @@ fn spec(spec: &Value, lenient: Lenient, path: &Path<'_>, errors: &mut ErrorList)
         }
     }
     if let (Some(source), Some(other)) = (source, other) {
-        let same = |field: &str| source.get(field) == other.get(field);
+        let same = |field: &str| source[field] == other[field];
         if !text(other, "namespace").is_empty() {
             // Upstream's value here is a path, which as JSON is empty.
             let why = "may not be specified when dataSourceRef.namespace is specified";
@@ -461,7 +457,7 @@ mod tests {
             prepare(&mut claim, old.as_ref());
             assert_eq!(claim["spec"], expect, "{spec}");
         };
-        let own = json!({"kind": "PersistentVolumeClaim", "name": "p"});
+        let own = json!({"apiGroup": null, "kind": "PersistentVolumeClaim", "name": "p"});
         let both = json!({"dataSource": own, "dataSourceRef": own});
         check(json!({"dataSource": own}), None, both.clone());
         check(json!({"dataSourceRef": own}), None, both);
