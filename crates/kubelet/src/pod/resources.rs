@@ -40,8 +40,14 @@ fn amount(list: Option<&List>, name: &str) -> i64 {
     number.map(|n| if name == "cpu" { n.milli_value() } else { n.value() }).unwrap_or_default()
 }
 
-/// `Guaranteed`, `Burstable` or `BestEffort`.
+/// `Guaranteed`, `Burstable` or `BestEffort`. What the API server has said stands, since it may not change.
 pub fn qos_class(pod: &Pod) -> &'static str {
+    let said = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
+    let said = ["Guaranteed", "Burstable", "BestEffort"].into_iter().find(|class| said == Some(*class));
+    said.unwrap_or_else(|| class_by_resources(pod))
+}
+
+fn class_by_resources(pod: &Pod) -> &'static str {
     let pod_spec = spec::spec(pod);
     let positive = |r: Option<&List>, name: &str| number(r, name).filter(|n| n.sign() > 0);
     let of = |r: &ResourceRequirements| {
@@ -59,7 +65,8 @@ pub fn qos_class(pod: &Pod) -> &'static str {
                         difference.is_zero()
                     }
                 }
-                (None, Some(_)) => true,
+                // A request that is left out is the limit; one of zero is not.
+                (None, Some(_)) => number(r.requests.as_ref(), name).is_none(),
                 _ => false,
             };
             guaranteed &= equal;
@@ -202,6 +209,7 @@ mod tests {
                 -997,
             ),
             (&[("cpu", "500m"), ("memory", "1Gi")], &[("cpu", "1"), ("memory", "1Gi")], "Burstable", 3),
+            (&[("cpu", "0"), ("memory", "1Gi")], &[("cpu", "1"), ("memory", "1Gi")], "Burstable", 3),
             (&[], &[("cpu", "1")], "Burstable", 999),
         ] {
             let c = container(requests, limits);
@@ -209,6 +217,13 @@ mod tests {
             assert_eq!(qos_class(&pod), class, "{requests:?} {limits:?}");
             assert_eq!(oom_score_adj(&pod, &c, gi), score, "{requests:?} {limits:?}");
         }
+    }
+
+    #[test]
+    fn the_class_in_the_status_stands() {
+        let mut pod = pod(vec![container(&[("cpu", "1")], &[])]);
+        pod.status.get_or_insert_default().qos_class = Some("BestEffort".into());
+        assert_eq!(qos_class(&pod), "BestEffort");
     }
 
     #[test]

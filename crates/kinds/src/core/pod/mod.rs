@@ -196,7 +196,8 @@ fn class_of<'a>(all: impl Iterator<Item = &'a Value>) -> &'static str {
             let request = amount(&resources["requests"][name]);
             let limit = amount(&resources["limits"][name]);
             any |= request.is_some() || limit.is_some();
-            guaranteed &= limit.is_some() && (request.is_none() || request == limit);
+            // A request that is left out is the limit; one of zero is not.
+            guaranteed &= limit.is_some() && (resources["requests"][name].is_null() || request == limit);
         }
     }
     match (any, guaranteed) {

@@ -1021,6 +1021,7 @@ fn quality_of_service() {
     check(&[json!({"limits": {"example.com/x": "1"}})], "BestEffort");
     check(std::slice::from_ref(&full), "Guaranteed");
     check(&[full.clone(), json!({})], "Burstable");
+    check(&[json!({"limits": full["limits"], "requests": {"cpu": "0", "memory": "1Gi"}})], "Burstable");
     check(
         &[json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}})],
         "Burstable",
