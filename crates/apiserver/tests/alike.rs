@@ -291,3 +291,43 @@ async fn rules_are_complete_though_a_role_is_missing() {
         "{review}"
     );
 }
+
+#[tokio::test]
+async fn a_claim_is_cloned_without_naming_a_group() {
+    let w = World::new().await;
+    let source = json!({"apiGroup": null, "kind": "PersistentVolumeClaim", "name": "original"});
+    for field in ["dataSource", "dataSourceRef"] {
+        let mut spec =
+            json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        spec[field] = json!({"kind": "PersistentVolumeClaim", "name": "original"});
+        let claim = json!({"metadata": {"generateName": "clone-"}, "spec": spec});
+        let made = w.post("/api/v1/namespaces/default/persistentvolumeclaims", claim).await.ok();
+        assert_eq!((&made["spec"]["dataSource"], &made["spec"]["dataSourceRef"]), (&source, &source));
+    }
+}
+
+#[tokio::test]
+async fn an_external_name_shows_no_traffic_policy() {
+    let w = World::new().await;
+    let post = async |policy: &str| {
+        let spec =
+            json!({"type": "ExternalName", "externalName": "example.com", "internalTrafficPolicy": policy});
+        w.post("/api/v1/namespaces/default/services", json!({"metadata": {"name": "a"}, "spec": spec})).await
+    };
+    assert_eq!(post("Nowhere").await.code, 422);
+    assert_eq!(post("Cluster").await.ok()["spec"].get("internalTrafficPolicy"), None);
+}
+
+#[tokio::test]
+async fn who_resizes_a_whole_pod_owns_what_has_changed() {
+    let w = World::new().await;
+    let mut pod = template();
+    pod["metadata"]["name"] = "p".into();
+    pod["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
+    w.post(&format!("{CORE}/pods"), pod).await.ok();
+    let more = json!({"spec": {"resources": {"requests": {"cpu": "2"}}}});
+    let resized = w.patch("merge", &format!("{CORE}/pods/p/resize"), more).await.ok();
+    let entries = resized["metadata"]["managedFields"].as_array().unwrap();
+    let entry = entries.iter().find(|entry| entry["subresource"] == "resize").unwrap();
+    assert_eq!(entry["fieldsV1"], json!({"f:spec": {"f:resources": {"f:requests": {"f:cpu": {}}}}}));
+}

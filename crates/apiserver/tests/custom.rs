@@ -7,9 +7,9 @@ use tree::{Value, json};
 use crate::world::World;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
+pub const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 
-fn widgets() -> Value {
+pub fn widgets() -> Value {
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "required": ["size"], "properties": {
             "size": {"type": "integer", "minimum": 1},
@@ -41,15 +41,19 @@ fn widgets() -> Value {
     })
 }
 
-fn widget(name: &str, spec: Value) -> Value {
+pub fn widget(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec})
 }
 
-/// A server with the definition, served.
 async fn world() -> World {
+    serving(widgets()).await
+}
+
+/// A server with a definition of widgets, served.
+pub async fn serving(definition: Value) -> World {
     let world = World::new().await;
     tokio::spawn(apiserver::custom::controller::keep(world.server.clone()));
-    world.post(DEFINITIONS, widgets()).await.ok();
+    world.post(DEFINITIONS, definition).await.ok();
     until(&world, "/apis/example.com/v1", |code| code == 200).await;
     world
 }
@@ -436,4 +440,37 @@ async fn what_is_published_is_there() {
     let group =
         all["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == "example.com");
     assert_eq!(group.unwrap()["versions"][0]["resources"][0]["responseKind"]["group"], "example.com");
+}
+
+/// As the kinds of the Gateway API have it. The status is taken off a new object, and its default comes with reading.
+#[tokio::test]
+async fn a_dry_run_shows_what_would_be_read() {
+    let mut definition = widgets();
+    for version in definition["spec"]["versions"].as_array_mut().unwrap() {
+        version["schema"]["openAPIV3Schema"]["properties"]["status"]["default"] = json!({"replicas": 0});
+    }
+    let world = serving(definition).await;
+    let tried = world.post(&format!("{WIDGETS}?dryRun=All"), widget("a", json!({"size": 1}))).await.ok();
+    assert_eq!((&tried["status"], tried["metadata"].get("resourceVersion")), (&json!({"replicas": 0}), None));
+    let made = world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    let tried =
+        world.patch("merge", &format!("{WIDGETS}/a/status?dryRun=All"), json!({"status": null})).await.ok();
+    assert_eq!(tried["status"], made["status"]);
+    assert_eq!(tried["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
+}
+
+#[tokio::test]
+async fn a_format_that_means_nothing_is_warned_of_once() {
+    let mut definition = widgets();
+    definition["spec"]["versions"].as_array_mut().unwrap().remove(0);
+    let world = serving(definition).await;
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let add = async |field: &str, format: &str| {
+        let at = format!("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/{field}/format");
+        let answer = world.patch("json", &path, json!([{"op": "add", "path": at, "value": format}])).await;
+        answer.ok();
+        answer.headers.get_all("warning").iter().map(|it| it.to_str().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!(add("size", "uint8").await, [r#"299 - "unrecognized format \"uint8\"""#]);
+    assert_eq!(add("replicas", "int32").await, [""; 0]);
 }

@@ -108,6 +108,14 @@ async fn namespaces_go_in_phases() {
     assert_eq!(w.get(path).await.fault().0, 404);
 }
 
+#[tokio::test]
+async fn a_namespace_that_is_not_to_orphan_waits_for_its_dependents() {
+    let w = World::new().await;
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
+    let marked = delete_with(&w, "/api/v1/namespaces/n", json!({"orphanDependents": false})).await.ok();
+    assert_eq!(marked["metadata"]["finalizers"], json!(["foregroundDeletion"]));
+}
+
 /// A kubelet deletes a pod that has ended whenever it hears of it.
 #[tokio::test]
 async fn deleting_what_finalizers_hold_once_more_writes_nothing() {

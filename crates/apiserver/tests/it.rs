@@ -13,6 +13,7 @@ mod component_status;
 mod conversion;
 mod crud;
 mod custom;
+mod custom_apply;
 mod delete;
 mod discovery;
 mod hooks;

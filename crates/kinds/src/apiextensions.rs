@@ -35,6 +35,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         prepare_for_update,
         validate: |object, errors| definition(object, None, errors),
         validate_update: definition_update,
+        warnings: |new, old, _| schemas::warnings(new, old),
         ..GENERIC
     };
     (kind == "CustomResourceDefinition").then_some(&DEFINITION)

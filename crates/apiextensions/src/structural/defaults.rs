@@ -94,20 +94,31 @@ fn size(value: &Value) -> usize {
     size_of::<Value>() + inside
 }
 
+/// Which of the nulls that are no values are removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Nulls {
+    All,
+    /// Those that validation lets pass. Upstream removes none from the result of an apply, so that it refuses the others.
+    Untyped,
+}
+
 /// Removes nulls from fields where null is no value and nothing would take its place. Done before [`default`].
-pub fn prune_nulls(value: &mut Value, schema: Option<&Structural>) {
+pub fn prune_nulls(value: &mut Value, schema: Option<&Structural>, nulls: Nulls) {
+    let goes = |field: &Structural| {
+        !field.nullable && field.default.is_none() && (nulls == Nulls::All || !field.is_typed())
+    };
     match value {
         Value::Object(fields) => fields.retain(|name, value| {
             let schema = schema.and_then(|schema| schema.field(name));
-            let stays = !(value.is_null() && schema.is_some_and(|s| !s.nullable && s.default.is_none()));
+            let stays = !(value.is_null() && schema.is_some_and(goes));
             if stays {
-                prune_nulls(value, schema);
+                prune_nulls(value, schema, nulls);
             }
             stays
         }),
         Value::Array(items) => {
             let schema = schema.and_then(|schema| schema.items.as_deref());
-            items.iter_mut().for_each(|item| prune_nulls(item, schema));
+            items.iter_mut().for_each(|item| prune_nulls(item, schema, nulls));
         }
         _ => {}
     }

@@ -274,6 +274,11 @@ impl Hash for Structural {
 }
 
 impl Structural {
+    /// Whether it says what sort of value it wants.
+    pub(crate) fn is_typed(&self) -> bool {
+        self.kind.is_some() || self.int_or_string
+    }
+
     fn scalars(&self) -> impl Hash + PartialEq {
         let flags =
             [self.nullable, self.int_or_string, self.embedded, self.preserve_unknown, self.atomic_map];

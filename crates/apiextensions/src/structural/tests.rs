@@ -192,7 +192,7 @@ fn pruning() {
 fn defaulting() {
     let check = |schema: Value, object: Value, expect: Value| {
         let (schema, mut object) = (built(&schema), object);
-        defaults::prune_nulls(&mut object, Some(&schema));
+        defaults::prune_nulls(&mut object, Some(&schema), defaults::Nulls::All);
         defaults::default(&mut object, &schema).unwrap();
         assert_eq!(object, expect, "{schema:?}");
     };

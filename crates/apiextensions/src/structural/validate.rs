@@ -160,7 +160,7 @@ fn check(value: &Value, schema: &Structural, old: Option<&Value>, at: &At<'_>) -
     let none = Limits::default();
     let limits = schema.limits.as_deref().unwrap_or(&none);
     let format = if formats::is_known(schema.kind, &limits.format) { &*limits.format } else { "" };
-    let typed = schema.kind.is_some() || schema.int_or_string;
+    let typed = schema.is_typed();
     if value.is_null() {
         if typed && !schema.nullable {
             outcome.add(wrong_type(at, &names(schema), "null"));

@@ -19,6 +19,7 @@ mod budget;
 pub mod json;
 pub mod normal;
 pub mod protobuf;
+pub mod whole;
 pub mod yaml;
 
 /// How deep objects, lists and messages may nest. Go allows 10,000, on a stack that grows; custom resource

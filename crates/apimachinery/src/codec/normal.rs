@@ -9,7 +9,7 @@
 //! * A Go struct is written even with `omitempty` (`"status": {}`, `"lastProbeTime": null`), not with
 //!   `omitzero`.
 //! * Times are RFC 3339 in UTC, quantities and durations canonical, unknown fields gone.
-//! * Numbers are whole where they can be: `1.0` in a double is `1`.
+//! * Numbers are whole where they can be: `1.0` in a double, or in JSON without a type, is `1`.
 //! * FieldsV1 are a text, the JSON that they are on the wire: a set of fields as a tree of values is large, and few
 //!   writes look at it. Who shows an object without its type has to [unfold](crate::managed_fields::unfold) them.
 
@@ -20,7 +20,7 @@ use base64::engine::general_purpose::STANDARD;
 use tree::{Map, Number, Value};
 
 use super::budget::Budget;
-use super::{Decoded, Error, MAX_DEPTH};
+use super::{Decoded, Error, MAX_DEPTH, whole};
 use crate::quantity::Quantity;
 use crate::schema::{Field, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -487,7 +487,7 @@ impl<'s> Walk<'s> {
             (_, Value::Null) => None,
             (_, value) if value.is(before) => Some(value),
             (Shape::FieldsV1, value) => Some(fields(value)).filter(|text| text != "null").map(Value::from),
-            (Shape::RawExtension | Shape::Json, value) => Some(value),
+            (Shape::RawExtension | Shape::Json, value) => Some(whole::of(value)),
             (Shape::Message(id), Value::Object(object)) => {
                 Some(self.message(&self.schema[*id], object, before)?)
             }

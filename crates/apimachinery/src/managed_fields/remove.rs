@@ -94,11 +94,7 @@ impl<'a> Walk<'a> {
         };
         let own = owned.child(element);
         let is_owned = own.is_some_and(|own| own.member || named);
-        // an empty list that merges is no field of the object
-        let counts = |value: &Value| {
-            !(matches!(plan, Plan::List(_)) && value.as_array().is_some_and(tree::List::is_empty))
-        };
-        let counted = counts(value);
+        let counted = !named || self.has_members(plan, value);
         let was_owned = above.was_owned || was;
         let here = Above { was_owned, abandoned: above.abandoned || (counted && was_owned && !is_owned) };
         if was && counted && here.abandoned {
@@ -108,6 +104,20 @@ impl<'a> Walk<'a> {
             static NOTHING: FieldSet = FieldSet::new();
             self.prune(plan, value, last, Some(own.map_or(&NOTHING, |own| own.children)), here);
         }
-        !(was && counted) || counts(value)
+        let is_emptied = named && matches!(plan, Plan::List(_)) && !self.has_members(plan, value);
+        !(was && counted && is_emptied)
+    }
+
+    /// Whether the set of a declared field's value has any member. A list that merges has none while it is empty, nor
+    /// has a struct of nothing but such lists; what is no member is never taken away.
+    fn has_members(&self, plan: Plan<'a>, value: &Value) -> bool {
+        match (plan, value) {
+            (Plan::List(_), Value::Array(values)) => !values.is_empty(),
+            (Plan::Struct(_), Value::Object(map)) if !map.is_empty() => map.iter().any(|(name, value)| {
+                let (plan, named) = self.plan_at(plan, name);
+                !named || self.has_members(plan, value)
+            }),
+            _ => true,
+        }
     }
 }

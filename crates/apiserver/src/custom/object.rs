@@ -1,9 +1,9 @@
 //! Custom objects as they are read, stored and written: JSON, in what upstream calls the unstructured form, kept to
 //! its schema (`schemaCoercingDecoder` of upstream's `customresource_handler.go`).
 
-use apiextensions::structural::{defaults, metadata, prune};
+use apiextensions::structural::{defaults, defaults::Nulls, metadata, prune};
 use apimachinery::{
-    codec::{json, normal},
+    codec::{json, normal, whole},
     field::Path,
     gvk, managed_fields,
     status::Status,
@@ -20,10 +20,19 @@ impl Custom {
     /// # Errors
     /// Metadata, or that of a resource inside, of the wrong shape, in words.
     pub fn coerce(&self, object: &mut Value) -> Result<Vec<String>, String> {
+        self.coerce_with(object, Nulls::All)
+    }
+
+    /// [`Custom::coerce`] that removes only some nulls.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn coerce_with(&self, object: &mut Value, nulls: Nulls) -> Result<Vec<String>, String> {
         let schema = &self.compiled().structural;
+        whole::numbers(object, &Value::Null);
         let mut unknown = coerce_metadata(object)?;
         unknown.extend(prune::prune(object, schema));
-        defaults::prune_nulls(object, Some(schema));
+        defaults::prune_nulls(object, Some(schema), nulls);
         let inside = metadata::coerce(object, schema, metadata_type(), &Path::NIL);
         unknown.extend(inside.map_err(|error| error.to_string())?);
         Ok(unknown.into_iter().map(|path| format!("unknown field {path:?}")).collect())
@@ -53,7 +62,7 @@ impl Custom {
         metadata::drop_malformed(&mut object, &resource(), metadata_type());
         object["apiVersion"] = self.api_version().into();
         prune::prune(&mut object, schema);
-        defaults::prune_nulls(&mut object, Some(schema));
+        defaults::prune_nulls(&mut object, Some(schema), Nulls::All);
         metadata::drop_malformed(&mut object, schema, metadata_type());
         if object["metadata"]["generation"].as_i64().unwrap_or(0) == 0 {
             object["metadata"]["generation"] = json!(1);

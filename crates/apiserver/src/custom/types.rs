@@ -65,7 +65,8 @@ impl Maker {
         }
         let mut ty = Type::new(name, fields.into_iter().map(Member::Field).collect());
         ty.atomic = schema.atomic_map;
-        ty.preserve_unknown = schema.preserve_unknown || matches!(schema.additional, Additional::Any);
+        ty.preserve_unknown =
+            schema.preserve_unknown || matches!(schema.additional, Additional::Any | Additional::Schema(_));
         self.schema.set(id, ty);
         id
     }
@@ -78,9 +79,15 @@ impl Maker {
         field
     }
 
+    /// Of a map's values. Only a field or a message can say that it is atomic.
+    fn entry(&mut self, schema: &Structural) -> Shape {
+        if schema.atomic_map { Shape::Message(self.message(schema, false)) } else { self.shape(schema) }
+    }
+
     fn shape(&mut self, schema: &Structural) -> Shape {
+        // Upstream's plan has no type for it, so that it is validation that refuses a list or a map.
         if schema.int_or_string {
-            return Shape::IntOrString;
+            return Shape::Json;
         }
         match schema.kind {
             Some(Kind::String) => Shape::String,
@@ -98,7 +105,7 @@ impl Maker {
             },
             Some(Kind::Object) => match &schema.additional {
                 Additional::Schema(value) if schema.properties.is_empty() => {
-                    Shape::Map(Box::new(Map { value: self.shape(value) }))
+                    Shape::Map(Box::new(Map { value: self.entry(value) }))
                 }
                 _ if schema.properties.is_empty() && !schema.embedded => Shape::Json,
                 _ => Shape::Message(self.message(schema, false)),

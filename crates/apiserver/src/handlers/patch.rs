@@ -10,7 +10,7 @@ use apimachinery::{
 };
 use bytes::Bytes;
 use http::{Response, header};
-use tree::{List, Number, Value, json};
+use tree::{List, Value, json};
 
 use super::{
     Call, body,
@@ -174,10 +174,7 @@ impl Configuration {
                 )));
             }
         }
-        // Asked first, so that what is shared stays so.
-        if has_doubles(&value, live.unwrap_or(&Value::Null)) {
-            whole(&mut value);
-        }
+        codec::whole::numbers(&mut value, live.unwrap_or(&Value::Null));
         Ok(Self { value, duplicate })
     }
 
@@ -194,35 +191,6 @@ impl Configuration {
                 Err(Status::bad_request(format!("error strict decoding YAML: {said}")))
             }
         }
-    }
-}
-
-/// What is shared with `live` has none: see [`codec::json::parse_like`].
-fn has_doubles(value: &Value, live: &Value) -> bool {
-    match value {
-        Value::Array(_) | Value::Object(_) if value.is(live) => false,
-        Value::Array(list) => list.iter().enumerate().any(|(at, inner)| has_doubles(inner, &live[at])),
-        Value::Object(map) => map.iter().any(|(name, inner)| match inner {
-            Value::Array(_) | Value::Object(_) => has_doubles(inner, &live[name]),
-            scalar => scalar.is_f64(),
-        }),
-        scalar => scalar.is_f64(),
-    }
-}
-
-/// `1.0` is 1: upstream reads all numbers of a configuration alike.
-fn whole(value: &mut Value) {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            let float = number.as_f64().filter(|f| f.fract() == 0.0 && f.abs() <= EXACT);
-            if let Some(float) = float {
-                *number = Number::from(float as i64);
-            }
-        }
-        Value::Array(list) => list.iter_mut().for_each(whole),
-        Value::Object(map) => map.values_mut().for_each(whole),
-        _ => {}
     }
 }
 
@@ -347,7 +315,9 @@ fn patched(
             if !lenient {
                 complaints = duplicates;
             }
-            let patch = if patch.is_null() { json!({}) } else { patch };
+            let mut patch = if patch.is_null() { json!({}) } else { patch };
+            // Upstream makes its types of the result without JSON between, and takes `2.0` for an integer there.
+            codec::whole::numbers(&mut patch, &Value::Null);
             strategic::apply(api::schema(), expected.object, old.clone(), patch).map_err(fault)?
         }
         PatchType::Apply => return Err(Status::internal("an apply is no patch of this kind")),

@@ -428,7 +428,7 @@ impl Scope<'_> {
         if options.dry_run {
             return match self.server.storage.store().get(&key) {
                 Some(existing) => Err(exists(Some(&existing))),
-                None => Ok(Some(Outcome::Object(object))),
+                None => self.as_if_stored(object).await.map(Some),
             };
         }
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
@@ -602,7 +602,7 @@ impl Scope<'_> {
         if options.dry_run {
             return match new == old {
                 true => self.stored(kv.clone()).await.map(Some),
-                false => Ok(Some(Outcome::Object(new))),
+                false => self.as_if_stored(new).await.map(Some),
             };
         }
         let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
@@ -641,6 +641,15 @@ impl Scope<'_> {
     /// What was stored, to be shown in the resource's version.
     pub(super) async fn stored(&self, kv: Arc<KeyValue>) -> Result<Outcome, Status> {
         self.server.in_version(self.resource, kv).await.map(Outcome::Stored)
+    }
+
+    /// What a dry run answers: the object as it would be read, with the defaults and conversions that reading brings.
+    async fn as_if_stored(&self, mut object: Value) -> Result<Outcome, Status> {
+        let version = object["metadata"].get("resourceVersion").cloned();
+        let value = self.server.encode(self.resource, &mut object, None).await?;
+        let mut read = self.decode(&Arc::new(KeyValue { value, ..KeyValue::default() })).await?;
+        meta::set(&mut read, "resourceVersion", version);
+        Ok(Outcome::Object(read))
     }
 
     /// A whole object that carries a uid is meant for that very object. In a patch it is a field like others, which

@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use apiextensions::structural::defaults::Nulls;
 use apimachinery::{
     codec, gvk,
     managed_fields::{Applied, Reset, Writer, manager_name, scale as owners_of_scale, unreadable},
@@ -32,6 +33,7 @@ fields!(REQUEST_APPROVAL, ["spec"], ["status", "certificate"]);
 
 static EPHEMERAL_CONTAINERS: Reset = Reset::AllBut(&[&[Some("spec"), Some("ephemeralContainers")]]);
 static RESIZE: Reset = Reset::AllBut(&[
+    &[Some("spec"), Some("resources")],
     &[Some("spec"), Some("containers"), None, Some("resources")],
     &[Some("spec"), Some("containers"), None, Some("resizePolicy")],
     &[Some("spec"), Some("initContainers"), None, Some("resources")],
@@ -220,7 +222,7 @@ impl Scope<'_> {
         let Some(custom) = custom::of(self.resource) else {
             return conform(self.resource.object, object, config);
         };
-        custom.coerce(&mut object).map_err(Status::bad_request)?;
+        custom.coerce_with(&mut object, Nulls::Untyped).map_err(Status::bad_request)?;
         Ok(object)
     }
 }

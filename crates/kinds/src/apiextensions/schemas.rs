@@ -1,8 +1,11 @@
 //! The schemas of a definition's versions, with what depends on them.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use ::apiextensions::definition::{self, Strictness};
-use ::apiextensions::structural;
-use apimachinery::field::{Error, ErrorList, Path};
+use ::apiextensions::structural::{self, Kind, formats};
+use apimachinery::field::{Error, ErrorList, Path, quote};
 use apimachinery::schema::{Schema, TypeId};
 use tree::Value;
 
@@ -103,6 +106,30 @@ impl<'a> Schemas<'a> {
             }
         }
     }
+}
+
+/// Of each format that nothing is held to, when it first comes into a definition.
+pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let before = old.map(unknown_formats).unwrap_or_default();
+    unknown_formats(new)
+        .difference(&before)
+        .map(|format| format!("unrecognized format {}", quote(format)))
+        .collect()
+}
+
+fn unknown_formats(definition: &Value) -> BTreeSet<String> {
+    let found = RefCell::new(BTreeSet::new());
+    for schema in items(&definition["spec"], "versions").iter().filter_map(of) {
+        definition::any(schema, &|node| {
+            let said = |field: &str| node.get(field).and_then(Value::as_str).unwrap_or_default();
+            let format = said("format");
+            if !format.is_empty() && !formats::is_known(Kind::parse(said("type")), format) {
+                found.borrow_mut().insert(format.to_owned());
+            }
+            false
+        });
+    }
+    found.into_inner()
 }
 
 fn has_defaults(schema: &Value) -> bool {

@@ -80,6 +80,7 @@ pub fn template(template: &Value, errors: &mut ErrorList) {
 
 pub fn template_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     unchanged(&new["spec"], &old["spec"], &Path::new("spec"), errors);
+    template(new, errors);
 }
 
 /// Only labels and annotations mean anything in a template.

@@ -3,7 +3,7 @@
 use tree::{Map, Value};
 
 use super::super::normal::{self, Misfit, Scalar, Step, Trail};
-use super::super::{Decoded, Error};
+use super::super::{Decoded, Error, whole};
 use super::lex::{Lexer, Token};
 use super::{Any, name_of};
 use crate::schema::{Schema, Shape, Type, TypeId};
@@ -271,6 +271,6 @@ impl<'s, 'a> Decoder<'s, 'a> {
 
     /// Free JSON that upstream passes on unread.
     fn free(&mut self, token: Token<'a>) -> Result<Value, Error> {
-        Any::default().value(&mut self.lexer, token)
+        Any::default().value(&mut self.lexer, token).map(whole::of)
     }
 }

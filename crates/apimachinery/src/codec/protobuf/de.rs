@@ -22,7 +22,7 @@ use super::pick::Pick;
 use super::read::{self, Datum, Found, IntOrText};
 use super::transcode::is_omitted;
 use crate::codec::budget::{Budget, Exhausted};
-use crate::codec::{MAX_DEPTH, json, normal};
+use crate::codec::{MAX_DEPTH, json, normal, whole};
 use crate::quantity::Quantity;
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -203,7 +203,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             raw => json::parse(raw).map_err(|e| Error::Json(e.to_string()))?.0,
         };
         self.context.spend(|budget| budget.within(&value))?;
-        Ok(value)
+        Ok(whole::of(value))
     }
 
     fn one<'de, V: Visitor<'de>>(

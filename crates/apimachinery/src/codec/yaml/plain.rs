@@ -2,6 +2,8 @@
 
 use tree::Value;
 
+use crate::codec::whole;
+
 /// A scalar that is no text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Plain {
@@ -46,7 +48,7 @@ pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
         Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
         Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
         // Upstream goes by way of JSON, where `1.0` is written `1`.
-        Some(Plain::Float(number)) => number.to_string().parse::<i64>().map_or(number.into(), Value::from),
+        Some(Plain::Float(number)) => whole::number(number),
     })
 }
 

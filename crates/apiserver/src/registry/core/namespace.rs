@@ -23,7 +23,12 @@ pub fn deletion(old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<
     let mut namespace = old.clone();
     meta::set(&mut namespace, "deletionTimestamp", Some(meta::time(now)));
     namespace["status"]["phase"] = json!("Terminating");
-    if let Some(finalizers) = meta::deletion_finalizers(&namespace, options, GarbageCollection::Background) {
+    let mut options = options.clone();
+    // For this kind alone, not to orphan is to wait.
+    if options.orphan_dependents.take_if(|orphan| !*orphan).is_some() {
+        options.propagation_policy = Some("Foreground".into());
+    }
+    if let Some(finalizers) = meta::deletion_finalizers(&namespace, &options, GarbageCollection::Background) {
         meta::set_finalizers(&mut namespace, finalizers);
     }
     Some(Deletion::Mark(namespace))

@@ -19,9 +19,11 @@ pub const STRATEGY: Strategy = Strategy {
     name: label_name,
     allow_create_on_update: true,
     returns_deleted: true,
+    prepare_for_create: drop_idle_traffic_policy,
     prepare_for_update: |new, old, subresource| {
         if subresource.is_empty() {
             drop_what_its_type_has_not(new, old);
+            drop_idle_traffic_policy(new);
         }
     },
     validate: |service, errors| validate(service, None, errors),
@@ -45,6 +47,17 @@ fn is_external(spec: &Value) -> bool {
 
 fn needs_health_check(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local"
+}
+
+/// An ExternalName has no traffic. Upstream stores a policy for it but never shows it; a wrong one is left to validation.
+fn drop_idle_traffic_policy(service: &mut Value) {
+    let spec = &service["spec"];
+    if text(spec, "type") == "ExternalName"
+        && matches!(text(spec, "internalTrafficPolicy"), "Cluster" | "Local")
+        && let Some(spec) = service["spec"].as_object_mut()
+    {
+        spec.remove("internalTrafficPolicy");
+    }
 }
 
 /// A changed type takes along what only the old one had, unless the client wants it otherwise.
