@@ -331,3 +331,35 @@ async fn who_resizes_a_whole_pod_owns_what_has_changed() {
     let entry = entries.iter().find(|entry| entry["subresource"] == "resize").unwrap();
     assert_eq!(entry["fieldsV1"], json!({"f:spec": {"f:resources": {"f:requests": {"f:cpu": {}}}}}));
 }
+
+#[tokio::test]
+async fn a_pods_labels_get_into_its_selectors_once() {
+    let w = World::new().await;
+    let term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["a"]});
+    let mut constraint = term.clone();
+    constraint["maxSkew"] = 1.into();
+    constraint["whenUnsatisfiable"] = "DoNotSchedule".into();
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    let mut pod = template();
+    pod["metadata"]["generateName"] = "p-".into();
+    pod["spec"]["affinity"] = json!({"podAntiAffinity": {(required): [term]}});
+    pod["spec"]["topologySpreadConstraints"] = json!([constraint]);
+    let made = w.post(&format!("{CORE}/pods"), pod).await.ok();
+    let selector = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]});
+    assert_eq!(made["spec"]["affinity"]["podAntiAffinity"][required][0]["labelSelector"], selector);
+    assert_eq!(made["spec"]["topologySpreadConstraints"][0]["labelSelector"], selector);
+}
+
+#[tokio::test]
+async fn a_pod_is_warned_of_the_annotation_that_becomes_its_profile() {
+    let w = World::new().await;
+    let key = "container.apparmor.security.beta.kubernetes.io/c";
+    let mut pod = template();
+    pod["metadata"] = json!({"generateName": "p-", "annotations": {(key): "runtime/default"}});
+    let answer = w.post(&format!("{CORE}/pods"), pod.clone()).await;
+    assert!(answer.headers["warning"].to_str().unwrap().contains(key));
+    pod["spec"] = answer.ok()["spec"].clone();
+    assert_eq!(pod["spec"]["containers"][0]["securityContext"]["appArmorProfile"]["type"], "RuntimeDefault");
+    let answer = w.post(&format!("{CORE}/pods"), pod).await;
+    assert_eq!((answer.code, answer.headers.get("warning")), (201, None));
+}

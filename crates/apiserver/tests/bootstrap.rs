@@ -130,7 +130,9 @@ async fn ready_only_when_all_is_there() {
     let end = "[+]shutdown ok\nwarn: some health checks cannot be excluded: no matches for \"none\"\n\
                readyz check passed\n";
     assert!(verbose.starts_with(begin) && verbose.ends_with(end), "{verbose}");
-    assert!(verbose.contains("[+]poststarthook/rbac/bootstrap-roles ok\n"), "{verbose}");
+    for hook in ["rbac/bootstrap-roles", "storage-readiness", "crd-informer-synced"] {
+        assert!(verbose.contains(&format!("[+]poststarthook/{hook} ok\n")), "{verbose}");
+    }
     let alive = world.get("/livez?verbose").await.text;
     assert!(!alive.contains("shutdown") && alive.ends_with("livez check passed\n"), "{alive}");
     assert_eq!(world.get("/readyz/etcd").await.text, "ok");

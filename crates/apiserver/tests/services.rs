@@ -160,6 +160,10 @@ async fn what_cannot_be_is_neither_allocated_nor_passed_over() {
             "nodePort: Invalid value: 70000",
         ),
         (
+            json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": -1, "ports": ports}),
+            "healthCheckNodePort: Invalid value: -1",
+        ),
+        (
             json!({"type": "ExternalName", "externalName": "a.b", "clusterIP": "None"}),
             "spec.clusterIPs: Forbidden",
         ),
@@ -181,4 +185,18 @@ async fn a_quota_does_not_mind_a_condition_without_a_time() {
     w.post("/api/v1/namespaces/default/resourcequotas", json!({"metadata": {"name": "q"}})).await.ok();
     let status = json!({"status": {"conditions": [{"type": "A", "status": "True"}]}});
     w.patch("merge", &format!("{SERVICES}/a/status"), status).await.ok();
+}
+
+#[tokio::test]
+async fn a_stored_address_with_leading_zeros_hinders_no_update() {
+    let w = World::new().await;
+    let path = format!("{SERVICES}/a");
+    let mut stored = w.post(SERVICES, service("a", json!({"ports": [{"port": 80}]}))).await.ok();
+    stored["spec"]["clusterIP"] = "10.96.0.010".into();
+    stored["spec"]["clusterIPs"] = json!(["10.96.0.010"]);
+    let bytes =
+        apiserver::storage::encode(api::resource("", "v1", "services").unwrap(), &mut stored).unwrap();
+    w.store.put(etcd::Put::new("/registry/services/specs/default/a", bytes)).await.unwrap();
+    let changed = w.patch("merge", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
+    assert_eq!(changed["spec"]["clusterIP"], "10.96.0.010");
 }

@@ -187,6 +187,19 @@ async fn the_wire() {
     let nobody = Request::get("https://127.0.0.1/api").body(Full::default()).unwrap();
     assert_eq!(sender.send_request(nobody).await.unwrap().status(), StatusCode::UNAUTHORIZED);
 
+    // The answer to HEAD has a length, and no body.
+    let head =
+        sender.send_request(request("HEAD", "/livez/ping").body(Full::default()).unwrap()).await.unwrap();
+    assert_eq!((head.status(), &head.headers()[header::CONTENT_LENGTH]), (StatusCode::OK, &2.into()));
+    assert_eq!(head.into_body().collect().await.unwrap().to_bytes(), "");
+
+    // Who forgets TLS is told.
+    let (mut plain, mut told) = (TcpStream::connect(address).await.unwrap(), String::new());
+    plain.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    plain.read_to_string(&mut told).await.unwrap();
+    assert!(told.starts_with("HTTP/1.0 400 ") && told.ends_with("to an HTTPS server.\n"), "{told}");
+    drop(plain);
+
     // HTTP/1.1: logs, and a tunnel to the kubelet.
     let open = || async {
         let stream = connect(&authority, address, "http/1.1").await;

@@ -6,7 +6,7 @@
 //! controller puts keys into. The two transports are [`HttpTransport`] here and the in-process one, which the
 //! binary wires over the API server's own `handle`.
 //!
-//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side.
+//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so is [`Head`].
 //!
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
@@ -15,6 +15,7 @@ mod client;
 mod discovery;
 mod dynamic;
 mod error;
+mod head;
 mod informer;
 mod kubeconfig;
 mod leader;
@@ -35,6 +36,7 @@ pub use client::{Client, List, Unread};
 pub use discovery::{ApiResource, Discovered};
 pub use dynamic::Dynamic;
 pub use error::Error;
+pub use head::Head;
 pub use informer::{Event, Informer};
 pub use kubeconfig::{Access, KubeconfigError, Secret};
 pub use leader::{LeaderConfig, LeaderElector};

@@ -650,6 +650,7 @@ fn five_programs() {
         let at = |path: &str| format!("https://127.0.0.1:{port}{path}");
         for path in ["/healthz", "/livez", "/readyz"] {
             assert_eq!(page(&at(path), &[]), ("200".into(), "ok".into()), "{path}");
+            assert_eq!(page(&at(path), &["--head"]).0, "200", "{path}");
         }
         for (header, expect) in
             [("X-None: 1", "403"), ("Authorization: Bearer x", "401"), (&other, "403"), (&monitor, "200")]

@@ -32,7 +32,10 @@ pub enum GarbageCollection {
 pub struct Strategy {
     /// The kind's `status` survives a create (Node, and kinds without a status subresource).
     pub keep_status_on_create: bool,
-    /// After the generic preparation of a create.
+    /// Warnings about a new object whose cause `prepare_for_create` takes away.
+    pub warnings_as_given: fn(&Value) -> Vec<String>,
+    /// After admission and the generic preparation of a create. Once; twice for the kinds that the API server has a
+    /// `begin_write` for.
     pub prepare_for_create: fn(&mut Value),
     /// After the generic preparation of an update: `(new, old, subresource)`; subresource `""` is the object.
     pub prepare_for_update: fn(&mut Value, &Value, &str),
@@ -86,6 +89,7 @@ impl Strategy {
 /// A kind without rules of its own: names are DNS subdomains, everything else is left to the schema.
 pub const GENERIC: Strategy = Strategy {
     keep_status_on_create: false,
+    warnings_as_given: |_| Vec::new(),
     prepare_for_create: |_| {},
     prepare_for_update: |_, _, _| {},
     validate: |_, _| {},

@@ -61,9 +61,16 @@ fn prepared(kind: &Named, mut value: Value) -> Option<Value> {
     let mut again = value.clone();
     kinds::defaults::apply(kind.ty, &mut again);
     assert_eq!(again, value, "defaults twice");
-    normal::normalize(api::schema(), kind.ty, &mut again).expect("defaults have the types of their fields");
-    assert_eq!(again, value, "with defaults it is still normal");
+    assert_normal(kind, &value, "defaults");
     Some(value)
+}
+
+/// Validation compares values, so that an absent field and a `null` must not stand for the same.
+fn assert_normal(kind: &Named, value: &Value, after: &str) {
+    let mut normal = value.clone();
+    normal::normalize(api::schema(), kind.ty, &mut normal)
+        .expect("what is filled in has the type of its field");
+    assert_eq!(&normal, value, "normal form after the rules for {after}");
 }
 
 fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) {
@@ -72,6 +79,7 @@ fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) 
     let mut created = new.clone();
     (strategy.prepare_for_create)(&mut created);
     (strategy.stamp_new)(&mut created, NOW);
+    assert_normal(kind, &created, "a new object");
     let mut errors = ErrorList::new();
     (strategy.validate)(&created, &mut errors);
     for error in errors {
@@ -84,6 +92,7 @@ fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) 
         let mut updated = new.clone();
         (strategy.prepare_for_update)(&mut updated, old, subresource);
         (strategy.stamp)(&mut updated, old, subresource, NOW);
+        assert_normal(kind, &updated, "an update");
         (strategy.validate_update)(&updated, old, subresource, &mut ErrorList::new());
         let _ = (strategy.warnings)(&updated, Some(old), subresource);
     }

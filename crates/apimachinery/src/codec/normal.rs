@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tree::{Map, Number, Value};
+use tree::{Map, Value};
 
 use super::budget::Budget;
 use super::{Decoded, Error, MAX_DEPTH, whole};
@@ -216,9 +216,9 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::Int64, Scalar::Int(n)) => Ok(n.into()),
         (Shape::Int32, Scalar::Int(n)) => Err(literal(&n.to_string())),
         (Shape::Int32 | Shape::Int64, Scalar::Number(text)) => Err(literal(text)),
-        (Shape::Double, Scalar::Int(n)) => Ok(double(n as f64)),
+        (Shape::Double, Scalar::Int(n)) => Ok(whole::number(n as f64)),
         (Shape::Double, Scalar::Number(text)) => match text.parse::<f64>() {
-            Ok(n) if n.is_finite() => Ok(double(n)),
+            Ok(n) if n.is_finite() => Ok(whole::number(n)),
             _ => Err(literal(text)),
         },
         (Shape::Bytes, Scalar::String(text)) => base64_text(&text).map(Value::from),
@@ -266,14 +266,6 @@ pub(super) fn micro_time_value(at: time::Moment) -> Value {
     let mut out = Vec::with_capacity(27);
     time::write_micro(at, &mut out);
     Value::from(String::from_utf8(out).unwrap_or_default())
-}
-
-/// A double in normal form: whole where it is whole and exactly so.
-pub(super) fn double(n: f64) -> Value {
-    if n.fract() == 0.0 && n.abs() < 9e15 {
-        return Value::from(n as i64);
-    }
-    Number::from_f64(n).map_or(Value::Null, Value::Number)
 }
 
 fn quantity(text: &str) -> Result<String, Misfit> {

@@ -36,11 +36,17 @@ pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The steps of [`run`], as upstream's post-start hooks: their health checks are named after them.
-pub const HOOKS: [&str; 19] = [
+pub const HOOKS: [&str; 26] = [
+    "start-apiserver-admission-initializer",
+    "generic-apiserver-start-informers",
+    "start-apiextensions-informers",
+    "start-apiextensions-controllers",
+    "crd-informer-synced",
     "start-system-namespaces-controller",
     "start-cluster-authentication-info-controller",
     "start-kube-apiserver-identity-lease-controller",
     "start-kube-apiserver-identity-lease-garbage-collector",
+    "storage-readiness",
     "start-legacy-token-tracking-controller",
     "rbac/bootstrap-roles",
     "scheduling/bootstrap-system-priority-classes",
@@ -49,6 +55,7 @@ pub const HOOKS: [&str; 19] = [
     "start-kubernetes-service-cidr-controller",
     "bootstrap-controller",
     "start-service-ip-repair-controllers",
+    "start-kube-aggregator-informers",
     "apiservice-status-local-available-controller",
     "apiservice-status-remote-available-controller",
     "apiservice-registration-controller",
@@ -59,7 +66,8 @@ pub const HOOKS: [&str; 19] = [
 ];
 
 /// Of these, the aggregator's.
-const AGGREGATOR_HOOKS: [&str; 7] = [
+const AGGREGATOR_HOOKS: [&str; 8] = [
+    "start-kube-aggregator-informers",
     "apiservice-status-local-available-controller",
     "apiservice-status-remote-available-controller",
     "apiservice-registration-controller",
@@ -77,8 +85,12 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let done = |hooks: &[&str]| server.finish_hooks(hooks);
     // From before the first look, so that nothing is missed.
     let watches = watches(server);
+    done(&["generic-apiserver-start-informers"]);
+    // Admission finds custom kinds there, too.
+    server.catalog.catch_up();
+    done(&["start-apiextensions-informers", "crd-informer-synced", "start-apiserver-admission-initializer"]);
     ensure_all(server, system::namespaces(), reconcile::leave).await?;
-    done(&["start-system-namespaces-controller"]);
+    done(&["storage-readiness", "start-system-namespaces-controller"]);
     let (roles, bindings) = policy::objects().into_iter().partition(|o| o.get("roleRef").is_none());
     ensure_all(server, roles, reconcile::role).await?;
     ensure_all(server, bindings, reconcile::binding).await?;
@@ -106,11 +118,12 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     done(&AGGREGATOR_HOOKS);
     repair::once(server).await?;
     done(&["start-service-ip-repair-controllers"]);
+    tokio::spawn(crate::custom::controller::keep(server.clone()));
+    done(&["start-apiextensions-controllers"]);
     server.ready.store(true, Ordering::Release);
     tokio::spawn(follow(server.clone(), watches));
     tokio::spawn(presence.keep(server.clone()));
     tokio::spawn(repair::keep(server.clone()));
-    tokio::spawn(crate::custom::controller::keep(server.clone()));
     Ok(())
 }
 

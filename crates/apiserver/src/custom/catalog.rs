@@ -100,7 +100,8 @@ impl Catalog {
         self.generation.load(Ordering::Acquire)
     }
 
-    fn catch_up(&self) {
+    /// Takes in what has been written since the last look; the first time, every definition.
+    pub(crate) fn catch_up(&self) {
         let revision = self.store.published();
         if self.seen.load(Ordering::Acquire) >= revision {
             return;

@@ -386,6 +386,9 @@ impl Scope<'_> {
             meta::set(&mut object, "name", Some(name.into()));
         }
         conversion::agree(&self.resource.group, &self.resource.kind, &mut object);
+        for warning in (strategy::of(self.resource).warnings_as_given)(&object) {
+            self.warnings.add(warning);
+        }
         let prepare = |object: &mut Value| {
             strategy::prepare_for_create(self.resource, &self.server.gates, object, &self.now())
         };

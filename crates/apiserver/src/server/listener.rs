@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use client::Head;
 use etcd::http::{Begun, Turns, Wire};
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, service::service_fn};
@@ -10,10 +11,11 @@ use hyper_util::{
     server::conn::auto,
 };
 use tokio::{
+    io::{self, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -91,6 +93,23 @@ async fn accept(
     }
 }
 
+/// Who speaks plain HTTP is told so, in the words of Go's server, which people search for.
+async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    // A method begins with a letter, a record of TLS never.
+    if !first[0].is_ascii_uppercase() {
+        return acceptor.accept(stream).await;
+    }
+    stream
+        .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
+        .await?;
+    stream.shutdown().await?;
+    // To close with something unread is to reset, and the answer could be lost.
+    io::copy(&mut stream, &mut io::sink()).await?;
+    Err(io::Error::other("the client speaks plain HTTP"))
+}
+
 async fn connection(
     server: Arc<ApiServer>,
     acceptor: TlsAcceptor,
@@ -99,7 +118,7 @@ async fn connection(
     shutdown: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let stream = match timeout(HANDSHAKE, acceptor.accept(stream)).await {
+    let stream = match timeout(HANDSHAKE, handshake(&acceptor, stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             tracing::debug!(%address, %error, "TLS handshake");
@@ -122,7 +141,7 @@ async fn connection(
         if request.version() == http::Version::HTTP_2 && server.wants_goaway() {
             asked.cancel();
         }
-        let long = takes_long(&request);
+        let (long, head) = (takes_long(&request), Head::of(&request));
         let answer = server.handle(peer.clone(), request.map(response::incoming));
         async move {
             let answered = if long {
@@ -131,7 +150,9 @@ async fn connection(
             } else {
                 Ok(answer.await)
             };
-            answered.inspect_err(|error| tracing::error!(%error, "a request panicked"))
+            answered
+                .map(|answer| head.fit(answer))
+                .inspect_err(|error| tracing::error!(%error, "a request panicked"))
         }
     });
     let (wire, begun) = (Wire::new(stream), Begun::default());

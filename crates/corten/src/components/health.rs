@@ -215,7 +215,8 @@ async fn connection(
         service_fn(move |request: Request<hyper::body::Incoming>| {
             let (guard, pages, chain) = (guard.clone(), pages.clone(), chain.clone());
             async move {
-                Ok::<_, std::convert::Infallible>(answer(&request, &chain, guard, &pages).await.response())
+                let page = answer(&request, &chain, guard, &pages).await;
+                Ok::<_, std::convert::Infallible>(client::Head::of(&request).fit(page.response()))
             }
         })
     };

@@ -6,6 +6,7 @@ use api::core::v1::{Container, Pod, PodAffinityTerm};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Amounts, Scope, whole};
+use crate::core::pod::qos_class_of;
 use crate::pod::resources;
 
 const COUNT: &str = "count/pods";
@@ -40,22 +41,11 @@ pub fn is_in(pod: &Pod, scope: &Scope) -> bool {
     match &*scope.scope_name {
         "Terminating" => is_terminating(pod),
         "NotTerminating" => !is_terminating(pod),
-        "BestEffort" => is_best_effort(pod),
-        "NotBestEffort" => !is_best_effort(pod),
+        "BestEffort" => qos_class_of(pod) == "BestEffort",
+        "NotBestEffort" => qos_class_of(pod) != "BestEffort",
         "PriorityClass" => scope.matches(class.filter(|class| !class.is_empty())),
         "CrossNamespacePodAffinity" => looks_into_other_namespaces(pod),
         _ => false,
-    }
-}
-
-fn is_best_effort(pod: &Pod) -> bool {
-    let known = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
-    match known.filter(|class| !class.is_empty()) {
-        Some(class) => class == "BestEffort",
-        None => {
-            let spec = tree::to_value(&pod.spec).unwrap_or_default();
-            crate::core::pod::qos_class(&spec) == "BestEffort"
-        }
     }
 }
 

@@ -321,6 +321,7 @@ mod tests {
         table.update(&[
             (json!({"metadata": {"labels": {"a": "b"}}}), &[]),
             (metadata(json!({"labels": {"a": "b"}})), &["spec: Invalid"]),
+            (metadata(json!({"name": "n"})), &["spec: Invalid", "spec.metadata.name: Forbidden"]),
         ]);
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::core::v1::{Container, Pod, ResourceRequirements};
+use api::core::v1::{Container, Pod};
 use api::resource::Quantity;
 use apimachinery::quantity::Quantity as Number;
+pub use kinds::core::pod::qos_class_of as qos_class;
 
 use super::spec;
 
@@ -38,57 +39,6 @@ pub fn request(container: &Container, name: &str) -> i64 {
 fn amount(list: Option<&List>, name: &str) -> i64 {
     let number = number(list, name);
     number.map(|n| if name == "cpu" { n.milli_value() } else { n.value() }).unwrap_or_default()
-}
-
-/// `Guaranteed`, `Burstable` or `BestEffort`. What the API server has said stands, since it may not change.
-pub fn qos_class(pod: &Pod) -> &'static str {
-    let said = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
-    let said = ["Guaranteed", "Burstable", "BestEffort"].into_iter().find(|class| said == Some(*class));
-    said.unwrap_or_else(|| class_by_resources(pod))
-}
-
-fn class_by_resources(pod: &Pod) -> &'static str {
-    let pod_spec = spec::spec(pod);
-    let positive = |r: Option<&List>, name: &str| number(r, name).filter(|n| n.sign() > 0);
-    let of = |r: &ResourceRequirements| {
-        let mut any = false;
-        let mut guaranteed = true;
-        for name in ["cpu", "memory"] {
-            let request = positive(r.requests.as_ref(), name);
-            let limit = positive(r.limits.as_ref(), name);
-            any |= request.is_some() || limit.is_some();
-            let equal = match (&request, &limit) {
-                (Some(request), Some(limit)) => {
-                    request.canonical() == limit.canonical() || {
-                        let mut difference = request.clone();
-                        difference.sub(limit);
-                        difference.is_zero()
-                    }
-                }
-                // A request that is left out is the limit; one of zero is not.
-                (None, Some(_)) => number(r.requests.as_ref(), name).is_none(),
-                _ => false,
-            };
-            guaranteed &= equal;
-        }
-        (any, guaranteed)
-    };
-    let results: Vec<(bool, bool)> =
-        match pod_spec.resources.as_ref().filter(|r| r.requests.is_some() || r.limits.is_some()) {
-            Some(resources) => vec![of(resources)],
-            None => {
-                let none = ResourceRequirements::default();
-                let all = pod_spec.containers.iter().chain(spec::init_containers(pod));
-                all.map(|c| of(c.resources.as_ref().unwrap_or(&none))).collect()
-            }
-        };
-    if results.iter().all(|(any, _)| !any) {
-        "BestEffort"
-    } else if results.iter().all(|(_, guaranteed)| *guaranteed) {
-        "Guaranteed"
-    } else {
-        "Burstable"
-    }
 }
 
 /// Shares for thousandths of a processor.
@@ -176,6 +126,8 @@ pub fn total(pod: &Pod) -> Total {
 
 #[cfg(test)]
 mod tests {
+    use api::core::v1::ResourceRequirements;
+
     use super::*;
 
     fn container(requests: &[(&str, &str)], limits: &[(&str, &str)]) -> Container {

@@ -111,7 +111,8 @@ async fn connection(stream: TcpStream, acceptor: tokio_rustls::TlsAcceptor, shar
     let certificate = Arc::new(certificate);
     let service = service_fn(move |request| {
         let (shared, certificate) = (shared.clone(), certificate.clone());
-        async move { Ok::<_, Infallible>(answer(request, &shared, certificate.as_deref()).await) }
+        let head = client::Head::of(&request);
+        async move { Ok::<_, Infallible>(head.fit(answer(request, &shared, certificate.as_deref()).await)) }
     });
     let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {

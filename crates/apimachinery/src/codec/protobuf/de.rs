@@ -22,7 +22,7 @@ use super::pick::Pick;
 use super::read::{self, Datum, Found, IntOrText};
 use super::transcode::is_omitted;
 use crate::codec::budget::{Budget, Exhausted};
-use crate::codec::{MAX_DEPTH, json, normal, whole};
+use crate::codec::{MAX_DEPTH, json, whole};
 use crate::quantity::Quantity;
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -217,7 +217,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             Shape::Bool => visitor.visit_bool(datum.bool()?),
             Shape::Int32 => visitor.visit_i64(datum.int32()?.into()),
             Shape::Int64 => visitor.visit_i64(datum.int64()?),
-            Shape::Double => match normal::double(datum.double()?) {
+            Shape::Double => match whole::number(datum.double()?) {
                 Value::Number(n) if n.is_i64() => visitor.visit_i64(n.as_i64().unwrap_or_default()),
                 Value::Number(n) => visitor.visit_f64(n.as_f64().unwrap_or_default()),
                 _ => visitor.visit_unit(),

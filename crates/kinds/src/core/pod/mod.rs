@@ -19,6 +19,7 @@ pub mod validate;
 mod volumes;
 pub(crate) mod warnings;
 
+use api::core::v1::Pod;
 use apimachinery::field::{ErrorList, Path};
 use apimachinery::quantity::Quantity;
 use tree::{List, Value, json};
@@ -34,6 +35,7 @@ pub const STRATEGY: Strategy = Strategy {
     prepare_for_update,
     validate: validate::create,
     validate_update,
+    warnings_as_given: warnings::pod_as_given,
     warnings: warnings::pod,
     selectable: &[
         ("spec.nodeName", "/spec/nodeName", ""),
@@ -80,10 +82,7 @@ fn prepare_for_create(object: &mut Value) {
     if let Some(spec) = object.get_mut("spec") {
         disabled::spec(spec, None);
     }
-    // A create is prepared before and after admission; labels are looked at only before.
-    if made.is_null() {
-        add_label_keys(object);
-    }
+    add_label_keys(object);
     annotations::fill_app_armor(object);
 }
 
@@ -175,10 +174,17 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
 }
 
+/// A pod's quality of service. What its status says stands, since it may not change; a static pod has none yet.
+pub fn qos_class_of(pod: &Pod) -> &'static str {
+    let said = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
+    let said = ["Guaranteed", "Burstable", "BestEffort"].into_iter().find(|class| said == Some(*class));
+    said.unwrap_or_else(|| qos_class(&tree::to_value(&pod.spec).unwrap_or_default()))
+}
+
 /// `Guaranteed` when every container limits cpu and memory and asks for just that, `BestEffort` when none asks
 /// for or limits anything, else `Burstable` (upstream's `qos.ComputePodQOS`). Pod-level resources decide alone
 /// where they are given.
-pub fn qos_class(spec: &Value) -> &'static str {
+fn qos_class(spec: &Value) -> &'static str {
     let level = &spec["resources"];
     if level.get("requests").is_some() || level.get("limits").is_some() {
         return class_of(std::iter::once(level));

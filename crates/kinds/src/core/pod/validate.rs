@@ -350,8 +350,8 @@ pub fn pod_tolerations(list: &[Value], options: Options, path: &Path<'_>, errors
                 errors.push(Error::not_supported(&operator_path, operator, known));
             }
             "Lt" | "Gt" => {
-                if value.parse::<i64>().is_err() || value.starts_with('+') {
-                    let why = "must be a valid decimal integer";
+                if !value.parse::<i64>().is_ok_and(|number| number.to_string() == value) {
+                    let why = "must be a valid decimal integer in canonical form";
                     errors.push(Error::invalid(&at.child("value"), value, why));
                 }
             }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use apimachinery::field::Path;
+use apimachinery::field::{Path, quote};
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
 use tree::Value;
@@ -19,6 +19,15 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 /// Resources that are counted in bytes.
 const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
+
+/// Warnings about a new pod's AppArmor annotations, before they are copied into its fields.
+pub fn pod_as_given(pod: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if text(&pod["spec"]["os"], "name") != "windows" {
+        app_armor(&pod["spec"], &pod["metadata"], &Path::new("metadata.annotations"), &mut warnings);
+    }
+    warnings
+}
 
 /// Warnings about a new pod, or about the addresses in a status.
 pub fn pod(pod: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> {
@@ -93,7 +102,10 @@ fn check(spec: &Value, metadata: &Value, path: &Path<'_>, is_pod: bool, warnings
         }
     }
     fractions(&spec["overhead"], &at.child("overhead"), warnings);
-    profiles(spec, metadata, &notes, is_pod, warnings);
+    seccomp(spec, metadata, &notes, warnings);
+    if !is_pod {
+        app_armor(spec, metadata, &notes, warnings);
+    }
     visit(spec, &at, |container, path| container_warnings(container, path, warnings));
     ports(spec, &at, warnings);
     if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
@@ -218,35 +230,42 @@ fn fraction(amounts: &Value, name: &str, path: &Path<'_>, warnings: &mut Vec<Str
     }
 }
 
-/// Annotations in whose place fields have come.
-fn profiles(spec: &Value, metadata: &Value, notes: &Path<'_>, is_pod: bool, warnings: &mut Vec<String>) {
+/// Annotations in whose place the field `seccompProfile` has come.
+fn seccomp(spec: &Value, metadata: &Value, notes: &Path<'_>, warnings: &mut Vec<String>) {
     if !annotations::names_profiles(metadata) {
         return;
     }
-    let has = |object: &Value, field: &str| {
-        present(object, "securityContext").is_some_and(|context| present(context, field).is_some())
+    let mut check = |object: &Value, key: &str| {
+        if !has_profile(object, "seccompProfile") && metadata["annotations"][key].is_string() {
+            let why = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+            warnings.push(format!("{}: {why}", notes.key(key)));
+        }
     };
-    let noted = |key: &str| metadata["annotations"].get(key).and_then(Value::as_str);
-    let seccomp = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
-    if !has(spec, "seccompProfile") && noted(annotations::SECCOMP_POD).is_some() {
-        warnings.push(format!("{}: {seccomp}", notes.key(annotations::SECCOMP_POD)));
+    check(spec, annotations::SECCOMP_POD);
+    visit(spec, notes, |container, _| {
+        check(container, &format!("{}{}", annotations::SECCOMP_CONTAINER, text(container, "name")));
+    });
+}
+
+/// Annotations that say what no field `appArmorProfile` does.
+fn app_armor(spec: &Value, metadata: &Value, notes: &Path<'_>, warnings: &mut Vec<String>) {
+    if !annotations::names_profiles(metadata) {
+        return;
     }
     let whole = spec.pointer("/securityContext/appArmorProfile");
     visit(spec, notes, |container, _| {
-        let name = text(container, "name");
-        let key = format!("{}{name}", annotations::SECCOMP_CONTAINER);
-        if !has(container, "seccompProfile") && noted(&key).is_some() {
-            warnings.push(format!("{}: {seccomp}", notes.key(&key)));
-        }
-        let key = format!("{}{name}", annotations::APP_ARMOR);
-        if let Some(note) = noted(&key).filter(|_| !is_pod && !has(container, "appArmorProfile")) {
-            let same = whole.is_some() && annotations::app_armor_profile(note).as_ref() == whole;
-            if !same {
-                let why = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
-                warnings.push(format!("{}: {why}", notes.key(&key)));
-            }
+        let key = format!("{}{}", annotations::APP_ARMOR, text(container, "name"));
+        let Some(note) = metadata["annotations"][key.as_str()].as_str() else { return };
+        let same = whole.is_some() && annotations::app_armor_profile(note).as_ref() == whole;
+        if !same && !has_profile(container, "appArmorProfile") {
+            let why = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+            warnings.push(format!("{}: {why}", notes.key(&key)));
         }
     });
+}
+
+fn has_profile(owner: &Value, field: &str) -> bool {
+    present(owner, "securityContext").is_some_and(|context| present(context, field).is_some())
 }
 
 fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
@@ -275,8 +294,9 @@ fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<Str
             present(variable, "valueFrom").is_none() && value != reference && value.contains(&reference);
         if !extends {
             warnings.push(format!(
-                "{}: hides previous definition of \"{name}\", which may be dropped when using apply",
-                list.index(index)
+                "{}: hides previous definition of {}, which may be dropped when using apply",
+                list.index(index),
+                quote(name)
             ));
         }
     }

@@ -236,6 +236,10 @@ impl Allocators {
                 continue;
             }
             if !wanted.is_empty() {
+                // It stays unread: upstream once stored addresses with leading zeros.
+                if old.is_some_and(|old| old["spec"]["clusterIPs"][index] == wanted.as_str()) {
+                    continue;
+                }
                 let address: IpAddr = wanted.parse().map_err(|_| {
                     Status::internal(format_args!("failed to parse service IP {}", field::quote(&wanted)))
                 })?;
@@ -364,13 +368,14 @@ impl Allocators {
             service["spec"]["ports"] = Value::Array(ports);
         }
         if needs_health_check(service) && !old.is_some_and(needs_health_check) {
-            let wanted = service["spec"]["healthCheckNodePort"].as_u64().unwrap_or(0) as u16;
+            let wanted = service["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0);
             if wanted == 0 {
                 let port = self.next_port(state, reservation).map_err(|why| {
                     Status::internal(format_args!("failed to allocate a HealthCheck NodePort 0: {why}"))
                 })?;
                 service["spec"]["healthCheckNodePort"] = json!(port);
-            } else {
+            } else if let Ok(wanted) = u16::try_from(wanted) {
+                // What is no port at all is for validation to refuse.
                 self.take_port(state, wanted, reservation).map_err(|why| {
                     Status::internal(format_args!(
                         "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
