@@ -168,6 +168,12 @@ fn pinned_name(selector: &str) -> Option<String> {
 #[derive(Clone, Debug, Default)]
 pub struct Query(Vec<(String, String)>);
 
+impl FromIterator<(String, String)> for Query {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> Self {
+        Self(pairs.into_iter().collect())
+    }
+}
+
 impl Query {
     pub fn parse(raw: Option<&str>) -> Self {
         let Some(raw) = raw.filter(|r| !r.is_empty()) else { return Self::default() };

@@ -252,3 +252,17 @@ async fn pod_security() {
     let bad = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "none"}}});
     assert_eq!(w.patch("merge", namespace, bad).await.code, 422);
 }
+
+#[tokio::test]
+async fn a_claim_in_a_beta_version_counts_against_a_quota() {
+    let mut config = crate::access::config(true);
+    config.served = apiserver::server::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    let w = World::with(config);
+    apiserver::bootstrap::run(&w.server).await.unwrap();
+    quota(&w, "q", json!({"hard": {"gpu.deviceclass.resource.k8s.io/devices": "1"}})).await;
+    let requests = json!([{"name": "r", "deviceClassName": "gpu"}]);
+    let claim = json!({"metadata": {"generateName": "c-"}, "spec": {"devices": {"requests": requests}}});
+    let claims = "/apis/resource.k8s.io/v1beta1/namespaces/default/resourceclaims";
+    w.post(claims, claim.clone()).await.ok();
+    assert!(w.post(claims, claim).await.fault().2.contains("exceeded quota"));
+}

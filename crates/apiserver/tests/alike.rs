@@ -363,3 +363,30 @@ async fn a_pod_is_warned_of_the_annotation_that_becomes_its_profile() {
     let answer = w.post(&format!("{CORE}/pods"), pod).await;
     assert_eq!((answer.code, answer.headers.get("warning")), (201, None));
 }
+
+#[tokio::test]
+async fn managed_fields_give_way_when_an_object_is_too_large() {
+    let w = World::new().await;
+    let data: tree::Map = (0..4000).map(|at| (format!("{}{at}", "k".repeat(220)), json!(""))).collect();
+    let maps = format!("{CORE}/configmaps");
+    let made = w.post(&maps, json!({"metadata": {"name": "a"}, "data": data.clone()})).await.ok();
+    w.post(&maps, json!({"metadata": {"name": "b"}, "data": {"a": "b"}})).await.ok();
+    let grown = w.patch("merge", &format!("{maps}/b"), json!({"data": data})).await.ok();
+    assert_eq!((made["metadata"].get("managedFields"), grown["metadata"].get("managedFields")), (None, None));
+}
+
+#[tokio::test]
+async fn a_pods_status_does_not_delete_it() {
+    let w = World::new().await;
+    let mut pod = template();
+    pod["metadata"]["name"] = "p".into();
+    w.post(&format!("{CORE}/pods"), pod).await.ok();
+    let patch = json!({"metadata": {"deletionTimestamp": "2020-01-01T00:00:00Z"}});
+    let after = w.patch("merge", &format!("{CORE}/pods/p/status"), patch).await.ok();
+    assert_eq!(after["metadata"].get("deletionTimestamp"), None);
+}
+
+#[tokio::test]
+async fn a_binding_has_no_name_to_ask_for() {
+    assert_eq!(World::new().await.get(&format!("{CORE}/bindings/a")).await.code, 404);
+}

@@ -201,7 +201,7 @@ async fn requests_that_are_refused() {
     check(strict, 400, &format!("error strict decoding YAML: {said}"));
     let warned = world.apply_text(&path, "a", twice).await;
     let header = warned.headers.get("warning").and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned();
-    assert!(header.contains("already set in map"), "{header}");
+    assert_eq!(header, r#"299 - "line 7: key \"a\" already set in map""#);
     assert_eq!(warned.ok()["data"], json!({"a": "two"}));
 }
 

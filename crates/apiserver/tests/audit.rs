@@ -21,7 +21,7 @@ use crate::world::{World, config_map};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn world(policy: &str, mode: Mode) -> (World, mpsc::Receiver<Entry>) {
+pub fn world(policy: &str, mode: Mode) -> (World, mpsc::Receiver<Entry>) {
     let mut config = Config::new(authentication::Config { anonymous: true, ..Default::default() });
     let (sink, entries) = Sink::new("log", mode, 1000);
     let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{policy}");
@@ -29,7 +29,7 @@ fn world(policy: &str, mode: Mode) -> (World, mpsc::Receiver<Entry>) {
     (World::with(config), entries)
 }
 
-fn next(entries: &mut mpsc::Receiver<Entry>) -> Value {
+pub fn next(entries: &mut mpsc::Receiver<Entry>) -> Value {
     let entry = entries.try_recv().expect("an event");
     serde_json::from_slice(&entry.event).unwrap()
 }
@@ -162,6 +162,7 @@ async fn stages_and_people() {
         (&json!("admin"), &json!("jane"))
     );
     assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "forbid");
+    assert_eq!(event["authenticationMetadata"], json!({"impersonationConstraint": "impersonate:user-info"}));
     assert_eq!(event["sourceIPs"], json!(["1.2.3.4"]));
 
     // Whoever could not say who they are is recorded, too.

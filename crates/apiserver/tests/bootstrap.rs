@@ -223,3 +223,20 @@ async fn metrics() {
         assert!(text.contains(line), "{line}\n{text}");
     }
 }
+
+#[tokio::test]
+async fn a_webhook_that_is_down_hinders_no_start() {
+    let mut world = cluster(true).await;
+    let role = format!("{RBAC}/clusterroles/system:heapster");
+    world.delete(&role).await.ok();
+    let hooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    let hook = json!({"name": "w.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "none"}},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]});
+    world.post(hooks, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    assert_eq!((world.get("/readyz").await.code, world.get(&role).await.code), (200, 404));
+    world.delete(&format!("{hooks}/w")).await.ok();
+    until(&world, &role, |role| role["rules"].is_array()).await;
+}

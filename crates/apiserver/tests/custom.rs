@@ -474,3 +474,39 @@ async fn a_format_that_means_nothing_is_warned_of_once() {
     assert_eq!(add("size", "uint8").await, [r#"299 - "unrecognized format \"uint8\"""#]);
     assert_eq!(add("replicas", "int32").await, [""; 0]);
 }
+
+#[tokio::test]
+async fn no_definition_adds_to_a_version_that_is_built_in() {
+    let mut definition = widgets();
+    definition["metadata"] = json!({"name": "widgets.networking.k8s.io",
+        "annotations": {"api-approved.kubernetes.io": "unapproved, a test"}});
+    definition["spec"]["group"] = "networking.k8s.io".into();
+    definition["spec"]["versions"][0]["name"] = "v7".into();
+    let world = World::new().await;
+    tokio::spawn(apiserver::custom::controller::keep(world.server.clone()));
+    world.post(DEFINITIONS, definition).await.ok();
+    until(&world, "/apis/networking.k8s.io/v7/widgets", |code| code == 200).await;
+    assert_eq!(world.get("/apis/networking.k8s.io/v1/widgets").await.code, 404);
+    assert!(!world.get("/apis/networking.k8s.io/v1").await.text.contains("widgets"));
+}
+
+#[tokio::test]
+async fn what_is_read_has_the_defaults_of_the_stored_version() {
+    let mut definition = widgets();
+    let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
+    let beta = definition.pointer_mut(spec).unwrap();
+    beta["color"] = json!({"type": "string"});
+    beta["replicas"]["default"] = 1.into();
+    definition["spec"]["versions"][0]["selectableFields"] = Value::Null;
+    let world = serving(definition).await;
+    let betas = WIDGETS.replace("/v1/", "/v1beta1/");
+    let mut beta = widget("beta", json!({"size": 2}));
+    beta["apiVersion"] = "example.com/v1beta1".into();
+    assert_eq!(
+        world.post(&betas, beta).await.ok()["spec"],
+        json!({"size": 2, "color": "red", "replicas": 1})
+    );
+    world.post(WIDGETS, widget("a", json!({"size": 2}))).await.ok();
+    assert_eq!(world.get(&format!("{betas}/a")).await.ok()["spec"], json!({"size": 2, "color": "red"}));
+    assert_eq!(world.patch("strategic-merge", &format!("{WIDGETS}/a/scale"), json!({})).await.code, 415);
+}

@@ -636,3 +636,14 @@ async fn mutations_see_what_was_sent() {
     assert_eq!(patched["metadata"]["labels"]["seen"], "1-true");
     assert_eq!((&patched["metadata"]["generation"], &patched["status"]), (&json!(2), &json!({})));
 }
+
+#[tokio::test]
+async fn a_namespace_is_its_own_to_a_policy() {
+    let w = World::new().await;
+    let spec = json!({"matchConstraints": rules("", "v1", &["namespaces"]),
+        "validations": [{"expression": "request.namespace == 'good'"}]});
+    policy(&w, "validating", "p", spec, json!({})).await;
+    for (name, code) in [("good", 201), ("bad", 422)] {
+        assert_eq!(w.post("/api/v1/namespaces", json!({"metadata": {"name": name}})).await.code, code);
+    }
+}

@@ -200,3 +200,48 @@ async fn a_stored_address_with_leading_zeros_hinders_no_update() {
     let changed = w.patch("merge", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
     assert_eq!(changed["spec"]["clusterIP"], "10.96.0.010");
 }
+
+fn on_ports(name: &str, ports: impl IntoIterator<Item = u16>) -> Value {
+    let port = |port: u16| json!({"name": format!("p{port}"), "port": port, "nodePort": port});
+    service(name, json!({"type": "NodePort", "ports": ports.into_iter().map(port).collect::<tree::List>()}))
+}
+
+#[tokio::test]
+async fn two_servers_give_a_node_port_once() {
+    let mut w = World::with(crate::access::config(true));
+    let mut other = w.another(crate::access::config(true));
+    for server in [&w.server, &other] {
+        apiserver::bootstrap::run(server).await.unwrap();
+    }
+    w.post(SERVICES, on_ports("a", [30007])).await.ok();
+    std::mem::swap(&mut w.server, &mut other);
+    assert!(w.post(SERVICES, on_ports("b", [30007])).await.fault().2.ends_with("already allocated"));
+    w.delete(&format!("{SERVICES}/a")).await.ok();
+    std::mem::swap(&mut w.server, &mut other);
+    w.post(SERVICES, on_ports("b", [30007])).await.ok();
+
+    // More than one transaction has room for.
+    let last = "/registry/ranges/nodeports/30299";
+    let until = async |listed: bool| {
+        while w.store.get(last.as_bytes()).is_some() != listed {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    w.post(SERVICES, on_ports("c", 30100..30300)).await.ok();
+    assert_eq!(w.post(SERVICES, on_ports("d", [30299])).await.code, 422);
+    until(true).await;
+    w.delete(&format!("{SERVICES}/c")).await.ok();
+    until(false).await;
+}
+
+#[tokio::test]
+async fn keys_of_node_ports_are_mended_at_the_start() {
+    let w = crate::access::cluster(true).await;
+    w.post(SERVICES, on_ports("a", [30007])).await.ok();
+    let key = |port: u16| format!("/registry/ranges/nodeports/{port}");
+    w.store.delete(etcd::KeyRange::key(key(30007))).await.unwrap();
+    w.store.put(etcd::Put::new(key(30008), "")).await.unwrap();
+    apiserver::bootstrap::run(&w.server).await.unwrap();
+    assert_eq!(w.post(SERVICES, on_ports("b", [30007])).await.code, 422);
+    w.post(SERVICES, on_ports("b", [30008])).await.ok();
+}

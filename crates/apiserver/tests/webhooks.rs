@@ -97,7 +97,7 @@ async fn what_is_asked() {
     // One connection has carried all of it.
     assert_eq!(hooks.connections(), 1);
 
-    // A collection is asked about one by one; a generated name is not the request's.
+    // A collection is asked about one by one. Neither its objects' names nor a generated one are the request's.
     for _ in 0..2 {
         w.post(MAPS, json!({"metadata": {"generateName": "g-"}})).await.ok();
     }
@@ -107,7 +107,7 @@ async fn what_is_asked() {
     let deleted = hooks.asked();
     assert_eq!(deleted.len(), 2);
     assert!(
-        deleted.iter().all(|(_, r)| r["name"] == r["oldObject"]["metadata"]["name"] && r["name"].is_string())
+        deleted.iter().all(|(_, r)| r["name"].is_null() && r["oldObject"]["metadata"]["name"].is_string())
     );
 
     // What configures webhooks is not sent to them, and what nobody configures costs no call.
@@ -595,4 +595,64 @@ async fn hostile_webhooks() {
     configure(&w, "validating", "v", vec![hook(gone, json!({}))].into()).await;
     let fault = w.post(MAPS, config_map("gone", &[])).await.fault();
     assert!(fault.2.ends_with("dial tcp 127.0.0.1:1: connect: connection refused"), "{fault:?}");
+}
+
+#[tokio::test]
+async fn managed_fields_that_a_hook_spoils_are_put_back() {
+    let spoil = json!([{"op": "remove", "path": "/metadata/managedFields/0/fieldsType"}]);
+    let (hooks, w) =
+        (Hooks::new(move |_, _| Reply::Response(patch(spoil.clone()))).await, World::new().await);
+    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({}))].into()).await;
+    let answer = w.post(MAPS, config_map("a", &[("a", "b")])).await;
+    assert_eq!(answer.ok()["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1");
+    assert!(answer.headers["warning"].to_str().unwrap().contains("in an invalid state after admission"));
+}
+
+#[tokio::test]
+async fn a_hook_changes_what_is_executed() {
+    let mut other = patch(json!([{"op": "replace", "path": "/container", "value": "other"}]));
+    other["warnings"] = json!(["elsewhere"]);
+    let hooks = Hooks::new(move |_, _| Reply::Response(other.clone())).await;
+    let w = World::new().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    w.post(pods, json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}}))
+        .await
+        .ok();
+    let rules =
+        json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/exec"]}]);
+    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({"rules": rules}))].into()).await;
+    let answer =
+        w.send("POST", &format!("{pods}/p/exec?container=c&command=sh&stdout=true"), &[], Vec::new()).await;
+    assert!(answer.fault().2.contains("container other is not valid"), "{}", answer.text);
+    assert_eq!(answer.headers["warning"], r#"299 - "elsewhere""#);
+}
+
+#[tokio::test]
+async fn turns_are_audited() {
+    let label = json!([{"path": "/metadata/labels/b", "op": "add", "value": "c"}]);
+    let hooks = Hooks::new(move |path, _| match path {
+        "label" => Reply::Response(patch(label.clone())),
+        _ => Reply::Close,
+    })
+    .await;
+    let policy =
+        "rules: [{level: Request, omitStages: [RequestReceived], resources: [{resources: [configmaps]}]}]";
+    let (w, mut entries) = crate::audit::world(policy, apiserver::audit::Mode::Batch);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    let down = hook(hooks.url("down"), json!({"name": "down.example.com", "failurePolicy": "Ignore"}));
+    configure(&w, "mutating", "m", vec![down.clone(), hook(hooks.url("label"), json!({}))].into()).await;
+    configure(&w, "validating", "v", vec![down].into()).await;
+    w.post(MAPS, config_map("a", &[("a", "b")])).await.ok();
+    let event = crate::audit::next(&mut entries);
+    let patched = r#"{"configuration":"m","webhook":"w.example.com","patch":[{"op":"add","path":"/metadata/labels/b","value":"c"}],"patchType":"JSONPatch"}"#;
+    for (sort, index, said) in [
+        ("mutation", 0, r#"{"configuration":"m","webhook":"down.example.com","mutated":false}"#),
+        ("failed-open.mutation", 0, "down.example.com"),
+        ("mutation", 1, r#"{"configuration":"m","webhook":"w.example.com","mutated":true}"#),
+        ("patch", 1, patched),
+        ("failed-open.validating", 0, "down.example.com"),
+    ] {
+        let key = format!("{sort}.webhook.admission.k8s.io/round_0_index_{index}");
+        assert_eq!(event["annotations"][key.as_str()], said, "{key}");
+    }
 }

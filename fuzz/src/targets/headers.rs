@@ -1,7 +1,5 @@
 //! Headers, one a line: `Accept`, `Content-Type`, `Impersonate-*`, `User-Agent`.
 
-use std::sync::Arc;
-
 use apimachinery::managed_fields::manager_name;
 use apiserver::authentication::impersonation::impersonate;
 use apiserver::authorization::Attributes;
@@ -50,10 +48,9 @@ fn read(bytes: &[u8]) {
         Err(Box::new(apimachinery::status::Status::forbidden("", "", "", "no")))
     };
     let granted = |_: &UserInfo, _: &Attributes<'_>| Ok(());
-    if let Ok(user) = impersonate(Arc::new(asker.clone()), &headers, &attributes, &refused) {
-        assert_eq!(*user, asker, "nobody may, and yet");
-    }
-    if let Ok(user) = impersonate(Arc::new(asker), &headers, &attributes, &granted) {
-        assert!(!user.name.is_empty());
+    let taken = impersonate(&asker, &headers, &attributes, &refused);
+    assert!(!matches!(taken, Ok(Some(_))), "nobody may, and yet");
+    if let Ok(Some(taken)) = impersonate(&asker, &headers, &attributes, &granted) {
+        assert!(!taken.user.name.is_empty());
     }
 }

@@ -155,7 +155,7 @@ impl<'a> Request<'a> {
             ("subResource", a.subresource),
             ("requestSubResource", a.subresource),
             ("name", a.name),
-            ("namespace", a.namespace),
+            ("namespace", super::matching::Request::of(a).namespace),
         ] {
             if !value.is_empty() {
                 all[key] = value.into();

@@ -104,8 +104,14 @@ impl Ledger {
             return Ok(None);
         }
         let read = |value: &Value| {
+            // What counts is read from `v1`.
+            let mut value = value.clone();
+            if a.version != "v1" && crate::custom::of(scope.resource).is_none() {
+                crate::conversion::convert(&mut value, a.kind, (a.group, a.version), (a.group, "v1"));
+                value["apiVersion"] = apimachinery::gvk::api_version(a.group, "v1").into();
+            }
             let object =
-                Object::read(a.group, a.resource, value).map_err(|e| Status::bad_request(e.to_string()))?;
+                Object::read(a.group, a.resource, &value).map_err(|e| Status::bad_request(e.to_string()))?;
             Ok::<_, Status>(object.into_owned())
         };
         let (new, old) = (read(object)?, a.old.map(read).transpose()?);

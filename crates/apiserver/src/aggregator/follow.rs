@@ -39,12 +39,11 @@ const ATTEMPTS: usize = 5;
 
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
-/// Registers what is built in, and goes on in the background.
+/// Registers what is built in.
 ///
 /// # Errors
 /// The first write that was refused.
-pub(crate) async fn start(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let watch = watch(server);
+pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
     let served = server.served.iter().map(|resource| (&*resource.group, &*resource.version));
     let wanted = registration::built_in(served);
     // Versions that were served before and are no longer.
@@ -54,9 +53,12 @@ pub(crate) async fn start(server: &Arc<ApiServer>) -> Result<(), Status> {
             write(server, Method::DELETE, &of.name, "", None).await?;
         }
     }
-    bootstrap::ensure_all(server, wanted, registration::put_right).await?;
-    tokio::spawn(run(server.clone(), watch));
-    Ok(())
+    bootstrap::ensure_all(server, wanted, registration::put_right).await
+}
+
+/// The task that follows APIServices from now on.
+pub(crate) fn prepare(server: &Arc<ApiServer>) -> impl Future<Output = ()> + use<> {
+    run(server.clone(), watch(server))
 }
 
 fn watch(server: &ApiServer) -> Option<WatchStream> {

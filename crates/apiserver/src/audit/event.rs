@@ -10,6 +10,7 @@ use serde::Serialize;
 use tree::{Value, json};
 
 use super::policy::{Level, Stage};
+use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
 use crate::storage;
 
@@ -34,6 +35,8 @@ pub(super) struct Event {
     user: User,
     #[serde(skip_serializing_if = "Option::is_none")]
     impersonated_user: Option<User>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authentication_metadata: Option<Value>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     source_ips: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -127,6 +130,7 @@ impl Event {
             verb: info.verb.clone(),
             user: begun.user.map(User::from).unwrap_or_default(),
             impersonated_user: None,
+            authentication_metadata: None,
             source_ips: source_addresses(begun.headers, begun.address),
             user_agent: user_agent(begun.headers),
             object_ref,
@@ -139,8 +143,10 @@ impl Event {
         }
     }
 
-    pub fn impersonated(&mut self, user: &UserInfo) {
-        self.impersonated_user = Some(user.into());
+    pub fn impersonated(&mut self, taken: &Impersonation) {
+        self.impersonated_user = Some((&taken.user).into());
+        self.authentication_metadata =
+            taken.constraint.as_ref().map(|verb| tree::json!({"impersonationConstraint": verb}));
     }
 
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.

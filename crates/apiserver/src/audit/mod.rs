@@ -27,6 +27,7 @@ use self::policy::{Stage, Wanted};
 use self::recorded::recorded;
 pub use self::sink::{Entry, Mode, Sink};
 pub use self::webhook::{Batches, deliver};
+use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::Body;
 
@@ -161,8 +162,8 @@ impl Trail {
         self.0.wanted.level >= Level::Request
     }
 
-    pub(crate) fn impersonated(&self, user: &UserInfo) {
-        self.event().impersonated(user);
+    pub(crate) fn impersonated(&self, taken: &Impersonation) {
+        self.event().impersonated(taken);
     }
 
     /// Records that the request is there, and sees to it that its body is recorded.

@@ -6,8 +6,6 @@
 //! identity may be taken (`impersonate:<mode>`). The last is the way of old: `impersonate` on every part,
 //! whatever the request.
 
-use std::sync::Arc;
-
 use apimachinery::names;
 use apimachinery::status::Status;
 use http::HeaderMap;
@@ -29,23 +27,30 @@ const MANY: usize = 4;
 /// Says whether somebody may do something, or gives the denial.
 pub type May<'a> = dyn Fn(&UserInfo, &Attributes<'_>) -> Result<(), Box<Status>> + 'a;
 
-/// The user that a request is carried out as: the one who sent it, or the one that its headers name. `request`
-/// is what is to be done.
+/// An identity that somebody has taken.
+#[derive(Debug)]
+pub struct Impersonation {
+    pub user: UserInfo,
+    /// The verb that allowed it, `impersonate:user-info` and the like; none for plain `impersonate`.
+    pub constraint: Option<String>,
+}
+
+/// Whom the headers of `user`'s request name, if anybody. `request` is what is to be done.
 ///
 /// # Errors
 /// 403 if that identity may not be taken, in no way: the denial of the first. 400 if the headers name parts of
 /// nobody.
 pub fn impersonate(
-    user: Arc<UserInfo>,
+    user: &UserInfo,
     headers: &HeaderMap,
     request: &Attributes<'_>,
     may: &May<'_>,
-) -> Result<Arc<UserInfo>, Status> {
-    let Some(wanted) = wanted(headers)? else { return Ok(user) };
+) -> Result<Option<Impersonation>, Status> {
+    let Some(wanted) = wanted(headers)? else { return Ok(None) };
     let mut denial = None;
-    for mode in MODES.iter().filter(|mode| mode.applies(&wanted, &user)) {
-        match mode.check(&wanted, &user, request, may) {
-            Ok(taken) => return Ok(Arc::new(taken)),
+    for mode in MODES.iter().filter(|mode| mode.applies(&wanted, user)) {
+        match mode.check(&wanted, user, request, may) {
+            Ok(user) => return Ok(Some(Impersonation { user, constraint: mode.constraint() })),
             Err(status) => drop(denial.get_or_insert(status)),
         }
     }
@@ -133,6 +138,10 @@ impl Mode {
         }
     }
 
+    fn constraint(self) -> Option<String> {
+        (self != Self::Legacy).then(|| format!("impersonate:{}", self.name()))
+    }
+
     fn applies(self, wanted: &UserInfo, user: &UserInfo) -> bool {
         let runs_on = || user.extra.get(NODE_NAME).map(Vec::as_slice);
         match self {
@@ -159,7 +168,7 @@ impl Mode {
             let verb = format!("impersonate-on:{}:{}", self.name(), request.verb);
             may(user, &Attributes { verb: &verb, ..*request }).map_err(|denial| *denial)?;
         }
-        let verb = if constrained { format!("impersonate:{}", self.name()) } else { "impersonate".into() };
+        let verb = self.constraint().unwrap_or_else(|| "impersonate".into());
         const AUTHENTICATION: (&str, &str) = ("authentication.k8s.io", "v1");
         let (group, version) = if constrained { AUTHENTICATION } else { ("", "v1") };
         let part = |resource| Attributes {
@@ -341,7 +350,8 @@ mod tests {
                     false => Err(forbidden(user, a, &String::new().into()).into()),
                 }
             };
-            let got = impersonate(Arc::new(user.clone()), &map, &pods, &may);
+            let got =
+                impersonate(user, &map, &pods, &may).map(|taken| taken.map_or(user.clone(), |it| it.user));
             match (got, expect) {
                 (Ok(user), Ok(expect)) => {
                     assert_eq!(format!("{} {}", user.name, user.groups.join(",")), expect);

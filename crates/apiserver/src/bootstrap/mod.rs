@@ -65,63 +65,77 @@ pub const HOOKS: [&str; 26] = [
     "apiservice-openapiv3-controller",
 ];
 
-/// Of these, the aggregator's.
-const AGGREGATOR_HOOKS: [&str; 8] = [
-    "start-kube-aggregator-informers",
-    "apiservice-status-local-available-controller",
-    "apiservice-status-remote-available-controller",
-    "apiservice-registration-controller",
-    "apiservice-discovery-controller",
-    "kube-apiserver-autoregistration",
-    "apiservice-openapi-controller",
-    "apiservice-openapiv3-controller",
+/// What a start does, in order, and the hooks that end with each.
+const START: [(Duty, &[&str]); 9] = [
+    (Duty::Namespaces, &["storage-readiness", "start-system-namespaces-controller"]),
+    (Duty::Roles, &["rbac/bootstrap-roles"]),
+    (Duty::PriorityClasses, &["scheduling/bootstrap-system-priority-classes"]),
+    (Duty::FlowControl, &["priority-and-fairness-config-producer"]),
+    (Duty::FlowSchemas, &["priority-and-fairness-config-consumer"]),
+    (Duty::LegacyTokens, &["start-legacy-token-tracking-controller"]),
+    (
+        Duty::Objects,
+        &[
+            "start-kubernetes-service-cidr-controller",
+            "bootstrap-controller",
+            "start-cluster-authentication-info-controller",
+        ],
+    ),
+    (
+        Duty::ApiServices,
+        &[
+            "start-kube-aggregator-informers",
+            "apiservice-status-local-available-controller",
+            "apiservice-status-remote-available-controller",
+            "apiservice-registration-controller",
+            "apiservice-discovery-controller",
+            "kube-apiserver-autoregistration",
+            "apiservice-openapi-controller",
+            "apiservice-openapiv3-controller",
+        ],
+    ),
+    (Duty::Allocations, &["start-service-ip-repair-controllers"]),
 ];
 
 /// Brings everything about, then marks the server ready and leaves tasks behind that keep it so.
 ///
+/// In a cluster that has run before, a refused write is no reason not to start: a webhook that is down may refuse them all,
+/// and can only be brought up or taken away through this server. What was refused is tried again while it runs.
+///
 /// # Errors
-/// The first write that was refused.
+/// The first write that was refused, of a new cluster or by a store that does not answer.
 pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let done = |hooks: &[&str]| server.finish_hooks(hooks);
+    let namespaces = api::resource("", "v1", "namespaces");
+    let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
     // From before the first look, so that nothing is missed.
     let watches = watches(server);
+    let aggregator = crate::aggregator::follow::prepare(server);
     done(&["generic-apiserver-start-informers"]);
     // Admission finds custom kinds there, too.
     server.catalog.catch_up();
     done(&["start-apiextensions-informers", "crd-informer-synced", "start-apiserver-admission-initializer"]);
-    ensure_all(server, system::namespaces(), reconcile::leave).await?;
-    done(&["storage-readiness", "start-system-namespaces-controller"]);
-    let (roles, bindings) = policy::objects().into_iter().partition(|o| o.get("roleRef").is_none());
-    ensure_all(server, roles, reconcile::role).await?;
-    ensure_all(server, bindings, reconcile::binding).await?;
-    sum_up_roles(server).await?;
-    done(&["rbac/bootstrap-roles"]);
-    ensure_all(server, system::priority_classes(), reconcile::leave).await?;
-    done(&["scheduling/bootstrap-system-priority-classes"]);
-    ensure_all(server, flow_control::objects(), reconcile::automatic).await?;
-    judge_flow_schemas(server).await?;
-    done(&["priority-and-fairness-config-producer", "priority-and-fairness-config-consumer"]);
-    ensure_all(server, system::legacy_tokens(server), reconcile::leave).await?;
-    done(&["start-legacy-token-tracking-controller"]);
+    let mut due = BTreeSet::new();
+    for (duty, hooks) in START {
+        if let Err(status) = duty.carry_out(server).await {
+            if !has_run || crate::health::etcd(server).await.is_err() {
+                return Err(status);
+            }
+            tracing::warn!(error = %status, ?duty, "laying the cluster's own objects; this is tried again");
+            due.insert(duty);
+        }
+        done(hooks);
+    }
     let presence = presence::appear(server).await?;
     done(&[
         "start-kube-apiserver-identity-lease-controller",
         "start-kube-apiserver-identity-lease-garbage-collector",
     ]);
-    keep(server).await?;
-    done(&[
-        "start-kubernetes-service-cidr-controller",
-        "bootstrap-controller",
-        "start-cluster-authentication-info-controller",
-    ]);
-    crate::aggregator::follow::start(server).await?;
-    done(&AGGREGATOR_HOOKS);
-    repair::once(server).await?;
-    done(&["start-service-ip-repair-controllers"]);
+    tokio::spawn(aggregator);
     tokio::spawn(crate::custom::controller::keep(server.clone()));
     done(&["start-apiextensions-controllers"]);
     server.ready.store(true, Ordering::Release);
-    tokio::spawn(follow(server.clone(), watches));
+    tokio::spawn(follow(server.clone(), watches, due));
     tokio::spawn(presence.keep(server.clone()));
     tokio::spawn(repair::keep(server.clone()));
     Ok(())
@@ -154,7 +168,13 @@ async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
 
 /// The `kubernetes` Service leads to every server that lives.
 async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
-    ensure_all(server, system::kubernetes_service(server), reconcile::contain).await?;
+    match ensure_all(server, system::kubernetes_service(server), reconcile::contain).await {
+        // The range of addresses is being changed: the Service keeps its own until somebody deletes it.
+        Err(status) if status.code == 422 => {
+            tracing::warn!(error = %status, "the kubernetes Service stays as it is")
+        }
+        other => other?,
+    }
     match ensure_all(server, system::endpoints(server), reconcile::endpoints).await {
         // Told to be found where nobody else can find it (on a loopback address): as upstream, it serves all the same.
         Err(status) if status.code == 422 => {
@@ -165,11 +185,40 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
     }
 }
 
-/// What an event may have put wrong.
+/// What a start sees to; some of it again, whenever an event may have put it wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
+    Namespaces,
+    Roles,
+    PriorityClasses,
+    FlowControl,
     FlowSchemas,
+    LegacyTokens,
     Objects,
+    ApiServices,
+    Allocations,
+}
+
+impl Duty {
+    async fn carry_out(self, server: &Arc<ApiServer>) -> Result<(), Status> {
+        match self {
+            Self::Namespaces => ensure_all(server, system::namespaces(), reconcile::leave).await,
+            Self::Roles => {
+                let (roles, bindings) =
+                    policy::objects().into_iter().partition(|o| o.get("roleRef").is_none());
+                ensure_all(server, roles, reconcile::role).await?;
+                ensure_all(server, bindings, reconcile::binding).await?;
+                sum_up_roles(server).await
+            }
+            Self::PriorityClasses => ensure_all(server, system::priority_classes(), reconcile::leave).await,
+            Self::FlowControl => ensure_all(server, flow_control::objects(), reconcile::automatic).await,
+            Self::FlowSchemas => judge_flow_schemas(server).await,
+            Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::leave).await,
+            Self::Objects => keep(server).await,
+            Self::ApiServices => crate::aggregator::follow::register(server).await,
+            Self::Allocations => repair::once(server).await,
+        }
+    }
 }
 
 fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
@@ -197,10 +246,8 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
     ranges.into_iter().map(watch).collect()
 }
 
-/// Puts right what changes, until the server ends.
-async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>) {
-    // What failed stays due.
-    let mut due: BTreeSet<Duty> = BTreeSet::new();
+/// Puts right what changes, until the server ends. What failed stays `due`.
+async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
     loop {
         let next = select_all(watches.iter_mut().map(|(duty, watch)| {
             let duty = *duty;
@@ -228,11 +275,7 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>) {
             }
         }
         for duty in std::mem::take(&mut due) {
-            let done = match duty {
-                Duty::FlowSchemas => judge_flow_schemas(&server).await,
-                Duty::Objects => keep(&server).await,
-            };
-            if let Err(status) = done {
+            if let Err(status) = duty.carry_out(&server).await {
                 if server.shutdown.is_cancelled() {
                     return;
                 }

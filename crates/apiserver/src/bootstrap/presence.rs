@@ -59,13 +59,15 @@ pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     out
 }
 
-/// Writes this server's address and Lease.
+/// Writes this server's address and Lease. A Lease that is refused is tried again with its next renewal.
 pub async fn appear(server: &Arc<ApiServer>) -> Result<Presence, Status> {
     let mut presence = Presence { lease: 0, holder: String::new() };
     presence.keep_address(server).await?;
     let uid = meta::uid(&*server.entropy);
     presence.holder = format!("{}_{uid}", identity(&server.settings.hostname));
-    presence.renew(server).await?;
+    if let Err(status) = presence.renew(server).await {
+        tracing::warn!(error = %status, "writing this server's Lease");
+    }
     Ok(presence)
 }
 

@@ -75,6 +75,7 @@ impl ApiServer {
             }
             let unreadable = |why| Status::internal(format_args!("unable to decode a stored object: {why}"));
             let (mut object, _) = json::parse(&kv.value).map_err(unreadable)?;
+            custom.default_as_stored(&mut object)?;
             meta::set(&mut object, "resourceVersion", Some(kv.mod_revision.to_string().into()));
             objects.push(object);
             places.push(place);
@@ -87,6 +88,10 @@ impl ApiServer {
         for (place, mut object) in places.into_iter().zip(converted) {
             let Some(kv) = kvs.get_mut(place) else { continue };
             meta::set(&mut object, "resourceVersion", None);
+            // It has its defaults, and is not to get those of this version, too.
+            if let Some(fields) = object.as_object_mut() {
+                fields.remove("apiVersion");
+            }
             let mut bytes = Vec::with_capacity(kv.value.len());
             object::write(&object, &mut bytes);
             let new = Arc::new(KeyValue {

@@ -151,7 +151,13 @@ impl Definition {
             group,
         });
         let mut order: Vec<usize> = (0..definition.versions.len()).collect();
-        order.retain(|at| definition.versions[*at].served);
+        // A version that is built in is nobody else's to add to.
+        let built_in = |name: &str| {
+            api::resources()
+                .iter()
+                .any(|r| r.default_on && *r.group == *definition.group && *r.version == *name)
+        };
+        order.retain(|at| definition.versions[*at].served && !built_in(&definition.versions[*at].name));
         order.sort_by(|a, b| {
             gvk::compare_versions(&definition.versions[*b].name, &definition.versions[*a].name)
         });

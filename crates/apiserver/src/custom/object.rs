@@ -58,18 +58,37 @@ impl Custom {
         if !object.is_object() {
             return Err(broken(&"not an object"));
         }
-        let schema = &self.compiled().structural;
         metadata::drop_malformed(&mut object, &resource(), metadata_type());
+        if self.default_as_stored(&mut object)? != Some(self.version) {
+            self.keep_to_schema(&mut object);
+        }
         object["apiVersion"] = self.api_version().into();
-        prune::prune(&mut object, schema);
-        defaults::prune_nulls(&mut object, Some(schema), Nulls::All);
-        metadata::drop_malformed(&mut object, schema, metadata_type());
         if object["metadata"]["generation"].as_i64().unwrap_or(0) == 0 {
             object["metadata"]["generation"] = json!(1);
         }
-        self.default(&mut object)?;
         managed_fields::fold(&mut object);
         Ok(object)
+    }
+
+    /// What is read gets the defaults of the version that it was stored in, whichever is asked for (page "Extend the
+    /// Kubernetes API with CustomResourceDefinitions", "Defaulting"). That version's place, if the object names one.
+    pub(super) fn default_as_stored(&self, object: &mut Value) -> Result<Option<usize>, Status> {
+        let named = object["apiVersion"].as_str().and_then(|api_version| gvk::split(api_version).ok());
+        let place = named.and_then(|(_, version)| self.definition.position(version));
+        if let Some(version) = place {
+            let stored = Custom { definition: self.definition.clone(), version, tag: 0 };
+            stored.keep_to_schema(object);
+            stored.default(object)?;
+        }
+        Ok(place)
+    }
+
+    /// [`Custom::coerce`] of what is stored, which cannot be refused any more.
+    fn keep_to_schema(&self, object: &mut Value) {
+        let schema = &self.compiled().structural;
+        prune::prune(object, schema);
+        defaults::prune_nulls(object, Some(schema), Nulls::All);
+        metadata::drop_malformed(object, schema, metadata_type());
     }
 
     /// An object as it is stored: in the definition's storage version, without a resourceVersion.
@@ -91,11 +110,11 @@ impl Custom {
         Ok(out.into())
     }
 
-    /// Whether bytes are stored in this version.
+    /// Whether bytes are stored in this version, or have been converted to it, after which they name none.
     pub fn is_stored_as(&self, bytes: &[u8]) -> bool {
         let stored = json::type_meta(bytes).ok();
         let stored = stored.as_ref().and_then(|(api_version, _)| gvk::split(api_version).ok());
-        stored.is_some_and(|(_, version)| *version == *self.facts().name)
+        stored.is_some_and(|(_, version)| version.is_empty() || *version == *self.facts().name)
     }
 }
 

@@ -233,8 +233,8 @@ pub(super) fn strict(
     match validation {
         FieldValidation::Ignore => {}
         FieldValidation::Warn => {
-            for text in &decoded.strict {
-                warnings.add(text.strip_prefix("yaml: unmarshal errors:\n  ").unwrap_or(text));
+            for text in decoded.strict.iter().flat_map(|said| codec::yaml::as_warnings(said)) {
+                warnings.add(text);
             }
         }
         FieldValidation::Strict => {

@@ -10,7 +10,7 @@ use crate::{
     authorization,
     connection::Address,
     proxy::{Backend, Route, backend::is_upgrade, location, log_options},
-    request::{Operation, Options},
+    request::{Operation, Options, Query},
     response,
     server::{Body, Upgrade},
     streaming,
@@ -27,12 +27,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
             authorization::Attributes { verb: "create", ..authorization::Attributes::from(call.info) };
         call.server.authorize(call.user, &attributes)?;
     }
-    if subresource != "log" {
-        let scope = call.scope();
-        let mut options = connect_options(call);
-        scope.admit(Operation::Connect, &mut options, None, Options::None).await?;
-        scope.check(Operation::Connect, &options, None, Options::None).await?;
-    }
+    let changed = if subresource == "log" { None } else { admit(call).await? };
     if subresource == "proxy" {
         return super::proxied::proxy(call, request).await;
     }
@@ -41,7 +36,8 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     }
     let pod = call.server.storage.read(call.resource, call.namespace(), &call.info.name)?;
     let pod = pod.ok_or_else(|| call.not_found())?;
-    let Some(path_and_query) = location::of_pod(&pod, subresource, call.query)? else {
+    let Some(path_and_query) = location::of_pod(&pod, subresource, changed.as_ref().unwrap_or(call.query))?
+    else {
         // No node, no log: an empty answer, as upstream's.
         return Ok(response::empty(204));
     };
@@ -52,6 +48,28 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
         return log(call, &route, request).await;
     }
     stream(call, &node, route, request).await
+}
+
+/// Asks admission. The query that holds instead, if it has changed what is asked for.
+async fn admit(call: &Call<'_>) -> Result<Option<Query>, Status> {
+    let (scope, asked) = (call.scope(), connect_options(call));
+    let mut options = asked.clone();
+    scope.admit(Operation::Connect, &mut options, None, Options::None).await?;
+    scope.check(Operation::Connect, &options, None, Options::None).await?;
+    if options == asked {
+        return Ok(None);
+    }
+    if call.info.subresource == "proxy" {
+        return Err(Status::internal(
+            "admission has changed the path of a proxied request, which is not supported",
+        ));
+    }
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let pairs = options.as_object().into_iter().flatten().flat_map(|(key, value)| {
+        let values = value.as_array().map_or(std::slice::from_ref(value), tree::List::as_slice);
+        values.iter().map(move |value| (key.to_string(), text(value)))
+    });
+    Ok(Some(pairs.collect()))
 }
 
 /// What is asked of the connection, as the object that admission looks at: `PodExecOptions` and the like.

@@ -28,6 +28,7 @@ use apimachinery::{
 };
 use client::streaming::websocket;
 use http::{HeaderMap, Method, Request, Response, header};
+use tokio::time::Instant;
 
 use crate::{
     apart, audit, custom, negotiation,
@@ -53,6 +54,7 @@ pub(crate) struct Call<'a> {
     pub subresource: Option<&'a Subresource>,
     pub warnings: Warnings,
     pub trail: Option<audit::Trail>,
+    pub deadline: Option<Instant>,
     /// Whoever asks only wants to know whether it went well.
     pub unread: bool,
 }
@@ -88,12 +90,25 @@ impl Call<'_> {
             name,
             warnings: &self.warnings,
             trail: self.trail.as_ref(),
+            deadline: self.deadline,
         }
     }
 
     /// The namespace of the object: a Namespace itself has none.
     fn namespace(&self) -> &str {
         if self.resource.namespaced { &self.info.namespace } else { "" }
+    }
+
+    /// An answer, or a refusal, with the warnings that have been gathered.
+    fn warned(&self, answer: Result<Response<Body>, Status>) -> Result<Response<Body>, Status> {
+        let warnings = self.warnings.take();
+        if warnings.is_empty() {
+            return answer;
+        }
+        let refusal = |status| response::status(&status, negotiation::for_error(&self.headers, self.query));
+        let mut response = answer.unwrap_or_else(refusal);
+        response::add_warnings(response.headers_mut(), &warnings);
+        Ok(response)
     }
 
     fn not_found(&self) -> Status {
@@ -108,6 +123,7 @@ pub(crate) async fn resource(
     info: &RequestInfo,
     query: &Query,
     request: Request<Body>,
+    deadline: Option<Instant>,
 ) -> Result<Response<Body>, Status> {
     let found = api::resource(&info.api_group, &info.api_version, &info.resource);
     let found = found.filter(|r| server.served.has(r)).map(ResourceRef::from);
@@ -142,13 +158,25 @@ pub(crate) async fn resource(
             }
         }
     }
-    let call =
-        Call { server, user, info, query, headers, method, resource, subresource, warnings, trail, unread };
+    let call = Call {
+        server,
+        user,
+        info,
+        query,
+        headers,
+        method,
+        resource,
+        subresource,
+        warnings,
+        trail,
+        deadline,
+        unread,
+    };
     if connects {
-        return apart(|| connect::connect(&call, Request::from_parts(parts, body))).await;
+        return call.warned(apart(|| connect::connect(&call, Request::from_parts(parts, body))).await);
     }
     // Apart, or every request would carry the room that the largest of them needs.
-    let mut response = match (&*info.verb, &*info.subresource) {
+    let response = match (&*info.verb, &*info.subresource) {
         ("get", "scale") => apart(|| subresource::get_scale(&call)).await,
         // The one kind that is read and not stored.
         ("get", "") if resource.storage.is_none() => apart(|| component_status::get(&call)).await,
@@ -173,20 +201,5 @@ pub(crate) async fn resource(
         ("deletecollection", "") => apart(|| delete::delete_collection(&call, body)).await,
         _ => Ok(response::not_found()),
     };
-    let warnings = call.warnings.take();
-    if !warnings.is_empty() {
-        let response = match &mut response {
-            Ok(response) => response,
-            Err(status) => {
-                let output = negotiation::for_error(&call.headers, query);
-                response = Ok(response::status(status, output));
-                match &mut response {
-                    Ok(response) => response,
-                    Err(_) => unreachable!("just set"),
-                }
-            }
-        };
-        response::add_warnings(response.headers_mut(), &warnings);
-    }
-    response
+    call.warned(response)
 }

@@ -124,7 +124,7 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     match MEDIA_TYPES.iter().position(|t| *t == given) {
         Some(0) => Ok(PatchType::Json),
         Some(1) => Ok(PatchType::Merge),
-        Some(2) if custom::of(call.resource).is_some() && call.info.subresource != "scale" => {
+        Some(2) if custom::of(call.resource).is_some() => {
             Err(negotiation::unsupported_media_type(&[MEDIA_TYPES[0], MEDIA_TYPES[1], MEDIA_TYPES[3]]))
         }
         Some(2) => Ok(PatchType::Strategic),
@@ -180,16 +180,15 @@ impl Configuration {
 
     pub(super) fn complain(&self, validation: FieldValidation, warnings: &Warnings) -> Result<(), Status> {
         let Some(said) = &self.duplicate else { return Ok(()) };
-        let said = format!("error converting YAML to JSON: {said}");
         match validation {
             FieldValidation::Ignore => Ok(()),
             FieldValidation::Warn => {
-                warnings.add(said);
+                codec::yaml::as_warnings(said).into_iter().for_each(|text| warnings.add(text));
                 Ok(())
             }
-            FieldValidation::Strict => {
-                Err(Status::bad_request(format!("error strict decoding YAML: {said}")))
-            }
+            FieldValidation::Strict => Err(Status::bad_request(format!(
+                "error strict decoding YAML: error converting YAML to JSON: {said}"
+            ))),
         }
     }
 }

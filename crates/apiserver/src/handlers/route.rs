@@ -91,6 +91,10 @@ fn path_exists(resource: &Resource, info: &RequestInfo) -> bool {
     if info.parts.len() > 3 && !proxies {
         return false;
     }
+    // What can only be created has no names.
+    if info.parts.len() == 2 && resource.verbs.iter().all(|verb| *verb == "create") {
+        return false;
+    }
     // `/api/v1/namespaces/x` names the object x, not a namespace for it.
     let itself = resource.plural == "namespaces"
         && resource.group.is_empty()

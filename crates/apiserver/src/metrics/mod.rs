@@ -431,8 +431,8 @@ fn scope(info: &RequestInfo) -> &'static str {
     match (info.is_resource_request, info.name.is_empty(), info.namespace.is_empty()) {
         (false, ..) => "",
         (true, false, _) => "resource",
-        (true, true, false) if info.verb != "create" => "namespace",
-        (true, true, false) => "resource",
+        (true, true, _) if info.verb == "create" => "resource",
+        (true, true, false) => "namespace",
         (true, true, true) => "cluster",
     }
 }

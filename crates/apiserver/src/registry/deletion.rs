@@ -112,8 +112,10 @@ impl Scope<'_> {
 
     /// Both kinds of admission see a deletion with the old object and no new one.
     async fn check_deletion(&self, old: &Value, options: Options<'_>) -> Result<(), Status> {
-        self.admit(Operation::Delete, &mut Value::Null, Some(old), options).await?;
-        self.check(Operation::Delete, &Value::Null, Some(old), options).await.map(drop)
+        // The request for a collection names nobody, which is how policies tell it from another deletion.
+        let asked = Scope { name: if self.verb == "deletecollection" { "" } else { self.name }, ..*self };
+        asked.admit(Operation::Delete, &mut Value::Null, Some(old), options).await?;
+        asked.check(Operation::Delete, &Value::Null, Some(old), options).await.map(drop)
     }
 
     fn plan_deletion(&self, old: &Value, options: &mut DeleteOptions, hooks: &super::Hooks) -> Deletion {

@@ -18,6 +18,7 @@ use apimachinery::{
 };
 use bytes::Bytes;
 use etcd::{KeyValue, Watch};
+use tokio::time::Instant;
 use tree::Value;
 
 use super::{hooks, meta, privileged, strategy};
@@ -93,6 +94,8 @@ pub struct Scope<'a> {
     pub warnings: &'a Warnings,
     /// Where notes about the request go, if it is audited.
     pub trail: Option<&'a audit::Trail>,
+    /// When the request is given up, if ever.
+    pub deadline: Option<Instant>,
 }
 
 /// Makes the new state of an object from the one that is there.
@@ -105,6 +108,16 @@ enum Owners {
     Recorded,
     /// The object brings them along.
     Given,
+}
+
+impl Owners {
+    /// Takes the managed fields out of an object that the store found too large, so that it may be tried again. An
+    /// apply means nothing without them.
+    fn give_way(self, refusal: &Status, object: &mut Value) -> bool {
+        self == Owners::Recorded
+            && refusal.message == etcd::Error::TooLarge.to_string()
+            && meta::of(object).remove("managedFields").is_some()
+    }
 }
 
 /// What a write leaves behind.
@@ -166,6 +179,7 @@ impl Scope<'_> {
         if self.is_early(&attributes, object) && self.server.admission.has(admission::service_account::NAME) {
             let _ = tokio::time::timeout(ACCOUNT_WAIT, self.account(&attributes, object)).await;
         }
+        let owners = object["metadata"]["managedFields"].clone();
         let mut rounds = admission::reinvocation::Rounds::default();
         let chain = &self.server.admission;
         let mut watch = chain.begin(admission::Step::Admit, operation);
@@ -181,6 +195,7 @@ impl Scope<'_> {
             let answer = admission::webhook::mutate(self, &attributes, object, &mut rounds).await;
             watch.lap(admission::webhook::MUTATING, answer)?;
             if !rounds.begin_second() {
+                self.restore_spoilt_owners(object, owners);
                 return Ok(());
             }
         }
@@ -302,7 +317,8 @@ impl Scope<'_> {
     }
 
     fn deduplicate_owners(&self, object: &mut Value, after_admission: bool) {
-        if let Some(warning) = meta::deduplicate_owners(object, after_admission) {
+        // Upstream looks at what a patch has made only after admission.
+        if let Some(warning) = meta::deduplicate_owners(object, after_admission || self.verb == "patch") {
             self.warnings.add(warning);
         }
     }
@@ -344,7 +360,7 @@ impl Scope<'_> {
         loop {
             attempts -= 1;
             let copy = if attempts > 0 { object.clone() } else { std::mem::take(&mut object) };
-            match self.insert(copy, generates, options).await {
+            match self.insert(copy, generates, options, owners).await {
                 Err(status) if attempts > 0 && status.is_already_exists() => {}
                 done => return done,
             }
@@ -357,15 +373,18 @@ impl Scope<'_> {
         object: Value,
         generated: bool,
         options: &WriteOptions,
+        owners: Owners,
     ) -> Result<Outcome, Status> {
         let hooks = hooks(self.resource);
         if hooks.reserves {
             for _ in 0..RACES {
-                if let Some(done) = self.insert_once(object.clone(), generated, options, hooks).await? {
+                if let Some(done) =
+                    self.insert_once(object.clone(), generated, options, owners, hooks).await?
+                {
                     return Ok(done);
                 }
             }
-        } else if let Some(done) = self.insert_once(object, generated, options, hooks).await? {
+        } else if let Some(done) = self.insert_once(object, generated, options, owners, hooks).await? {
             return Ok(done);
         }
         Err(self.conflict("what it needs is taken again and again; please try again"))
@@ -377,6 +396,7 @@ impl Scope<'_> {
         mut object: Value,
         generated: bool,
         options: &WriteOptions,
+        owners: Owners,
         hooks: &super::Hooks,
     ) -> Result<Option<Outcome>, Status> {
         meta::fill_system_fields(&mut object, self.server.clock.now(), &*self.server.entropy);
@@ -437,8 +457,14 @@ impl Scope<'_> {
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
-        let value = self.server.encode(self.resource, &mut object, None).await?;
-        match self.server.storage.put_with(self.resource, key, value, 0, beside).await? {
+        let written = loop {
+            let value = self.server.encode(self.resource, &mut object, None).await?;
+            match self.server.storage.put_with(self.resource, key.clone(), value, 0, beside.clone()).await {
+                Err(status) if owners.give_way(&status, &mut object) => {}
+                written => break written?,
+            }
+        };
+        match written {
             Ok(kv) => {
                 self.server.storage.note_written(self.resource, &kv, object, None);
                 if let Some(reservation) = reservation {
@@ -608,7 +634,7 @@ impl Scope<'_> {
                 false => self.as_if_stored(new).await.map(Some),
             };
         }
-        let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
+        let mut value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
         if value == kv.value {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {
@@ -622,8 +648,15 @@ impl Scope<'_> {
         }
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &new, r)).transpose()?;
         let beside = beside.unwrap_or_default();
-        match self.server.storage.put_with(self.resource, key.clone(), value, kv.mod_revision, beside).await?
-        {
+        let written = loop {
+            let storage = &self.server.storage;
+            match storage.put_with(self.resource, key.clone(), value, kv.mod_revision, beside.clone()).await {
+                Err(status) if owners.give_way(&status, &mut new) => {}
+                written => break written?,
+            }
+            value = self.server.encode(self.resource, &mut new, None).await?;
+        };
+        match written {
             Ok(written) => {
                 self.server.storage.note_written(self.resource, &written, new, Some(kv));
                 if let Some(reservation) = reservation {

@@ -53,6 +53,7 @@ pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
         ("certificates.k8s.io", "certificatesigningrequests", "approval") => &REQUEST_APPROVAL,
         ("certificates.k8s.io", "podcertificaterequests", "") => &NOTHING,
         ("" | "apps" | "autoscaling" | "batch" | "certificates.k8s.io" | "policy", _, "status")
+        | ("apiextensions.k8s.io", _, "status")
         | ("networking.k8s.io", "ingresses", "status") => &SPEC,
         (_, _, "status") => &METADATA_AND_SPEC,
         (_, _, "") if resource.subresource("status").is_some() => &STATUS,
@@ -106,6 +107,21 @@ impl Scope<'_> {
     /// Records what a write that is no apply has changed.
     pub(crate) fn manage_fields(&self, live: Option<&Value>, object: &mut Value, options: &WriteOptions) {
         self.with_writer(options, |writer| writer.update(live, object));
+    }
+
+    /// Managed fields that admission has made unreadable are put back as they were `before`: webhooks that are older than
+    /// they drop parts of them.
+    pub(super) fn restore_spoilt_owners(&self, object: &mut Value, before: Value) {
+        let now = &object["metadata"]["managedFields"];
+        if !now.is(&before)
+            && let Err(why) = apimachinery::managed_fields::decode(Some(now))
+        {
+            self.warnings.add(format!(
+                ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+                 mutating admission controller; please fix your requests: {why}"
+            ));
+            meta::set(object, "managedFields", Some(before).filter(|before| !before.is_null()));
+        }
     }
 
     /// The object after the configuration has been applied to it, in normal form and without defaults; whether it

@@ -167,7 +167,8 @@ pub fn deduplicate_owners(object: &mut Value, after_admission: bool) -> Option<S
 pub fn keep_system_fields(object: &mut Value, old: &Value) {
     let before = &old["metadata"];
     let metadata = of(object);
-    if metadata.get("uid").and_then(Value::as_str).unwrap_or_default().is_empty() {
+    if before["uid"].is_string() && metadata.get("uid").and_then(Value::as_str).unwrap_or_default().is_empty()
+    {
         metadata.insert("uid".into(), before["uid"].clone());
     }
     if before["creationTimestamp"].is_string() {

@@ -169,9 +169,9 @@ pub async fn create_subresource(
 /// At start: what the hooks keep in memory, from what is stored.
 pub fn restore(server: &Arc<ApiServer>) {
     if let Some(services) = api::resource("", "v1", "services") {
-        for service in server.storage.read_all(services, "") {
-            let listed = |address: &_| core::service::addresses::is_listed(server, address);
-            server.allocators.restore(&service, listed);
-        }
+        let stored = server.storage.read_all(services, "");
+        core::service::addresses::look(server, |known| {
+            stored.iter().for_each(|service| server.allocators.restore(service, known));
+        });
     }
 }

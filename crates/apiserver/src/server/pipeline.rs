@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use apimachinery::{field, status::Status};
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tree::Value;
 
 use super::{ApiServer, Body, Peer, flow, headers};
@@ -119,11 +119,12 @@ impl ApiServer {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(flow::refused(&admitted)),
         };
+        let deadline = patience.and_then(|patience| Instant::now().checked_add(patience));
         // Pinned where it is made: each move would copy it, and take its room once more.
-        let answer = std::pin::pin!(self.dispatch(&user, info, query, request));
-        let answer = match patience {
+        let answer = std::pin::pin!(self.dispatch(&user, info, query, request, deadline));
+        let answer = match deadline {
             None => answer.await,
-            Some(patience) => timeout(patience, answer).await.unwrap_or_else(|_| {
+            Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| {
                 Err(Status::timeout(
                     "request did not complete within the requested timeout - context deadline exceeded",
                     0,
@@ -141,6 +142,7 @@ impl ApiServer {
         info: &RequestInfo,
         query: &Query,
         request: Request<Body>,
+        deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
         // Others may write to the same store: what somebody has seen there must be seen here. Who names a version takes
         // it from here, or waits for it.
@@ -171,7 +173,7 @@ impl ApiServer {
             return apart(|| metrics_api::handle(self, info, query, request)).await;
         }
         if info.is_resource_request {
-            return handlers::resource(self, user, info, query, request).await;
+            return handlers::resource(self, user, info, query, request, deadline).await;
         }
         let special = apart(|| health::handle(self, info, query))
             .await
@@ -222,14 +224,13 @@ impl ApiServer {
         let may = |user: &UserInfo, wanted: &authorization::Attributes<'_>| {
             self.authorize(user, wanted).map_err(Box::new)
         };
-        let user =
-            authentication::impersonation::impersonate(sender.clone(), request.headers(), &attributes, &may)?;
-        if let Some(trail) =
-            request.extensions().get::<audit::Trail>().filter(|_| !Arc::ptr_eq(&user, &sender))
-        {
-            trail.impersonated(&user);
+        let taken =
+            authentication::impersonation::impersonate(&sender, request.headers(), &attributes, &may)?;
+        let Some(taken) = taken else { return Ok(sender) };
+        if let Some(trail) = request.extensions().get::<audit::Trail>() {
+            trail.impersonated(&taken);
         }
-        Ok(user)
+        Ok(Arc::new(taken.user))
     }
 
     /// 403 in upstream's words, unless the user may.

@@ -246,7 +246,8 @@ pub fn request_update(new: &Value, old: &Value, subresource: &str, errors: &mut 
 
 /// What is wrong with a PKCS #10 request in PEM in base64; its signature must be good.
 ///
-/// ECDSA over P-521 is refused too: the library at hand cannot check it.
+/// SHA-1 is good enough for a request, as it is to Go. ECDSA with it or over P-521 is refused: the library at hand cannot
+/// check them.
 fn request_fault(encoded: &str) -> Option<String> {
     let blocks = pem::blocks(&STANDARD.decode(encoded).unwrap_or_default());
     let Some(block) = blocks.first().filter(|block| block.label == "CERTIFICATE REQUEST") else {
@@ -257,11 +258,6 @@ fn request_fault(encoded: &str) -> Option<String> {
         Ok(_) => return Some("asn1: syntax error: trailing data".to_owned()),
         Err(_) => return Some("asn1: structure error: malformed certificate request".to_owned()),
     };
-    let algorithm = request.signature_algorithm.algorithm.to_id_string();
-    // With SHA-1: RSA and ECDSA.
-    if ["1.2.840.113549.1.1.5", "1.2.840.10045.4.1"].contains(&algorithm.as_str()) {
-        return Some("x509: cannot verify signature: insecure algorithm SHA1".to_owned());
-    }
     request
         .verify_signature()
         .err()
@@ -340,6 +336,7 @@ mod tests {
             (spec(json!({"request": STANDARD.encode("not a request")})), &["spec.request: Invalid"]),
             (spec(json!({"request": STANDARD.encode(CERTIFICATE)})), &["spec.request: Invalid"]),
             (spec(json!({"request": STANDARD.encode(broken)})), &["spec.request: Invalid"]),
+            (spec(json!({"request": STANDARD.encode(include_str!("testdata/request-sha1.pem"))})), &[]),
             (spec(json!({"usages": []})), &["spec.usages: Required"]),
             (spec(json!({"usages": ["unknown"]})), &["spec.usages[0]: NotSupported"]),
             (spec(json!({"usages": ["any", "any"]})), &["spec.usages[1]: Duplicate"]),

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 use tree::{List, Map, Text, Value};
 
+use super::DUPLICATES;
 use super::plain::{self, Plain, resolve};
 use crate::codec::{Error, MAX_DEPTH};
 use crate::field::quote;
@@ -17,8 +18,10 @@ use crate::field::quote;
 const MOST_NODES: usize = 200_000;
 /// Bytes of texts that aliases may repeat: as many as a body has.
 const MOST_REPEATED: usize = 3 << 20;
+/// No further key is told once so many bytes are said of those that are given twice.
+const MOST_SAID: usize = 8 << 10;
 
-/// The value of the first document, and what is to be said of the first key that is given twice.
+/// The value of the first document, and what is to be said of the keys that are given twice.
 pub(super) fn read(text: &str) -> Result<(Value, Option<String>), Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let events = Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false });
@@ -151,11 +154,15 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
             if is_merge {
                 self.merge(&value, &mut map, &mut merged)?;
             } else if map.insert(key.clone(), value).is_some() && !merged.remove(&key) {
-                let said = || {
-                    format!("yaml: unmarshal errors:\n  line {line}: key {} already set in map", quote(&key))
-                };
-                self.duplicate.get_or_insert_with(said);
+                self.note_duplicate(&key, line);
             }
+        }
+    }
+
+    fn note_duplicate(&mut self, key: &str, line: usize) {
+        let said = self.duplicate.get_or_insert_with(|| DUPLICATES.to_owned());
+        if said.len() < MOST_SAID {
+            said.push_str(&format!("\n  line {line}: key {} already set in map", quote(key)));
         }
     }
 

@@ -15,6 +15,9 @@ mod write;
 
 pub use write::to_string;
 
+/// The first line of what is said of keys that are given twice. A line for each follows.
+const DUPLICATES: &str = "yaml: unmarshal errors:";
+
 /// Reads one document of this type into normal form. A key that is given twice is listed among the
 /// duplicates in upstream's words (`yaml: unmarshal errors:\n  line 3: key "a" already set in map`).
 pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
@@ -27,8 +30,15 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Erro
     Ok(decoded)
 }
 
-/// Reads one document as JSON, and what is to be said of the first key that is given twice; its last value
-/// counts.
+/// What a strict reader would refuse, as warnings: one for each key where it is about YAML's duplicates.
+pub fn as_warnings(said: &str) -> Vec<&str> {
+    match said.strip_prefix(DUPLICATES) {
+        Some(keys) => keys.lines().skip(1).map(str::trim_start).collect(),
+        None => vec![said],
+    }
+}
+
+/// Reads one document as JSON, and what is to be said of the keys that are given twice; their last values count.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     let text = std::str::from_utf8(bytes)
         .map_err(|e| Error::Syntax(format!("yaml: invalid UTF-8 at byte {}", e.valid_up_to())))?;

@@ -58,6 +58,11 @@ fn what_is_wrong_is_said() {
     let (value, said) = parse(b"a: 1\nb: 2\na: 3\n").unwrap();
     assert_eq!(value, json!({"a": 3, "b": 2}));
     assert_eq!(said.as_deref(), Some("yaml: unmarshal errors:\n  line 3: key \"a\" already set in map"));
+    let said = parse(b"a: 1\nb: {c: 1, c: 2}\na: 3\n").unwrap().1.unwrap();
+    assert_eq!(
+        as_warnings(&said),
+        ["line 2: key \"c\" already set in map", "line 3: key \"a\" already set in map"]
+    );
     let wrong = |text: &str| parse(text.as_bytes()).unwrap_err().to_string();
     assert!(wrong("a: [1\n").starts_with("yaml: "), "{}", wrong("a: [1\n"));
     assert!(wrong("a: b: c\n").starts_with("yaml: line 1: "), "{}", wrong("a: b: c\n"));

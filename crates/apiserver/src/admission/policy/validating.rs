@@ -7,7 +7,7 @@ use std::time::Duration;
 use apimachinery::status::{Cause, Status};
 use kinds::admissionregistration::expression::Wanted;
 use tokio::time::Instant;
-use tree::{List, Value, json};
+use tree::{Value, json};
 
 use super::super::expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET};
 use super::super::{AdmissionAttributes, View, forbidden};
@@ -98,7 +98,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
     }
     let Some(request) = Request::new(view, a) else { return Ok(()) };
     let mut denied: Vec<(String, String)> = Vec::new();
-    let mut noted = List::new();
+    let mut noted = Vec::new();
     for hook in &hooks.validating {
         let policy = &hook.policy;
         let asked = request.asked(hook, object, &mut |fault| {
@@ -166,7 +166,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
         }
     }
     if !noted.is_empty() {
-        (view.policies.annotate)(FAILURE, &Value::Array(noted).to_string());
+        (view.policies.annotate)(FAILURE, &format!("[{}]", noted.join(",")));
     }
     match denied.into_iter().next() {
         None => Ok(()),
@@ -210,7 +210,7 @@ fn settle(
     binding: &Arc<Binding>,
     (index, decision): (usize, &Decision),
     denied: &mut Vec<(String, String)>,
-    noted: &mut List,
+    noted: &mut Vec<String>,
 ) {
     let count = |action: &str| {
         count(view, policy, binding, action, decision.took, &decision.message, decision.is_error);
@@ -228,13 +228,12 @@ fn settle(
                 count("deny");
             }
             "Audit" => {
-                noted.push(json!({
-                    "message": decision.message,
-                    "policy": policy.name,
-                    "binding": binding.name,
-                    "expressionIndex": index,
-                    "validationActions": binding.actions,
-                }));
+                // In upstream's order.
+                let (message, actions) = (json!(decision.message), json!(binding.actions));
+                let (policy, binding) = (json!(policy.name), json!(binding.name));
+                noted.push(format!(
+                    r#"{{"message":{message},"policy":{policy},"binding":{binding},"expressionIndex":{index},"validationActions":{actions}}}"#
+                ));
                 count("audit");
             }
             "Warn" => {

@@ -9,11 +9,13 @@
 //! configurations' names; validating ones all at once, and all are waited for: of several refusals the first in that
 //! order is told.
 
+mod audit;
 mod configurations;
 mod review;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use apimachinery::{
     field::quote,
@@ -25,9 +27,10 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use tree::{List, Value};
 
+use self::audit::Turn;
 use self::configurations::{Configurations, Hook, SideEffects};
 use super::{
-    AdmissionAttributes, Operation,
+    AdmissionAttributes,
     expression::{self, Deciding, Input},
     matching::{self, Facts, Match},
     reinvocation::Rounds,
@@ -99,24 +102,25 @@ async fn mutate_in_order(
         rounds.webhooks.enter(object);
     }
     let asking = Asking::new(scope, a)?;
-    for hook in hooks.iter() {
+    for (index, hook) in hooks.iter().enumerate() {
         if rounds.is_second() && !rounds.webhooks.is_asked_again(&hook.uid) {
             continue;
         }
         let Some(wanted) = asking.wanted(hook, object, "admit").await? else { continue };
         let began = Instant::now();
-        let outcome = asking.mutate_by(hook, &wanted, object).await;
+        let turn = Turn { hook, trail: scope.trail, round: rounds.is_second().into(), index };
+        let outcome = asking.mutate_by(turn, &wanted, object).await;
+        let outcome = outcome.map(|new| new.filter(|new| new != object));
+        turn.mutated(matches!(outcome, Ok(Some(_))));
         asking.observe(hook, "admit", began, outcome.as_ref().err());
         match outcome {
             Ok(Some(new)) => {
-                if new != *object {
-                    *object = new;
-                    rounds.webhooks.object_changed();
-                    rounds.want_second();
-                }
+                *object = new;
+                rounds.webhooks.object_changed();
+                rounds.want_second();
             }
             Ok(None) => {}
-            Err(failure) => asking.settle(hook, "admit", failure)?,
+            Err(failure) => asking.settle(turn, "admit", failure)?,
         }
         if hook.is_reinvoked {
             rounds.webhooks.add(&hook.uid);
@@ -163,9 +167,10 @@ async fn validate_at_once(
         }
     }
     let mut calls = Vec::new();
-    for (hook, wanted) in &wanted {
+    for (index, (hook, wanted)) in wanted.iter().enumerate() {
         if let Some((object, old)) = shown.get(&wanted.kind) {
-            calls.push(asking.allowed_by(hook, wanted, object, old));
+            let turn = Turn { hook, trail: scope.trail, round: 0, index };
+            calls.push(asking.allowed_by(turn, wanted, object, old));
         }
     }
     join_all(calls).await.into_iter().collect()
@@ -281,7 +286,7 @@ impl<'a> Asking<'a> {
 
     async fn allowed_by(
         &self,
-        hook: &Hook,
+        turn @ Turn { hook, .. }: Turn<'_>,
         wanted: &Wanted,
         object: &Value,
         old: &Value,
@@ -289,13 +294,13 @@ impl<'a> Asking<'a> {
         let began = Instant::now();
         let outcome = self.call(hook, wanted, object, old, false).await;
         self.observe(hook, "validating", began, outcome.as_ref().err());
-        outcome.map(drop).or_else(|failure| self.settle(hook, "validating", failure))
+        outcome.map(drop).or_else(|failure| self.settle(turn, "validating", failure))
     }
 
     /// The object after a hook has changed it; `None` if it did not.
     async fn mutate_by(
         &self,
-        hook: &Hook,
+        turn @ Turn { hook, .. }: Turn<'_>,
         wanted: &Wanted,
         object: &Value,
     ) -> Result<Option<Value>, Failure> {
@@ -314,8 +319,7 @@ impl<'a> Asking<'a> {
         if is_empty(&answer.patch) {
             return Ok(None);
         }
-        // The options of a connection are the query's, and nobody else's to change.
-        if object.is_null() || self.a.operation == Operation::Connect {
+        if object.is_null() {
             return Err(Failure::Other(Status::internal(format_args!(
                 "admission webhook {} attempted to modify the object, which is not supported for this operation",
                 quote(&hook.name)
@@ -326,6 +330,7 @@ impl<'a> Asking<'a> {
             return Err(Failure::Call { why, code: 400 });
         }
         let patched = patch.apply(shown.clone().into_owned()).map_err(|e| other(Status::internal(e)))?;
+        turn.patched(&answer.patch);
         if patched == *shown {
             return Ok(None);
         }
@@ -387,7 +392,7 @@ impl<'a> Asking<'a> {
             options: &self.options,
         };
         let body = review::write(version, &question).map_err(|e| failed(e.to_string(), 400))?;
-        let limits = Limits { timeout: hook.timeout, bytes: LARGEST_ANSWER };
+        let limits = Limits { timeout: patience(hook.timeout, scope.deadline), bytes: LARGEST_ANSWER };
         let credentials = scope.server.admission.configuration().credentials(mutating);
         let answer = match hook.target(scope.server, credentials) {
             Ok(target) => scope.server.webhooks.post(target, body, limits).await,
@@ -430,7 +435,12 @@ impl<'a> Asking<'a> {
     }
 
     /// What a failure comes to: nothing, for a hook that may fail.
-    fn settle(&self, hook: &Hook, step: &'static str, failure: Failure) -> Result<(), Status> {
+    fn settle(
+        &self,
+        turn @ Turn { hook, .. }: Turn<'_>,
+        step: &'static str,
+        failure: Failure,
+    ) -> Result<(), Status> {
         match failure {
             Failure::Refusal(status) | Failure::Other(status) => Err(status),
             Failure::Call { why, .. } => {
@@ -438,6 +448,7 @@ impl<'a> Asking<'a> {
                 if hook.ignores_failures {
                     tracing::warn!(name, configuration, why, "calling a webhook failed; going on without it");
                     self.scope.server.metrics.webhooks.failed_open(self.named(hook, step));
+                    turn.failed_open(step);
                     return Ok(());
                 }
                 tracing::warn!(name, configuration, why, "calling a webhook failed; the request is refused");
@@ -447,7 +458,27 @@ impl<'a> Asking<'a> {
     }
 }
 
+/// A hook's own time, or what the request has left. Rounded up to seconds, in which the hook is told: the request then
+/// ends first, and no failure policy lets it pass.
+fn patience(own: Duration, deadline: Option<Instant>) -> Duration {
+    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    left.map_or(own, |left| own.min(Duration::from_secs(left.as_secs() + 1)))
+}
+
 /// A patch without operations.
 fn is_empty(patch: &[u8]) -> bool {
     serde_json::from_slice::<Value>(patch).is_ok_and(|patch| patch.as_array().is_some_and(List::is_empty))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hook_has_no_more_time_than_its_request() {
+        let within = |millis: u64| Some(Instant::now() + Duration::from_millis(millis));
+        let seconds =
+            [None, within(2_500), within(60_000)].map(|end| patience(Duration::from_secs(10), end).as_secs());
+        assert_eq!(seconds, [10, 3, 10]);
+    }
 }

@@ -38,6 +38,7 @@ pub async fn write_used(
         name,
         warnings: &warnings,
         trail: None,
+        deadline: None,
     };
     let old = server.storage.decode(quotas, kv)?;
     let mut new = old.clone();

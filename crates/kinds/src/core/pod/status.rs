@@ -14,6 +14,7 @@ use crate::{ip, meta};
 /// A writer that knows nothing of quality of service or of observed generations does not take them away.
 pub fn prepare(new: &mut Value, old: &Value) {
     meta::keep(new, old, "ownerReferences");
+    meta::keep(new, old, "deletionTimestamp");
     let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
     if text(status, "qosClass").is_empty()
         && let Some(class) = present(&old["status"], "qosClass")

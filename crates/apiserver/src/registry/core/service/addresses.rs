@@ -7,7 +7,7 @@ use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
 use tree::{Value, json};
 
-use super::{Addresses, Cidr, Reservation, family, held_addresses};
+use super::{Addresses, Cidr, Reservation, family, held_addresses, held_ports, node_ports};
 use crate::{
     handlers::options::WriteOptions,
     registry::{generic::Scope, meta},
@@ -27,7 +27,7 @@ pub fn resources() -> Option<(&'static Resource, &'static Resource)> {
 }
 
 /// There is an IPAddress of this address.
-pub fn is_listed(server: &ApiServer, address: &IpAddr) -> bool {
+fn is_listed(server: &ApiServer, address: &IpAddr) -> bool {
     let Some((addresses, _)) = resources() else { return false };
     server.storage.get(addresses, "", &address.to_string()).is_ok_and(|found| found.is_some())
 }
@@ -108,23 +108,32 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
         own.manage_fields(None, &mut object, &WriteOptions::default());
         beside.create.push((storage::key(resource, "", &name)?, storage::encode(resource, &mut object)?));
     }
-    beside.delete = keys(resource, given_up);
+    let (ports, ports_given_up) = reservation.port_changes();
+    beside
+        .create
+        .extend(node_ports::with_service(ports).iter().map(|port| (node_ports::key(*port), Bytes::new())));
+    beside.delete = keys(resource, given_up, ports_given_up);
     Ok(beside)
 }
 
 /// What goes together with a Service.
 pub fn beside_delete(service: &Value) -> Vec<Bytes> {
-    resources().map(|(resource, _)| keys(resource, &held_addresses(service))).unwrap_or_default()
+    resources()
+        .map(|(resource, _)| keys(resource, &held_addresses(service), &held_ports(service)))
+        .unwrap_or_default()
 }
 
-fn keys(resource: &Resource, addresses: &[IpAddr]) -> Vec<Bytes> {
-    addresses.iter().filter_map(|address| storage::key(resource, "", &address.to_string()).ok()).collect()
+fn keys(resource: &Resource, addresses: &[IpAddr], ports: &[u16]) -> Vec<Bytes> {
+    let objects =
+        addresses.iter().filter_map(|address| storage::key(resource, "", &address.to_string()).ok());
+    objects.chain(node_ports::with_service(ports).iter().copied().map(node_ports::key)).collect()
 }
 
 /// Looks at what is stored, for an allocation.
 pub fn look<T>(server: &ApiServer, allocate: impl FnOnce(&Addresses<'_>) -> T) -> T {
     let listed = |address: &IpAddr| is_listed(server, address);
-    allocate(&Addresses { ranges: ranges(server), listed: &listed })
+    let port_listed = |port| node_ports::is_listed(server, port);
+    allocate(&Addresses { ranges: ranges(server), listed: &listed, port_listed: &port_listed })
 }
 
 #[cfg(test)]

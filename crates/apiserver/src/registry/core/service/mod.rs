@@ -6,12 +6,13 @@
 //! An address is held by its IPAddress object, which is written and deleted together with its Service, in one
 //! transaction ([`addresses`]): two servers on one store cannot give the same address, and none is left behind.
 //! The ranges are those of the ServiceCIDR objects that are ready. [`repair`] mends what others have done to
-//! these objects, and makes them for Services that are older than they. Node ports are stored nowhere: who holds
-//! which is read from the Services at start.
+//! these objects, and makes them for Services that are older than they. A node port is held in the same way, by a
+//! key that is no object ([`node_ports`]).
 
 pub mod addresses;
 mod families;
 mod kept;
+pub mod node_ports;
 mod range;
 pub mod repair;
 
@@ -27,9 +28,10 @@ use apimachinery::{
     field::{self, Path},
     status::Status,
 };
+use tokio::sync::Notify;
 use tree::{Value, json};
 
-use self::range::{Range, Unavailable, static_band};
+use self::range::{Range, static_band};
 
 /// A block of addresses, `10.96.0.0/12`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,12 +113,15 @@ fn family(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
+#[derive(Default)]
 struct State {
     /// Of writes under way.
     reserved: BTreeSet<IpAddr>,
     /// Of stored Services that have no IPAddress yet.
     unlisted: BTreeSet<IpAddr>,
-    ports: Range,
+    /// The same of node ports.
+    reserved_ports: BTreeSet<u16>,
+    unlisted_ports: BTreeSet<u16>,
 }
 
 /// What all Services of the cluster hold.
@@ -125,7 +130,10 @@ pub struct Allocators {
     /// The cluster's families, the default one first.
     families: Vec<&'static str>,
     port_range: (u16, u16),
+    ports: Range,
     entropy: Arc<dyn Entropy>,
+    /// A write has left keys of node ports to the repair.
+    left_over: Notify,
 }
 
 /// What an allocation looks at besides what is under way.
@@ -134,40 +142,57 @@ pub struct Addresses<'a> {
     pub ranges: Vec<Cidr>,
     /// There is an IPAddress of it.
     pub listed: &'a dyn Fn(&IpAddr) -> bool,
+    /// There is a key of this node port.
+    pub port_listed: &'a dyn Fn(u16) -> bool,
 }
 
 impl Allocators {
     /// `cidrs`: one range, or one of each family (the first is the default); `ports`: first and last node port.
     pub fn new(cidrs: &[Cidr], ports: (u16, u16), entropy: Arc<dyn Entropy>) -> Self {
         let size = u128::from(ports.1.saturating_sub(ports.0)) + 1;
-        let ports_range = Range::new(ports.0.into(), size, static_band(size, 32, 128));
-        let state = State { reserved: BTreeSet::new(), unlisted: BTreeSet::new(), ports: ports_range };
+        let range = Range::new(ports.0.into(), size, static_band(size, 32, 128));
         let families = cidrs.iter().map(Cidr::family).collect();
-        Self { state: Mutex::new(state), families, port_range: ports, entropy }
-    }
-
-    /// Takes what a stored Service holds. At start; conflicts among stored Services are left as they are.
-    pub fn restore(&self, service: &Value, listed: impl Fn(&IpAddr) -> bool) {
-        let mut state = self.lock();
-        state.unlisted.extend(held_addresses(service).into_iter().filter(|address| !listed(address)));
-        for port in held_ports(service) {
-            let _ = state.ports.take(port.into());
+        Self {
+            state: Mutex::default(),
+            families,
+            port_range: ports,
+            ports: range,
+            entropy,
+            left_over: Notify::new(),
         }
     }
 
-    /// The repair has been: addresses that have an IPAddress by now are held by that.
-    pub fn settle(&self, listed: impl Fn(&IpAddr) -> bool) {
-        self.lock().unlisted.retain(|address| !listed(address));
+    /// Takes what a stored Service holds and the store does not list. At start; conflicts among stored Services are
+    /// left as they are.
+    pub fn restore(&self, service: &Value, known: &Addresses<'_>) {
+        let mut state = self.lock();
+        state.unlisted.extend(held_addresses(service).into_iter().filter(|address| !(known.listed)(address)));
+        state
+            .unlisted_ports
+            .extend(held_ports(service).into_iter().filter(|port| !(known.port_listed)(*port)));
+    }
+
+    /// The repair has been: what the store lists by now is held by that.
+    pub fn settle(&self, known: &Addresses<'_>) {
+        let mut state = self.lock();
+        state.unlisted.retain(|address| !(known.listed)(address));
+        state.unlisted_ports.retain(|port| !(known.port_listed)(*port));
     }
 
     /// Gives back what a deleted Service held.
     pub fn release(&self, service: &Value) {
+        self.written(&[], &held_addresses(service), &held_ports(service));
+    }
+
+    /// A write stands, by which a Service has taken these node ports, and let go of those addresses and ports.
+    fn written(&self, taken: &[u16], addresses: &[IpAddr], ports: &[u16]) {
+        let unwritten = &taken[node_ports::with_service(taken).len()..];
         let mut state = self.lock();
-        for address in held_addresses(service) {
-            state.unlisted.remove(&address);
-        }
-        for port in held_ports(service) {
-            state.ports.release(port.into());
+        state.unlisted.retain(|address| !addresses.contains(address));
+        state.unlisted_ports.retain(|port| !ports.contains(port));
+        state.unlisted_ports.extend(unwritten);
+        if !unwritten.is_empty() || node_ports::with_service(ports).len() < ports.len() {
+            self.left_over.notify_one();
         }
     }
 
@@ -198,7 +223,7 @@ impl Allocators {
         let mut state = self.lock();
         families::fill(&self.families, service, old)?;
         self.addresses(&mut state, service, old, &mut reservation, known)?;
-        self.ports(&mut state, service, old, &mut reservation)?;
+        self.ports(&mut state, service, old, &mut reservation, known)?;
         drop(state);
         Ok(reservation)
     }
@@ -278,9 +303,8 @@ impl Allocators {
             };
             let address = found.ok_or_else(|| {
                 Status::internal(format_args!(
-                    "failed to allocate a serviceIP for Service {}: {}",
+                    "failed to allocate a serviceIP for Service {}: range is full",
                     field::quote(service["metadata"]["name"].as_str().unwrap_or_default()),
-                    Unavailable::Full
                 ))
             })?;
             if !reservation.dry_run {
@@ -310,6 +334,7 @@ impl Allocators {
         service: &mut Value,
         old: Option<&Value>,
         reservation: &mut Reservation,
+        known: &Addresses<'_>,
     ) -> Result<(), Status> {
         let held = old.map(held_ports).unwrap_or_default();
         let kind = service["spec"]["type"].as_str().unwrap_or_default().to_owned();
@@ -354,11 +379,11 @@ impl Allocators {
                 let given = match requested {
                     Some(wanted) if held.contains(&wanted) || reservation.ports.contains(&wanted) => wanted,
                     Some(wanted) => {
-                        self.take_port(state, wanted, reservation)
+                        self.take_port(state, wanted, reservation, known)
                             .map_err(|why| refuse(wanted.into(), why))?;
                         wanted
                     }
-                    None => self.next_port(state, reservation).map_err(|why| {
+                    None => self.next_port(state, reservation, known).map_err(|why| {
                         Status::internal(format_args!("failed to allocate a nodePort: {why}"))
                     })?,
                 };
@@ -370,13 +395,13 @@ impl Allocators {
         if needs_health_check(service) && !old.is_some_and(needs_health_check) {
             let wanted = service["spec"]["healthCheckNodePort"].as_i64().unwrap_or(0);
             if wanted == 0 {
-                let port = self.next_port(state, reservation).map_err(|why| {
+                let port = self.next_port(state, reservation, known).map_err(|why| {
                     Status::internal(format_args!("failed to allocate a HealthCheck NodePort 0: {why}"))
                 })?;
                 service["spec"]["healthCheckNodePort"] = json!(port);
             } else if let Ok(wanted) = u16::try_from(wanted) {
                 // What is no port at all is for validation to refuse.
-                self.take_port(state, wanted, reservation).map_err(|why| {
+                self.take_port(state, wanted, reservation, known).map_err(|why| {
                     Status::internal(format_args!(
                         "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
                     ))
@@ -388,20 +413,20 @@ impl Allocators {
         Ok(())
     }
 
-    fn take_port(&self, state: &mut State, port: u16, reservation: &mut Reservation) -> Result<(), String> {
-        let taken = match (reservation.dry_run, state.ports.contains(port.into())) {
-            (true, true) => Ok(()),
-            (true, false) => Err(Unavailable::OutOfRange),
-            (false, _) => state.ports.take(port.into()),
-        };
-        taken.map_err(|why| match why {
-            Unavailable::OutOfRange => self.out_of_range(),
-            Unavailable::Allocated => "provided port is already allocated".into(),
-            Unavailable::Full => "range is full".into(),
-        })?;
-        if !reservation.dry_run {
-            reservation.ports.push(port);
+    fn take_port(
+        &self,
+        state: &mut State,
+        port: u16,
+        reservation: &mut Reservation,
+        known: &Addresses<'_>,
+    ) -> Result<(), String> {
+        if !self.ports.contains(port.into()) {
+            return Err(self.out_of_range());
         }
+        if !reservation.dry_run && state.is_port_taken(port, known) {
+            return Err("provided port is already allocated".into());
+        }
+        reservation.hold_port(state, port);
         Ok(())
     }
 
@@ -410,15 +435,16 @@ impl Allocators {
         format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
     }
 
-    fn next_port(&self, state: &mut State, reservation: &mut Reservation) -> Result<u16, Unavailable> {
-        let port = state.ports.take_next(&*self.entropy)?;
-        if reservation.dry_run {
-            // Shown, but not held.
-            state.ports.release(port);
-        } else {
-            reservation.ports.push(port as u16);
-        }
-        Ok(port as u16)
+    fn next_port(
+        &self,
+        state: &mut State,
+        reservation: &mut Reservation,
+        known: &Addresses<'_>,
+    ) -> Result<u16, &'static str> {
+        let free = self.ports.free(&*self.entropy, |port| state.is_port_taken(port as u16, known));
+        let port = free.ok_or("range is full")? as u16;
+        reservation.hold_port(state, port);
+        Ok(port)
     }
 
     fn give_back(&self, addresses: &[IpAddr], ports: &[u16]) {
@@ -427,7 +453,7 @@ impl Allocators {
             state.reserved.remove(address);
         }
         for port in ports {
-            state.ports.release((*port).into());
+            state.reserved_ports.remove(port);
         }
     }
 
@@ -439,6 +465,12 @@ impl Allocators {
 impl State {
     fn is_taken(&self, address: &IpAddr, known: &Addresses<'_>) -> bool {
         self.reserved.contains(address) || self.unlisted.contains(address) || (known.listed)(address)
+    }
+
+    fn is_port_taken(&self, port: u16, known: &Addresses<'_>) -> bool {
+        self.reserved_ports.contains(&port)
+            || self.unlisted_ports.contains(&port)
+            || (known.port_listed)(port)
     }
 }
 
@@ -459,19 +491,24 @@ impl Reservation {
         if self.dry_run { (&[], &[]) } else { (&self.addresses, &self.obsolete_addresses) }
     }
 
-    /// The write stands: keep what was reserved and give back what the old Service no longer needs.
-    pub fn commit(mut self) {
-        self.ports.clear();
+    /// The same of node ports.
+    pub fn port_changes(&self) -> (&[u16], &[u16]) {
+        if self.dry_run { (&[], &[]) } else { (&self.ports, &self.obsolete_ports) }
+    }
+
+    /// A dry run shows a port, but does not hold it.
+    fn hold_port(&mut self, state: &mut State, port: u16) {
         if !self.dry_run {
-            let mut state = self.allocators.lock();
-            for address in &self.obsolete_addresses {
-                state.unlisted.remove(address);
-            }
-            for port in &self.obsolete_ports {
-                state.ports.release((*port).into());
-            }
+            state.reserved_ports.insert(port);
+            self.ports.push(port);
         }
-        // The addresses are held by their objects now; dropping this lets go of them.
+    }
+
+    /// The write stands. What was reserved is held by the store now, and dropping this lets go of it.
+    pub fn commit(self) {
+        if !self.dry_run {
+            self.allocators.written(&self.ports, &self.obsolete_addresses, &self.obsolete_ports);
+        }
     }
 }
 

@@ -4,51 +4,24 @@
 //! from anywhere, numbers handed out on their own account come from the upper part first, so that the lower
 //! `offset` numbers stay free for those who ask by name.
 
-use std::collections::BTreeSet;
-
 use apimachinery::clock::Entropy;
 
-/// Why a number was not handed out. The text is part of upstream's messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unavailable {
-    #[error("range is full")]
-    Full,
-    #[error("already allocated")]
-    Allocated,
-    #[error("not in range")]
-    OutOfRange,
-}
-
-/// Numbers `base .. base + size`. Taken numbers are kept in a set: ranges are wide and mostly empty.
+/// Numbers `base .. base + size`.
 #[derive(Debug)]
 pub struct Range {
     base: u128,
     size: u128,
     /// How many numbers at the start are given out last.
     offset: u128,
-    taken: BTreeSet<u128>,
 }
 
 impl Range {
     pub fn new(base: u128, size: u128, offset: u128) -> Self {
-        Self { base, size, offset: offset.min(size), taken: BTreeSet::new() }
+        Self { base, size, offset: offset.min(size) }
     }
 
     pub fn contains(&self, number: u128) -> bool {
         number >= self.base && number - self.base < self.size
-    }
-
-    pub fn take(&mut self, number: u128) -> Result<(), Unavailable> {
-        if !self.contains(number) {
-            return Err(Unavailable::OutOfRange);
-        }
-        if self.taken.insert(number) { Ok(()) } else { Err(Unavailable::Allocated) }
-    }
-
-    pub fn take_next(&mut self, entropy: &dyn Entropy) -> Result<u128, Unavailable> {
-        let number = self.free(entropy, |number| self.taken.contains(&number)).ok_or(Unavailable::Full)?;
-        self.taken.insert(number);
-        Ok(number)
     }
 
     /// A number that is not taken: from a random place in the upper part on, then likewise in the lower.
@@ -61,10 +34,6 @@ impl Range {
             let start = low + u128::from_le_bytes(bytes) % (high - low);
             (start..high).chain(low..start).find(|number| !taken(*number))
         })
-    }
-
-    pub fn release(&mut self, number: u128) {
-        self.taken.remove(&number);
     }
 }
 
@@ -86,18 +55,14 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_handed_out_once() {
-        let mut range = Range::new(10, 4, 2);
-        assert_eq!(range.take(9), Err(Unavailable::OutOfRange));
-        assert_eq!(range.take(14), Err(Unavailable::OutOfRange));
-        assert_eq!(range.take(13), Ok(()));
-        assert_eq!(range.take(13), Err(Unavailable::Allocated));
-        assert_eq!(range.take_next(&Zero), Ok(12));
-        assert_eq!(range.take_next(&Zero), Ok(10));
-        assert_eq!(range.take_next(&Zero), Ok(11));
-        assert_eq!(range.take_next(&Zero), Err(Unavailable::Full));
-        range.release(11);
-        assert_eq!(range.take_next(&Zero), Ok(11));
+    fn the_upper_part_goes_first() {
+        let range = Range::new(10, 4, 2);
+        assert_eq!([9, 10, 13, 14].map(|number| range.contains(number)), [false, true, true, false]);
+        let mut taken = vec![13];
+        while let Some(next) = range.free(&Zero, |number| taken.contains(&number)) {
+            taken.push(next);
+        }
+        assert_eq!(taken, [13, 12, 10, 11]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tree::Value;
 use super::{
     Cidr,
     addresses::{self, MANAGED_BY},
-    held_addresses,
+    held_addresses, node_ports,
 };
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
@@ -118,6 +118,7 @@ fn is_labelled(object: &Value, address: &IpAddr) -> bool {
 pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some((resource, cidrs)) = addresses::resources() else { return Ok(()) };
     let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
+    node_ports::repair(server).await?;
     let storage = &server.storage;
     let stored = storage.read_all(resource, "");
     let mut ranges = server.settings.service_cidrs.clone();
@@ -129,7 +130,7 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     while let Some(result) = done.next().await {
         result?;
     }
-    server.allocators.settle(|address| addresses::is_listed(server, address));
+    addresses::look(server, |known| server.allocators.settle(known));
     Ok(())
 }
 
@@ -172,6 +173,7 @@ pub async fn keep(server: Arc<ApiServer>) {
         tokio::select! {
             biased;
             () = server.shutdown.cancelled() => return,
+            () = server.allocators.left_over.notified() => {}
             () = waited => {}
         }
         drop(watches);

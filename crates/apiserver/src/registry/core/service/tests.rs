@@ -13,7 +13,7 @@ impl Entropy for Counter {
 fn allocators(cidrs: &[&str]) -> World {
     let ranges: Vec<Cidr> = cidrs.iter().map(|c| c.parse().unwrap()).collect();
     let allocators = Arc::new(Allocators::new(&ranges, (30000, 30003), Arc::new(Counter(0.into()))));
-    World { allocators, ranges, listed: Mutex::default() }
+    World { allocators, ranges, listed: Mutex::default(), ports: Mutex::default() }
 }
 
 /// Allocators with the objects that a store would hold.
@@ -21,20 +21,28 @@ struct World {
     allocators: Arc<Allocators>,
     ranges: Vec<Cidr>,
     listed: Mutex<BTreeSet<IpAddr>>,
+    ports: Mutex<BTreeSet<u16>>,
 }
 
 impl World {
+    fn look<T>(&self, look: impl FnOnce(&Addresses<'_>) -> T) -> T {
+        let listed = |address: &IpAddr| self.listed.lock().unwrap().contains(address);
+        let port_listed = |port| self.ports.lock().unwrap().contains(&port);
+        look(&Addresses { ranges: self.ranges.clone(), listed: &listed, port_listed: &port_listed })
+    }
+
     /// As a write: reserves, writes the objects if it is to stand, and commits.
     fn write(&self, s: &mut Value, old: Option<&Value>, dry_run: bool, stands: bool) -> Result<(), Status> {
-        let listed = |address: &IpAddr| self.listed.lock().unwrap().contains(address);
-        let known = Addresses { ranges: self.ranges.clone(), listed: &listed };
-        let reservation = self.allocators.reserve(s, old, dry_run, &known)?;
+        let reservation = self.look(|known| self.allocators.reserve(s, old, dry_run, known))?;
         if stands {
             let (taken, given_up) = reservation.changes();
             let mut listed = self.listed.lock().unwrap();
             listed.extend(taken);
             listed.retain(|address| !given_up.contains(address));
             drop(listed);
+            let (taken, given_up) = reservation.port_changes();
+            self.ports.lock().unwrap().extend(taken);
+            self.ports.lock().unwrap().retain(|port| !given_up.contains(port));
             reservation.commit();
         }
         Ok(())
@@ -171,7 +179,7 @@ fn node_ports() {
 fn several_ranges() {
     let mut a = allocators(&["10.0.0.0/30"]);
     a.ranges.push("10.0.1.0/30".parse().unwrap());
-    a.allocators.restore(&service(json!({"clusterIPs": ["10.0.0.2"]})), |_| false);
+    a.look(|known| a.allocators.restore(&service(json!({"clusterIPs": ["10.0.0.2"]})), known));
     let mut given: Vec<String> =
         (0..3).map(|_| create(&a, json!({})).unwrap()["clusterIP"].as_str().unwrap().to_owned()).collect();
     assert_eq!(given[0], "10.0.0.1");
@@ -179,7 +187,7 @@ fn several_ranges() {
     assert_eq!(given, ["10.0.0.1", "10.0.1.1", "10.0.1.2"]);
     assert!(create(&a, json!({})).is_err());
     a.listed.lock().unwrap().insert("10.0.0.2".parse().unwrap());
-    a.allocators.settle(|address| a.listed.lock().unwrap().contains(address));
+    a.look(|known| a.allocators.settle(known));
     assert!(create(&a, json!({"clusterIP": "10.0.0.2"})).is_err());
     a.release(&service(json!({"clusterIPs": ["10.0.0.2"]})));
     assert_eq!(create(&a, json!({})).unwrap()["clusterIP"], "10.0.0.2");

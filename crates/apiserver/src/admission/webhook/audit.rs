@@ -1,0 +1,67 @@
+//! What the audit log says of a webhook's turn (page "Dynamic Admission Control", "Mutating webhook auditing
+//! annotations").
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::Hook;
+use crate::audit::Trail;
+
+/// A hook's turn in a request, which may be audited.
+#[derive(Clone, Copy)]
+pub(super) struct Turn<'a> {
+    pub hook: &'a Hook,
+    pub trail: Option<&'a Trail>,
+    /// 1 when it is asked again.
+    pub round: u8,
+    /// Among all mutating hooks, or among the validating ones that are asked.
+    pub index: usize,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Note<'a> {
+    configuration: &'a str,
+    webhook: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mutated: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patch: Option<Vec<BTreeMap<String, &'a RawValue>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patch_type: Option<&'a str>,
+}
+
+impl Turn<'_> {
+    /// A mutating hook was asked, with whatever end.
+    pub fn mutated(self, mutated: bool) {
+        self.annotate("mutation", || self.said(Note { mutated: Some(mutated), ..Note::default() }));
+    }
+
+    /// A patch shows as much as the object does, so it is told only where that is.
+    pub fn patched(self, patch: &[u8]) {
+        if self.trail.is_some_and(Trail::has_objects) {
+            let (patch, patch_type) = (serde_json::from_slice(patch).ok(), Some("JSONPatch"));
+            self.annotate("patch", || self.said(Note { patch, patch_type, ..Note::default() }));
+        }
+    }
+
+    /// The request goes on without the hook. `step` is the one that metrics name.
+    pub fn failed_open(self, step: &str) {
+        let sort = if step == "admit" { "failed-open.mutation" } else { "failed-open.validating" };
+        self.annotate(sort, || self.hook.name.to_string());
+    }
+
+    fn said(self, note: Note<'_>) -> String {
+        let note = Note { configuration: &self.hook.configuration, webhook: &self.hook.name, ..note };
+        serde_json::to_string(&note).unwrap_or_default()
+    }
+
+    fn annotate(self, sort: &str, value: impl FnOnce() -> String) {
+        if let Some(trail) = self.trail {
+            let key = format!("{sort}.webhook.admission.k8s.io/round_{}_index_{}", self.round, self.index);
+            trail.annotate(key, value());
+        }
+    }
+}

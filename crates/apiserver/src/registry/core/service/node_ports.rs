@@ -1,0 +1,48 @@
+//! The keys that hold node ports: an empty one for each, written and deleted together with its Service.
+//!
+//! Upstream has one bitmap for all, which every such write contends for and which is written apart from the Service. It is
+//! neither read nor kept here: each sort of server mends its own record from the Services.
+
+use std::collections::BTreeSet;
+
+use apimachinery::status::Status;
+use bytes::Bytes;
+use etcd::{Put, Range};
+
+use super::held_ports;
+use crate::{server::ApiServer, storage};
+
+const PREFIX: &str = "/registry/ranges/nodeports/";
+
+/// Of a Service's ports, those whose keys are written with it: etcd takes 128 operations in a transaction. The others are
+/// left to a repair right after.
+pub(super) fn with_service(ports: &[u16]) -> &[u16] {
+    &ports[..ports.len().min(60)]
+}
+
+pub fn key(port: u16) -> Bytes {
+    format!("{PREFIX}{port}").into()
+}
+
+pub fn is_listed(server: &ApiServer, port: u16) -> bool {
+    server.storage.store().get(&key(port)).is_some()
+}
+
+/// Makes the keys agree with the Services, which somebody else may have written without them.
+///
+/// # Errors
+/// What the store refused.
+pub(super) async fn repair(server: &ApiServer) -> Result<(), Status> {
+    let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
+    let (store, failed) = (server.storage.store(), |error: etcd::Error| storage::store_error(&error));
+    // The keys first: the Service of each is at least as old, so none that is in use looks idle.
+    let listed = store.range(&Range::prefix(PREFIX)).map_err(failed)?.kvs;
+    let mut held: BTreeSet<Bytes> =
+        server.storage.read_all(services, "").iter().flat_map(held_ports).map(key).collect();
+    // Who loses one of these races has nothing left to do.
+    for kv in listed.iter().filter(|kv| !held.remove(&kv.key)).collect::<Vec<_>>() {
+        drop(store.delete_if(kv.key.clone(), kv.mod_revision).await.map_err(failed)?);
+    }
+    let missing = held.into_iter().map(|key| store.put_if(Put::new(key, Bytes::new()), 0));
+    futures::future::try_join_all(missing).await.map(drop).map_err(failed)
+}
