@@ -109,9 +109,9 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
         beside.create.push((storage::key(resource, "", &name)?, storage::encode(resource, &mut object)?));
     }
     let (ports, ports_given_up) = reservation.port_changes();
-    beside
-        .create
-        .extend(node_ports::with_service(ports).iter().map(|port| (node_ports::key(*port), Bytes::new())));
+    for port in node_ports::with_service(ports) {
+        beside.create.push((node_ports::key(*port), node_ports::value()?));
+    }
     beside.delete = keys(resource, given_up, ports_given_up);
     Ok(beside)
 }

@@ -1,4 +1,4 @@
-//! The keys that hold node ports: an empty one for each, written and deleted together with its Service.
+//! The keys that hold node ports: one for each, written and deleted together with its Service.
 //!
 //! Upstream has one bitmap for all, which every such write contends for and which is written apart from the Service. It is
 //! neither read nor kept here: each sort of server mends its own record from the Services.
@@ -24,6 +24,16 @@ pub fn key(port: u16) -> Bytes {
     format!("{PREFIX}{port}").into()
 }
 
+/// What every such key holds: an empty RangeAllocation, since who reads a store expects upstream's envelope in each value.
+pub(super) fn value() -> Result<Bytes, Status> {
+    const KIND: &str = "RangeAllocation";
+    let ty =
+        api::object_type("", "v1", KIND).ok_or_else(|| Status::internal("no type of RangeAllocation"))?;
+    let mut object = tree::json!({});
+    storage::codec::normalize(ty, &mut object).map_err(Status::internal)?;
+    storage::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
+}
+
 pub fn is_listed(server: &ApiServer, port: u16) -> bool {
     server.storage.store().get(&key(port)).is_some()
 }
@@ -43,6 +53,7 @@ pub(super) async fn repair(server: &ApiServer) -> Result<(), Status> {
     for kv in listed.iter().filter(|kv| !held.remove(&kv.key)).collect::<Vec<_>>() {
         drop(store.delete_if(kv.key.clone(), kv.mod_revision).await.map_err(failed)?);
     }
-    let missing = held.into_iter().map(|key| store.put_if(Put::new(key, Bytes::new()), 0));
+    let value = value()?;
+    let missing = held.into_iter().map(|key| store.put_if(Put::new(key, value.clone()), 0));
     futures::future::try_join_all(missing).await.map(drop).map_err(failed)
 }
