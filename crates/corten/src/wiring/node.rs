@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
-use client::{Access, Client, HttpTransport, Informer, ListParams, SharedInformers};
+use client::{Access, Backoff, Client, HttpTransport, Informer, ListParams, SharedInformers};
 use cri::containerd::{Containerd, Images, Mirror};
 use kubelet::Kubelet;
 use linux::cgroup::Cgroups;
@@ -363,9 +363,23 @@ impl PodNetwork {
         self.parts.tracker.spawn(server.run(self.parts.shutdown.clone()));
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
         self.services.stand_in(slice.clone());
-        let Some(admin) = &self.admin else { return Ok(()) };
-        ensure_service(admin, service).await.context("making the Service kube-dns")?;
-        ensure_slice(admin, slice).await.context("making the endpoints of kube-dns")
+        if let Some(admin) = &self.admin {
+            self.parts.shutdown.run_until_cancelled(self.publish(admin, &service, &slice)).await;
+        }
+        Ok(())
+    }
+
+    /// Writes the objects of the DNS, however long that takes: a webhook that refuses them may be a pod that is yet to start.
+    async fn publish(&self, admin: &Client, service: &Service, slice: &EndpointSlice) {
+        let write = || async {
+            ensure_service(admin, service.clone()).await.context("making the Service kube-dns")?;
+            ensure_slice(admin, slice.clone()).await.context("making the endpoints of kube-dns")
+        };
+        let mut backoff = Backoff::reflector();
+        while let Err(error) = write().await {
+            tracing::warn!("{error:#}; this is tried again");
+            tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
+        }
     }
 }
 

@@ -103,15 +103,24 @@ pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> 
         Err(error) if error.is_not_found() => None,
         found => Some(found?),
     };
-    match plan(&wanted, made.as_ref(), present.as_ref()) {
+    let written = match plan(&wanted, made.as_ref(), present.as_ref()) {
         // It was made before a crash, or the user has one of that name.
         Step::Leave if made.is_some() => return Ok(()),
-        Step::Leave => {}
-        Step::Create => drop(client.create(&wanted).await?),
-        Step::Replace => {
-            client.delete::<StorageClass>("", &name, &DeleteOptions::default()).await?;
-            client.create(&wanted).await?;
-        }
+        Step::Leave => Ok(()),
+        Step::Create => client.create(&wanted).await.map(drop),
+        Step::Replace => match client.delete::<StorageClass>("", &name, &DeleteOptions::default()).await {
+            Ok(_) => {
+                // It is not the user who has deleted it.
+                std::fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
+                client.create(&wanted).await.map(drop)
+            }
+            Err(error) => Err(error),
+        },
+    };
+    // A webhook that is down can only come up if the cluster does.
+    if let Err(error) = written {
+        tracing::warn!(%error, "making the default storage class; the next start tries again");
+        return Ok(());
     }
     write_file(file, &serde_json::to_vec_pretty(&wanted)?, 0o644)
 }

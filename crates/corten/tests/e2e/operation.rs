@@ -228,3 +228,31 @@ fn ended() {
     let expect = "Failed a StartError 128 b ContainerStatusUnknown 137";
     c.until_field("default", "pod/running", path, expect);
 }
+
+const WEBHOOK: &str = r#"
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: down}
+webhooks:
+- name: down.example.com
+  sideEffects: None
+  admissionReviewVersions: [v1]
+  clientConfig: {service: {namespace: default, name: none}}
+  rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]
+"#;
+
+#[test]
+fn a_webhook_that_is_down_locks_nobody_out() {
+    let Some(c) = Cluster::start() else { return };
+    let dns = |verb: &str| c.kubectl(&[verb, "--namespace=kube-system", "service/kube-dns"]).done();
+    eventually("the Service of the DNS is there, and goes", || dns("delete"));
+    c.apply(WEBHOOK);
+    c.corten(&["down"], &[]).ok();
+    c.up().ok();
+    eventually("its Service is refused", || {
+        let log = std::fs::read_to_string(c.dir.join("logs/corten.log")).unwrap();
+        if log.contains("making the Service kube-dns") { Ok(()) } else { Err(log) }
+    });
+    c.kubectl(&["delete", "validatingwebhookconfiguration/down"]).ok();
+    eventually("the Service is back", || dns("get"));
+}
