@@ -174,6 +174,8 @@ fn error(status: &Status) -> Error {
         "etcdserver: request is too large" => Error::TooLarge,
         "etcdserver: too many operations in txn request" => Error::TooManyOps,
         "etcdserver: duplicate key given in txn request" => Error::DuplicateKey,
+        // So large that etcd has not even read it.
+        message if message.starts_with("grpc: received message larger than max") => Error::TooLarge,
         _ if status.code() == Code::DeadlineExceeded => Error::Timeout,
         message => Error::Remote(message.into()),
     }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::Stream;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response, Version, request::Parts};
 use hyper::body::Incoming;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -230,19 +230,30 @@ impl Server {
     pub(super) async fn answer(self, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
         if !grpc::is_call(&parts.headers) {
-            if let Some(v2) = self.v2().filter(|_| parts.uri.path().starts_with("/v2/")) {
-                return Box::pin(v2.answer_to(Request::from_parts(parts, body))).await.map(Body::V2);
-            }
-            if self.has_gateway(parts.uri.path()) {
-                return Box::pin(self.through_gateway(parts, body)).await;
-            }
-            return Box::pin(self.page(&parts.method, &parts.uri)).await;
+            return Box::pin(self.answer_plainly(parts, body)).await;
         }
         let path = parts.uri.path();
         let Some(place) = place(path) else { return grpc::response(Err(unknown(path))) };
         let messages = Messages::new(&parts.headers, body, self.message_limit(), place as usize);
         let caller = Caller { headers: parts.headers, common_name: peer.common_name.clone() };
         grpc::response(self.call(place, caller, messages).await)
+    }
+
+    /// What is no call of gRPC.
+    async fn answer_plainly(self, parts: Parts, body: Incoming) -> Response<Body> {
+        // Over HTTP/2 hyper sends what it is given even to a HEAD, and clients reset the stream.
+        let headless = parts.method == Method::HEAD && parts.version == Version::HTTP_2;
+        let mut answer = if let Some(v2) = self.v2().filter(|_| parts.uri.path().starts_with("/v2/")) {
+            v2.answer_to(Request::from_parts(parts, body)).await.map(Body::V2)
+        } else if self.has_gateway(parts.uri.path()) {
+            self.through_gateway(parts, body).await
+        } else {
+            self.page(&parts.method, &parts.uri).await
+        };
+        if headless {
+            *answer.body_mut() = Body::Whole(None);
+        }
+        answer
     }
 
     /// No message of a request may be longer.

@@ -74,3 +74,17 @@ async fn the_v2_api_is_there_if_asked_for() {
     let set = r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":1,"createdIndex":1}}"#;
     check(true, 201, &format!("{set}\n")).await;
 }
+
+#[tokio::test]
+async fn head_has_no_body_over_http2_either() {
+    use http_body_util::{BodyExt as _, Empty};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    let served = Served::new(Config::default()).await;
+    let stream = tokio::net::TcpStream::connect(served.address).await.expect("connects");
+    let http2 = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut sender, connection) = http2.await.expect("speaks HTTP/2");
+    tokio::spawn(connection);
+    let request = http::Request::head("http://a/health").body(Empty::<bytes::Bytes>::new());
+    let answer = sender.send_request(request.expect("a request")).await.expect("an answer");
+    assert!(answer.into_body().collect().await.expect("the stream ends well").to_bytes().is_empty());
+}
