@@ -12,11 +12,17 @@ use crate::structural::{compile, rules};
 pub const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// The status that a definition should have, if it is another one than it has. `others`: all definitions, this one
-/// may be among them. `now`: RFC 3339.
+/// may be among them. `bad_bundle`: the authorities of its conversion webhook do not read, as long as a placeholder stands
+/// there. `now`: RFC 3339.
 ///
 /// A definition whose names are taken waits for them; the others must be looked at again whenever one of the group
 /// changes or goes.
-pub fn plan<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>, now: &str) -> Option<Value> {
+pub fn plan<'a>(
+    definition: &Value,
+    others: impl IntoIterator<Item = &'a Value>,
+    bad_bundle: bool,
+    now: &str,
+) -> Option<Value> {
     let mut status = definition["status"].clone();
     if !status.is_object() {
         status = json!({});
@@ -27,6 +33,10 @@ pub fn plan<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>,
     set(&mut status, accepted, now);
     if !is_true(&status, "Established") {
         let established = match good {
+            true if bad_bundle => {
+                let why = "the caBundle of the conversion webhook holds no certificate";
+                Condition::new("Established", "False", "InvalidCABundle", why)
+            }
             true => Condition::new(
                 "Established",
                 "True",
@@ -301,18 +311,18 @@ mod tests {
         let names = json!({"plural": "foos", "singular": "foo", "kind": "Foo", "listKind": "FooList",
             "shortNames": ["f"], "categories": ["all"]});
         let mut first = definition(names.clone());
-        let status = plan(&first, [], "t0").expect("a status");
+        let status = plan(&first, [], false, "t0").expect("a status");
         assert_eq!(
             told(&status),
             ["NamesAccepted=True NoConflicts", "Established=True InitialNamesAccepted"]
         );
         assert_eq!(status["acceptedNames"], names);
         first["status"] = status;
-        assert_eq!(plan(&first, [&first], "t1"), None, "nothing is left to do");
+        assert_eq!(plan(&first, [&first], false, "t1"), None, "nothing is left to do");
 
         let check = |names: Value, reason: &str, accepted: Value| {
             let second = definition(names);
-            let status = plan(&second, [&first], "t1").expect("a status");
+            let status = plan(&second, [&first], false, "t1").expect("a status");
             let expect = [format!("NamesAccepted=False {reason}"), "Established=False NotAccepted".into()];
             assert_eq!(told(&status), expect);
             assert_eq!(status["acceptedNames"], accepted);
@@ -335,7 +345,7 @@ mod tests {
         // Another group has names of its own.
         let mut other = definition(names);
         other["spec"]["group"] = "other.example".into();
-        assert!(is_true(&plan(&other, [&first], "t1").expect("a status"), "NamesAccepted"));
+        assert!(is_true(&plan(&other, [&first], false, "t1").expect("a status"), "NamesAccepted"));
     }
 
     #[test]
@@ -343,7 +353,7 @@ mod tests {
         let check = |change: fn(&mut Value), expect: &str| {
             let mut definition = definition(json!({"plural": "foos", "kind": "Foo"}));
             change(&mut definition);
-            let status = plan(&definition, [], "t").expect("a status");
+            let status = plan(&definition, [], false, "t").expect("a status");
             assert_eq!(told(&status).last().map(String::as_str), Some(expect));
         };
         check(|d| d["spec"]["preserveUnknownFields"] = true.into(), "NonStructuralSchema=True Violations");
@@ -367,7 +377,7 @@ mod tests {
     #[test]
     fn times_are_of_changes() {
         let mut definition = definition(json!({"plural": "foos", "kind": "Foo"}));
-        definition["status"] = plan(&definition, [], "t0").expect("a status");
+        definition["status"] = plan(&definition, [], false, "t0").expect("a status");
         definition["status"] = terminating(&definition, &Deletion::Running, "t1");
         definition["status"] = terminating(&definition, &Deletion::Failed("x".into()), "t2");
         let times = |status: &Value| -> tree::List {

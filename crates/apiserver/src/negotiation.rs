@@ -150,7 +150,8 @@ fn stream_among(headers: &HeaderMap, fits: fn(Format, Transform) -> bool) -> Res
         Some((format, transform, _)) if format != Format::Yaml => {
             Ok(Output { format, transform, pretty: false })
         }
-        _ => Err(not_acceptable(STREAM_MEDIA_TYPES)),
+        Some(_) => Err(not_acceptable(STREAM_MEDIA_TYPES)),
+        None => Err(not_acceptable(MEDIA_TYPES)),
     }
 }
 
@@ -159,9 +160,10 @@ pub fn json(headers: &HeaderMap, query: &Query) -> Output {
     Output { pretty: pretty(headers, query), ..Output::JSON }
 }
 
-/// The form of an error's body: never fails, JSON when nothing fits.
+/// The form of an error's body: never fails, JSON when nothing fits. A clause that asks for rows or metadata does not.
 pub fn for_error(headers: &HeaderMap, query: &Query) -> Output {
-    let format = negotiate(&accept_header(headers)).map_or(Format::Json, |(format, ..)| format);
+    let plain = negotiate_among(&accept_header(headers), |_, transform| transform == Transform::None);
+    let format = plain.map_or(Format::Json, |(format, ..)| format);
     Output { format, transform: Transform::None, pretty: pretty(headers, query) }
 }
 
@@ -216,10 +218,6 @@ fn pretty(headers: &HeaderMap, query: &Query) -> bool {
 }
 
 /// The best clause of an `Accept` header, and whether it asks for indentation itself.
-fn negotiate(accept: &str) -> Option<(Format, Transform, bool)> {
-    negotiate_among(accept, |_, _| true)
-}
-
 fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<(Format, Transform, bool)> {
     // What nearly all clients send.
     if matches!(accept, "" | "application/json" | "application/json, */*") {
@@ -349,7 +347,7 @@ mod tests {
             ("application/json;stream=other", Option::None),
         ];
         for (accept, expect) in table {
-            assert_eq!(negotiate(accept).map(|(f, t, _)| (f, t)), expect, "{accept}");
+            assert_eq!(negotiate_among(accept, |_, _| true).map(|(f, t, _)| (f, t)), expect, "{accept}");
         }
         for (accept, expect) in [
             (

@@ -153,13 +153,8 @@ fn split_path(path: &str) -> impl Iterator<Item = &str> {
 
 /// The name that `metadata.name=x` in a field selector requires, if that can be a path segment.
 fn pinned_name(selector: &str) -> Option<String> {
-    let name = selector.split(',').find_map(|term| {
-        let (key, value) = term.split_once('=')?;
-        if key.ends_with('!') {
-            return None;
-        }
-        (key == "metadata.name").then(|| value.strip_prefix('=').unwrap_or(value))
-    })?;
+    let selector = apimachinery::fields::Selector::parse(selector).ok()?;
+    let name = selector.requires_exact_match("metadata.name")?;
     let usable = !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%', '\\']);
     usable.then(|| name.to_owned())
 }

@@ -106,9 +106,15 @@ pub fn wrong_method() -> Status {
     Status::generic_server_response(405, "", ("", "", ""), "405: Method Not Allowed", 0, false)
 }
 
-/// An object or list as the answer.
+/// An object or list as the answer; one of a built-in kind with its fields in upstream's order, on which scripts rely.
 pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
-    json_text(code, serde_json::to_vec(value).unwrap_or_default().into(), output)
+    // The oldest documents of discovery have no apiVersion.
+    let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
+    let json = match kind.and_then(|kind| storage::type_of(api_version, kind)) {
+        Some(ty) => apimachinery::codec::json::to_vec(api::schema(), ty, value),
+        None => serde_json::to_vec(value).unwrap_or_default(),
+    };
+    json_text(code, json.into(), output)
 }
 
 /// JSON text as the answer, turned into the negotiated form.

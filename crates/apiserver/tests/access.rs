@@ -61,7 +61,7 @@ async fn ask(world: &World, method: &str, path: &str, headers: &[(&str, &str)], 
     }
 }
 
-async fn get(world: &World, path: &str, token: &str) -> Answer {
+pub async fn get(world: &World, path: &str, token: &str) -> Answer {
     let bearer = format!("Bearer {token}");
     let headers: &[(&str, &str)] = if token.is_empty() { &[] } else { &[("authorization", &bearer)] };
     ask(world, "GET", path, headers, Value::Null).await

@@ -390,3 +390,17 @@ async fn a_pods_status_does_not_delete_it() {
 async fn a_binding_has_no_name_to_ask_for() {
     assert_eq!(World::new().await.get(&format!("{CORE}/bindings/a")).await.code, 404);
 }
+
+/// Both as upstream's `test/cmd` looks for them.
+#[tokio::test]
+async fn what_scripts_look_for() {
+    let world = World::new().await;
+    let listed = world.get("/api/v1").await.text;
+    assert!(
+        listed
+            .starts_with(r#"{"kind":"APIResourceList","groupVersion":"v1","resources":[{"name":"bindings","#)
+    );
+    let patch = json!({"metadata": {"labels": "invalid"}});
+    let why = world.patch("strategic-merge", "/api/v1/namespaces/default", patch).await.fault().2;
+    assert!(why.contains(r#""map[metadata:map[labels:invalid]]": cannot restore map from string"#), "{why}");
+}

@@ -188,3 +188,17 @@ async fn what_is_deprecated_is_noted() {
     w.get("/api/v1/endpoints").await.ok();
     assert_eq!(next(&mut entries)["annotations"]["k8s.io/deprecated"], "true");
 }
+
+#[tokio::test]
+async fn an_answer_waits_for_a_blocking_backend() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Blocking);
+    let mut answer = std::pin::pin!(w.get("/api/v1/namespaces/none"));
+    let event = tokio::select! {
+        biased;
+        _ = &mut answer => panic!("it did not wait"),
+        entry = entries.recv() => entry.unwrap().event,
+    };
+    assert_eq!(serde_json::from_slice::<Value>(&event).unwrap()["stage"], "ResponseComplete");
+    entries.recv().await.unwrap().kept.unwrap().send(true).unwrap();
+    assert_eq!(answer.await.fault().1, "NotFound");
+}

@@ -195,36 +195,6 @@ async fn openapi() {
 }
 
 #[tokio::test]
-async fn metrics() {
-    let world = cluster(true).await;
-    world.get("/api/v1/namespaces/default/pods").await.ok();
-    world.get("/api/v1/endpoints").await.ok();
-    let refused = world.post("/api/v1/namespaces/none/configmaps", json!({"metadata": {"name": "a"}})).await;
-    assert_eq!(refused.code, 404);
-    let text = world.get("/metrics").await.text;
-    for line in [
-        "apiserver_admission_controller_admission_duration_seconds_count{name=\"NamespaceLifecycle\",\
-         operation=\"CREATE\",rejected=\"true\",type=\"admit\"} 1\n",
-        "apiserver_admission_step_admission_duration_seconds_bucket{operation=\"CREATE\",rejected=\"true\",\
-         type=\"admit\",le=\"+Inf\"} 1\n",
-        "{name=\"ResourceQuota\",operation=\"CREATE\",rejected=\"false\",type=\"validate\"} ",
-        "apiserver_requested_deprecated_apis{group=\"\",removed_release=\"\",resource=\"endpoints\",\
-         subresource=\"\",version=\"v1\"} 1\n",
-        "apiserver_storage_size_bytes{storage_cluster_id=\"etcd-0\"} ",
-        "apiserver_request_total{code=\"200\",component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"pods\",\
-         scope=\"namespace\",subresource=\"\",verb=\"LIST\",version=\"v1\"} 1\n",
-        "apiserver_storage_objects{resource=\"namespaces\"} 4\n",
-        "# TYPE apiserver_request_total counter\n",
-        "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n",
-        "process_resident_memory_bytes ",
-        "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"workload-low\"} 245\n",
-        "kubernetes_feature_enabled{name=\"WatchList\",stage=\"BETA\"} 1\n",
-    ] {
-        assert!(text.contains(line), "{line}\n{text}");
-    }
-}
-
-#[tokio::test]
 async fn a_webhook_that_is_down_hinders_no_start() {
     let mut world = cluster(true).await;
     let role = format!("{RBAC}/clusterroles/system:heapster");
@@ -239,4 +209,15 @@ async fn a_webhook_that_is_down_hinders_no_start() {
     assert_eq!((world.get("/readyz").await.code, world.get(&role).await.code), (200, 404));
     world.delete(&format!("{hooks}/w")).await.ok();
     until(&world, &role, |role| role["rules"].is_array()).await;
+}
+
+#[tokio::test]
+async fn another_range_of_services_hinders_no_start() {
+    let mut world = cluster(true).await;
+    let mut config = config(true);
+    config.service_cidrs = vec!["10.97.0.0/24".parse().unwrap()];
+    world.server = world.another(config);
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    let service = world.get("/api/v1/namespaces/default/services/kubernetes").await.ok();
+    assert_eq!((world.get("/readyz").await.code, &service["spec"]["clusterIP"]), (200, &json!("10.96.0.1")));
 }

@@ -106,3 +106,53 @@ fn a_subject_may_have_a_uid() {
         assert_eq!(who(authority.pem().as_bytes(), certificate.der(), 2027), expect);
     }
 }
+
+#[test]
+fn how_long_one_has_left_is_told() {
+    let verifier = Verifier::new(AUTHORITY).unwrap();
+    let der = CertificateDer::from_pem_slice(CLIENT).unwrap().to_vec();
+    verifier.authenticate(&vec![der].into(), "2027-06-01T00:00:00Z".parse().unwrap()).unwrap();
+    let mut text = String::new();
+    verifier.write_metrics(&mut text);
+    assert!(
+        text.contains("_bucket{le=\"604800\"} 0\n") && text.contains("_bucket{le=\"31104000\"} 1\n"),
+        "{text}"
+    );
+}
+
+/// A client that keeps which authorities it was told of.
+#[derive(Debug, Default)]
+struct Told(std::sync::Mutex<Vec<Vec<u8>>>);
+
+impl rustls::client::ResolvesClientCert for Told {
+    fn resolve(&self, named: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        *self.0.lock().unwrap() = named.iter().map(|name| name.to_vec()).collect();
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_names_the_authorities_that_count_now() {
+    let (chain, key) = Authority::new().certificate();
+    let mut acceptor = tls::Acceptor::new(shown(chain, key), &tls::Agreement::default()).unwrap();
+    let one = Verifier::new(AUTHORITY).unwrap().subjects();
+    let two = [one.clone(), Verifier::new(Authority::new().pem().as_bytes()).unwrap().subjects()].concat();
+    for (named, expect) in [(one.clone(), 1), (two, 2), (vec![one[0].clone(); 5000], 0)] {
+        let told = Arc::new(Told::default());
+        let config = ClientConfig::builder_with_provider(tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(tls::any_server())
+            .with_client_cert_resolver(told.clone());
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let connect =
+            TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
+        tokio::try_join!(connect, acceptor.naming(named.clone()).accept(far)).unwrap();
+        assert_eq!(*told.0.lock().unwrap(), named[..expect]);
+    }
+}

@@ -38,9 +38,8 @@ async fn policy(w: &World, kind: &str, name: &str, mut spec: Value) {
     }
 }
 
-#[tokio::test]
-async fn policies_see_the_version_that_they_ask_for() {
-    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+/// A server with widgets, which are stored in v1.
+async fn serving(hooks: &Hooks) -> World {
     let w = World::new().await;
     tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
     let version = |name: &str, field: &str, storage: bool| {
@@ -57,6 +56,33 @@ async fn policies_see_the_version_that_they_ask_for() {
     while w.get("/apis/example.com/v1/widgets").await.code != 200 {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
+    w
+}
+
+#[tokio::test]
+async fn what_is_read_has_the_defaults_of_the_stored_version_alone() {
+    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+    let w = serving(&hooks).await;
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}});
+    w.post("/apis/example.com/v1/widgets", widget).await.ok();
+    let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
+    let mut definition = w.get(path).await.ok();
+    for (at, color) in ["red", "green"].into_iter().enumerate() {
+        let spec = &mut definition["spec"]["versions"][at]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+        spec["properties"]["color"] = json!({"type": "string", "default": color});
+        spec["properties"][color] = json!({"type": "boolean", "default": true});
+    }
+    w.put(path, definition).await.ok();
+    assert_eq!(
+        w.get("/apis/example.com/v2/widgets/a").await.ok()["spec"],
+        json!({"length": 3, "color": "red"})
+    );
+}
+
+#[tokio::test]
+async fn policies_see_the_version_that_they_ask_for() {
+    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+    let w = serving(&hooks).await;
     let widgets = "/apis/example.com/v1/widgets";
     let widget = |name: &str, size: i64| json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": {"size": size}});
     w.post(widgets, widget("a", 3)).await.ok();

@@ -87,7 +87,7 @@ async fn a_definition_is_served() {
     let list = world.get("/apis/example.com/v1").await.ok();
     let names: Vec<&str> =
         list["resources"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap()).collect();
-    assert_eq!(names, ["widgets", "widgets/scale", "widgets/status"]);
+    assert_eq!(names, ["widgets", "widgets/status", "widgets/scale"]);
     assert_eq!(list["resources"][0]["shortNames"], json!(["w"]));
     assert_eq!(world.get("/apis/example.com/v1/gadgets").await.code, 404);
     assert_eq!(world.get("/apis/example.com/v2/widgets").await.code, 404);
@@ -509,4 +509,70 @@ async fn what_is_read_has_the_defaults_of_the_stored_version() {
     world.post(WIDGETS, widget("a", json!({"size": 2}))).await.ok();
     assert_eq!(world.get(&format!("{betas}/a")).await.ok()["spec"], json!({"size": 2, "color": "red"}));
     assert_eq!(world.patch("strategic-merge", &format!("{WIDGETS}/a/scale"), json!({})).await.code, 415);
+}
+
+#[tokio::test]
+async fn a_placeholder_for_the_authorities_is_not_established() {
+    let (world, mut definition) = (World::new().await, widgets());
+    tokio::spawn(apiserver::custom::controller::keep(world.server.clone()));
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"url": "https://webhook.example.com", "caBundle": "Cg=="}}});
+    world.post(DEFINITIONS, definition).await.ok();
+    until(&world, WIDGETS, |code| code == 200).await;
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    assert_eq!(world.get(&path).await.ok()["status"]["conditions"][1]["reason"], "InvalidCABundle");
+    let mended = json!({"spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": null}}}}});
+    world.patch("merge", &path, mended).await.ok();
+    until(&world, "/apis/example.com/v1", |code| code == 200).await;
+}
+
+#[tokio::test]
+async fn nothing_is_made_of_a_definition_that_another_finalizer_holds() {
+    let mut definition = widgets();
+    definition["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    let (world, path) = (serving(definition).await, format!("{DEFINITIONS}/widgets.example.com"));
+    world.delete(&path).await.ok();
+    while world.get(&path).await.ok()["metadata"]["finalizers"] != json!(["example.com/hold"]) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(world.post(WIDGETS, widget("a", json!({"size": 1}))).await.code, 403);
+}
+
+/// A server of widgets that have one more property.
+async fn with_property(name: &str, schema: &Value) -> World {
+    let mut definition = widgets();
+    for version in definition["spec"]["versions"].as_array_mut().unwrap() {
+        version["schema"]["openAPIV3Schema"]["properties"][name] = schema.clone();
+    }
+    serving(definition).await
+}
+
+#[tokio::test]
+async fn defaults_bring_no_unknown_metadata() {
+    let inner = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
+    let mut default = inner.clone();
+    default["metadata"]["unknown"] = "x".into();
+    let schema = json!({"type": "object", "x-kubernetes-embedded-resource": true,
+        "x-kubernetes-preserve-unknown-fields": true, "default": default});
+    let world = with_property("inner", &schema).await;
+    assert_eq!(world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok()["inner"], inner);
+}
+
+#[tokio::test]
+async fn a_rule_about_the_version_holds_for_what_was_made_in_another() {
+    let world = with_property("apiVersion", &json!({"type": "string", "pattern": "/v1$"})).await;
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    let older = format!("{}/a", WIDGETS.replace("/v1/", "/v1beta1/"));
+    assert_eq!(world.patch("merge", &older, json!({"spec": {"size": 2}})).await.code, 422);
+}
+
+#[tokio::test]
+async fn a_schema_does_not_take_the_name_of_a_built_in_one() {
+    let (world, mut definition) = (world().await, widgets());
+    definition["metadata"] = json!({"name": "widgets.core.api.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    definition["spec"]["group"] = "core.api.k8s.io".into();
+    definition["spec"]["names"]["kind"] = "Pod".into();
+    world.post(DEFINITIONS, definition).await.ok();
+    until(&world, "/apis/core.api.k8s.io/v1", |code| code == 200).await;
+    assert_eq!(world.get("/openapi/v2").await.text.matches("\"io.k8s.api.core.v1.Pod\":").count(), 1);
 }

@@ -20,6 +20,7 @@ mod hooks;
 mod kubectl;
 mod list;
 mod long_lists;
+mod metrics;
 mod metrics_api;
 mod outside;
 mod pods;

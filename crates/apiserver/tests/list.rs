@@ -316,3 +316,10 @@ async fn selectors_of_events_in_both_groups() {
         }
     }
 }
+
+#[tokio::test]
+async fn two_names_select_nothing() {
+    let world = World::new().await;
+    let listed = world.get("/api/v1/namespaces?fieldSelector=metadata.name=default,metadata.name=a").await;
+    assert_eq!(listed.ok()["items"], tree::json!([]));
+}

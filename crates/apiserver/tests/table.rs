@@ -112,3 +112,11 @@ async fn scales() {
     assert_eq!(table["rows"][0]["cells"], json!(["d", 3, 0, "0s"]));
     assert_eq!(table["columnDefinitions"][1]["name"], "Desired");
 }
+
+#[tokio::test]
+async fn an_error_is_not_in_the_form_of_a_clause_that_asks_for_rows() {
+    let world = World::new().await;
+    let accept = [("accept", "application/yaml;as=Table;g=meta.k8s.io;v=v1")];
+    let answer = world.send("GET", "/api/v1/namespaces/none", &accept, Vec::new()).await;
+    assert_eq!((answer.code, answer.headers["content-type"].to_str().unwrap()), (404, "application/json"));
+}

@@ -160,7 +160,7 @@ async fn the_wire() {
     let serving = tokio::spawn(serve(
         w.server.clone(),
         listener,
-        tls::server_config(resolver).unwrap(),
+        tls::Acceptor::new(resolver, &tls::Agreement::default()).unwrap(),
         shutdown.clone(),
     ));
 

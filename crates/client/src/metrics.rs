@@ -72,29 +72,25 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "rest_client_requests",
-            "Number of HTTP requests, partitioned by status code, method, and host",
+            "Requests that this client has sent",
             self.requests.clone(),
         );
         registry.register(
             "rest_client_request_duration_seconds",
-            "Request latency in seconds. Broken down by verb, and host",
+            "How long they took",
             self.request_durations.clone(),
         );
-        registry.register("workqueue_depth", "Current depth of workqueue", self.depth.clone());
-        registry.register("workqueue_adds", "Total number of adds handled by workqueue", self.adds.clone());
+        registry.register("workqueue_depth", "Items that wait in a queue", self.depth.clone());
+        registry.register("workqueue_adds", "Items that were put into it", self.adds.clone());
         registry.register(
             "workqueue_retries",
-            "Total number of retries handled by workqueue",
+            "Items that were put back to be tried again",
             self.retries.clone(),
         );
-        registry.register(
-            "workqueue_queue_duration_seconds",
-            "How long in seconds an item stays in workqueue before being requested",
-            self.waited.clone(),
-        );
+        registry.register("workqueue_queue_duration_seconds", "How long items waited", self.waited.clone());
         registry.register(
             "workqueue_work_duration_seconds",
-            "How long in seconds processing an item from workqueue takes",
+            "How long items were worked on",
             self.worked.clone(),
         );
         registry.register(

@@ -11,6 +11,7 @@ mod wiring;
 
 use std::process::ExitCode;
 
+use apiserver::discovery::GIT_VERSION;
 use clap::{Parser, Subcommand};
 use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;
@@ -18,6 +19,9 @@ use tikv_jemallocator::Jemalloc;
 /// Why not glibc's: docs/decisions/0008-allocator.md.
 #[global_allocator]
 static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
+
+/// What a component says before its version. kubeadm reads the kubelet's.
+const KUBERNETES: &str = "Kubernetes";
 
 #[derive(Parser)]
 #[command(name = "corten", version, about = "Kubernetes in one binary", max_term_width = 100)]
@@ -52,14 +56,19 @@ enum Command {
     /// Look into and restore backups of etcd, this one's and upstream's
     Etcdutl(commands::etcdutl::Flags),
     /// The API server with the store, alone
+    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     KubeApiserver(Box<components::kube_apiserver::Flags>),
     /// The controllers, alone
+    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     KubeControllerManager(Box<components::kube_controller_manager::Flags>),
     /// The scheduler, alone
+    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     KubeScheduler(components::kube_scheduler::Flags),
     /// The kubelet, alone
+    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     Kubelet(components::kubelet::Flags),
     /// The Service proxy, alone
+    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     KubeProxy(components::kube_proxy::Flags),
     /// The store, alone, as etcd's server
     #[command(disable_help_flag = true)]
@@ -122,5 +131,13 @@ mod tests {
     #[test]
     fn every_command_can_be_parsed() {
         super::Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn components_say_their_version_as_upstreams() {
+        for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"] {
+            let said = super::Cli::command().try_get_matches_from(["corten", name, "--version"]).unwrap_err();
+            assert!(said.to_string().starts_with("Kubernetes v1.36."), "{said}");
+        }
     }
 }

@@ -807,3 +807,26 @@ fn five_programs() {
     m.kubectl(&format!("delete node {NODE}")).unwrap();
     m.clean().unwrap();
 }
+
+/// As controller-runtime's envtest and upstream's own scripts start it: with a directory, and no file named.
+#[test]
+fn the_api_server_finds_or_makes_its_certificate() {
+    if !able() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("sa.key"), issue::service_account_key().unwrap().0).unwrap();
+    let serves = || {
+        let (port, log) = (free_port([127, 0, 0, 1].into()), dir.path().join("log"));
+        let flags = "kube-apiserver --cert-dir=certs --data-dir=store --service-account-signing-key-file=sa.key \
+                     --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --runtime-config=api/v1";
+        let mut command = Command::new(CORTEN);
+        command.args(flags.split(' ')).arg(format!("--secure-port={port}")).current_dir(&dir);
+        let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
+        let _program = Program { name: "kube-apiserver", child, log };
+        let ask = ["-fsS", "--cacert", "certs/apiserver.crt", &format!("https://127.0.0.1:{port}/readyz")];
+        eventually("it is ready, and believed", || run(Command::new("curl").args(ask).current_dir(&dir)));
+        std::fs::read(dir.path().join("certs/apiserver.crt")).unwrap()
+    };
+    assert_eq!(serves(), serves());
+}

@@ -339,11 +339,7 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
                 }
                 _ => errors.push(Error::required(&config_at, "exactly one of url or service is required")),
             }
-            let bundle = |object: &Value| {
-                text(&object["spec"]["conversion"]["webhook"]["clientConfig"], "caBundle").to_owned()
-            };
-            let stays = |old: &Value| !bundle(old).is_empty() && bundle_fault(&bundle(old)).is_some();
-            if old.is_some_and(|old| is_established(old) && !stays(old))
+            if old.is_some_and(|old| is_established(old) && !has_bad_bundle(old))
                 && let Some(why) = bundle_fault(text(config, "caBundle"))
             {
                 errors.push(Error::invalid(&config_at.child("caBundle"), config["caBundle"].clone(), why));
@@ -372,6 +368,11 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
         let why = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.push(Error::invalid(&versions_at, versions.to_vec(), why));
     }
+}
+
+/// Whether a definition names authorities for its conversion webhook that do not read.
+pub fn has_bad_bundle(definition: &Value) -> bool {
+    bundle_fault(text(&definition["spec"]["conversion"]["webhook"]["clientConfig"], "caBundle")).is_some()
 }
 
 /// What is wrong with certificates of authorities, given in PEM in base64; none at all are fine.

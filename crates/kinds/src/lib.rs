@@ -6,7 +6,7 @@
 //! the time.
 
 pub mod admissionregistration;
-mod apiextensions;
+pub mod apiextensions;
 mod apiregistration;
 mod apps;
 mod authorization;

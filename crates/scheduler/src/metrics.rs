@@ -99,28 +99,27 @@ impl Metrics {
         let registry = registry.sub_registry_with_prefix("scheduler");
         registry.register(
             "schedule_attempts",
-            "Number of attempts to schedule pods, by the result. 'unschedulable' means a pod could not be scheduled, \
-             while 'error' means an internal scheduler problem",
+            "Tries to place a pod, by how they ended",
             self.attempts.clone(),
         );
         registry.register(
             "scheduling_attempt_duration_seconds",
-            "Scheduling attempt latency in seconds (scheduling algorithm + binding)",
+            "How long a try took, with its binding",
             self.durations.clone(),
         );
         registry.register(
             "scheduling_algorithm_duration_seconds",
-            "Scheduling algorithm latency in seconds",
+            "How long choosing a node took",
             self.algorithm.clone(),
         );
         registry.register(
             "pod_scheduling_attempts",
-            "Number of attempts to successfully schedule a pod",
+            "How many tries a pod needed",
             self.attempts_per_pod.clone(),
         );
         registry.register(
             "pod_scheduling_sli_duration_seconds",
-            "Latency for a pod being scheduled, from the time it enters the scheduling queue, over all attempts",
+            "From a pod's first place in the queue until it is bound",
             self.sli.clone(),
         );
         registry.register(
@@ -130,28 +129,28 @@ impl Metrics {
         );
         registry.register(
             "framework_extension_point_duration_seconds",
-            "Latency for running all plugins of a specific extension point",
+            "How long the plugins of an extension point took together",
             self.points.clone(),
         );
         registry.register(
             "event_handling_duration_seconds",
-            "Event handling latency in seconds",
+            "How long taking in an event took",
             self.events.clone(),
         );
         registry.register(
             "permit_wait_duration_seconds",
-            "Duration of waiting on permit",
+            "How long pods waited for a permit",
             self.permit_waits.clone(),
         );
         registry.register(
             "queue_incoming_pods",
-            "Number of pods added to scheduling queues by event and queue type",
+            "Pods that came into a queue, and why",
             self.arrivals.clone(),
         );
-        registry.register("pending_pods", "Number of pending pods, by the queue type", self.pending.clone());
+        registry.register("pending_pods", "Pods in each queue", self.pending.clone());
         registry.register(
             "unschedulable_pods",
-            "The number of unschedulable pods broken down by plugin name; a pod counts for every plugin that refused it",
+            "Pods without a node, once for every plugin that refused them",
             self.unschedulable.clone(),
         );
         registry.register(

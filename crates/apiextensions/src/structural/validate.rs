@@ -534,7 +534,9 @@ fn object(
     }
     for (name, property) in &schema.properties {
         if let Some(value) = fields.get(&**name) {
-            outcome.merge(below(value, property, before(name), &at.name(name)));
+            // The old object was converted to the new one's type, so that these only seem to be as they were.
+            let is_type = at.is_root() && matches!(&**name, "apiVersion" | "kind");
+            outcome.merge(below(value, property, before(name).filter(|_| !is_type), &at.name(name)));
         }
     }
     for name in limits.required.iter().filter(|name| !fields.contains_key(&***name)) {

@@ -76,6 +76,8 @@ pub struct View<'a> {
     pub warn: &'a (dyn Fn(String) + Send + Sync),
     pub entropy: &'a dyn Entropy,
     pub configuration: &'a configuration::Configuration,
+    /// Where Pod Security counts.
+    pub judged: &'a crate::metrics::PodSecurity,
     /// What policies look at.
     pub policies: policy::Around<'a>,
 }

@@ -153,20 +153,25 @@ fn labels_of(object: &Value) -> BTreeMap<String, String> {
     all.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect()
 }
 
+/// Whether the request is not looked at, for who makes it, or where.
 fn is_exempt(view: &View<'_>, a: &AdmissionAttributes<'_>) -> bool {
     let exemptions = &view.configuration.pod_security.exemptions;
-    let why = match () {
-        () if exemptions.namespaces.iter().any(|name| name == a.namespace) => "namespace",
-        () if exemptions.usernames.contains(&a.user.name) => "user",
+    match () {
+        () if exemptions.namespaces.iter().any(|name| name == a.namespace) => exempt(view, a, "namespace"),
+        () if exemptions.usernames.contains(&a.user.name) => exempt(view, a, "user"),
         () => return false,
-    };
-    note(view, "exempt", why);
+    }
     true
 }
 
 fn is_of_exempt_class(view: &View<'_>, spec: &Value) -> bool {
     let class = text(spec, "/runtimeClassName");
-    !class.is_empty() && view.configuration.pod_security.exemptions.runtime_classes.iter().any(|c| c == class)
+    view.configuration.pod_security.exemptions.runtime_classes.iter().any(|c| c == class)
+}
+
+fn exempt(view: &View<'_>, a: &AdmissionAttributes<'_>, why: &str) {
+    note(view, "exempt", why);
+    view.judged.exempted(a);
 }
 
 fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Result<(), Status> {
@@ -178,22 +183,31 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Result<(), 
     };
     let (policy, _) = of_labels(view, &labels);
     let spec = &pod["spec"];
-    if policy.is_fully_privileged()
-        || a.old.is_some_and(|old| !is_significant(spec, &old["spec"]))
-        || is_of_exempt_class(view, spec)
-    {
+    if policy.is_fully_privileged() {
+        note(view, "enforce-policy", "privileged:latest");
+        view.judged.evaluated(a, "enforce", policy.enforce, true);
+        return Ok(());
+    }
+    if a.old.is_some_and(|old| !is_significant(spec, &old["spec"])) {
+        return Ok(());
+    }
+    if is_of_exempt_class(view, spec) {
+        exempt(view, a, "runtimeClass");
         return Ok(());
     }
     note(view, "enforce-policy", &policy.enforce.to_string());
     let found = pod_security::evaluate(policy.enforce, &pod["metadata"], spec);
-    if !found.is_empty() {
-        let details = pod_security::details(&found);
-        let why = format!("violates PodSecurity {}: {details}", quote(&policy.enforce.to_string()));
-        // Upstream names the pod as the request does, which for a generated name is not at all.
-        return Err(Status::forbidden(a.group, a.resource, a.name, why));
+    view.judged.evaluated(a, "enforce", policy.enforce, found.is_empty());
+    if found.is_empty() {
+        tell(view, a, &policy, pod);
+        return Ok(());
     }
-    tell(view, &policy, &pod["metadata"], spec);
-    Ok(())
+    // The refusal is warning enough.
+    tell(view, a, &Policy { warn: Standard::PRIVILEGED, ..policy }, pod);
+    let details = pod_security::details(&found);
+    let why = format!("violates PodSecurity {}: {details}", quote(&policy.enforce.to_string()));
+    // Upstream names the pod as the request does, which for a generated name is not at all.
+    Err(Status::forbidden(a.group, a.resource, a.name, why))
 }
 
 /// Where a workload's pod template is.
@@ -212,27 +226,31 @@ pub(crate) fn template_of(group: &str, resource: &str) -> Option<&'static str> {
 fn template(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) {
     let Some(pointer) = template_of(a.group, a.resource) else { return };
     let Some(template) = object.pointer(pointer).filter(|template| !template.is_null()) else { return };
-    if is_exempt(view, a) || is_of_exempt_class(view, &template["spec"]) {
+    if is_exempt(view, a) {
         return;
+    }
+    if is_of_exempt_class(view, &template["spec"]) {
+        return exempt(view, a, "runtimeClass");
     }
     let labels = (view.labels)("", "namespaces", "", a.namespace).unwrap_or_default();
     let (policy, _) = of_labels(view, &labels);
-    tell(view, &policy, &template["metadata"], &template["spec"]);
+    tell(view, a, &policy, template);
 }
 
 /// Word of what would not be allowed, to the client and to the audit log.
-fn tell(view: &View<'_>, policy: &Policy, metadata: &Value, spec: &Value) {
-    let violation = |standard: Standard| {
-        let found = pod_security::evaluate(standard, metadata, spec);
+fn tell(view: &View<'_>, a: &AdmissionAttributes<'_>, policy: &Policy, pod: &Value) {
+    let violation = |mode, standard: Standard| {
+        let found = pod_security::evaluate(standard, &pod["metadata"], &pod["spec"]);
         (!found.is_empty()).then(|| {
+            view.judged.evaluated(a, mode, standard, false);
             let (standard, details) = (quote(&standard.to_string()), pod_security::details(&found));
             format!("would violate PodSecurity {standard}: {details}")
         })
     };
-    if let Some(text) = violation(policy.audit) {
+    if let Some(text) = violation("audit", policy.audit) {
         note(view, "audit-violations", &text);
     }
-    if let Some(text) = violation(policy.warn) {
+    if let Some(text) = violation("warn", policy.warn) {
         (view.warn)(text);
     }
 }

@@ -10,6 +10,7 @@ use apimachinery::status::Status;
 use tokio::time::Instant;
 
 use super::{Chain, Operation, PLUGINS};
+use crate::metrics::Tally;
 
 /// In seconds.
 const BUCKETS: [f64; 7] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, f64::INFINITY];
@@ -20,11 +21,7 @@ pub enum Step {
     Validate,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Histogram {
-    counts: [u64; BUCKETS.len()],
-    seconds: f64,
-}
+type Histogram = Tally<{ BUCKETS.len() }>;
 
 /// The step, its operation, and whether the request was rejected.
 type Labels = (Step, Operation, bool);
@@ -63,7 +60,7 @@ impl Chain {
                         self.plugins.get(at).map_or(String::new(), |one| format!("name={:?},", one.name));
                     let labels =
                         format!(r#"{plugin}operation="{operation}",rejected="{rejected}",type="{step}""#);
-                    histograms[at].write(&name, &labels, out);
+                    histograms[at].write(&BUCKETS, &name, &labels, out);
                 }
             }
         }
@@ -99,27 +96,7 @@ impl Drop for Stopwatch<'_> {
                 all.push((labels, vec![Histogram::default(); WHOLE + 1]));
                 all.len() - 1
             });
-            laps.iter().for_each(|(at, took)| all[sort].1[*at].observe(took.as_secs_f64()));
+            laps.iter().for_each(|(at, took)| all[sort].1[*at].observe(&BUCKETS, took.as_secs_f64()));
         }
-    }
-}
-
-impl Histogram {
-    fn observe(&mut self, seconds: f64) {
-        self.counts[BUCKETS.iter().take_while(|bound| seconds > **bound).count()] += 1;
-        self.seconds += seconds;
-    }
-
-    fn write(&self, name: &str, labels: &str, out: &mut String) {
-        if self.counts == [0; BUCKETS.len()] {
-            return;
-        }
-        let mut count = 0;
-        for (bound, more) in BUCKETS.iter().zip(self.counts) {
-            count += more;
-            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".into() };
-            let _ = writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {count}");
-        }
-        let _ = writeln!(out, "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {count}", self.seconds);
     }
 }

@@ -190,16 +190,14 @@ impl Aggregator {
     /// Under upstream's names (`controllers/status/metrics`).
     pub(crate) fn write_metrics(&self, store: &Store, out: &mut String) {
         out.push_str(
-            "# HELP aggregator_unavailable_apiservice [ALPHA] Gauge of APIServices which are marked as unavailable \
-             broken down by APIService name.\n# TYPE aggregator_unavailable_apiservice gauge\n",
+            "# HELP aggregator_unavailable_apiservice [ALPHA] 1 for an APIService that is not available, else 0.\n# TYPE aggregator_unavailable_apiservice gauge\n",
         );
         for service in self.services(store) {
             let (name, down) = (&service.description.name, i32::from(!service.description.available));
             let _ = writeln!(out, "aggregator_unavailable_apiservice{{name=\"{name}\"}} {down}");
         }
         out.push_str(
-            "# HELP aggregator_unavailable_apiservice_total [ALPHA] Counter of APIServices which are marked as \
-             unavailable broken down by APIService name and reason.\n\
+            "# HELP aggregator_unavailable_apiservice_total [ALPHA] How often it ceased to be, and why.\n\
              # TYPE aggregator_unavailable_apiservice_total counter\n",
         );
         for ((name, reason), count) in &*self.lost.lock().unwrap_or_else(PoisonError::into_inner) {

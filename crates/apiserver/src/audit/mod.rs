@@ -31,6 +31,9 @@ use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::Body;
 
+/// Bytes of an answer that waits for its event.
+const HELD_BACK: usize = 1 << 20;
+
 /// What is recorded, and where it goes.
 pub struct Auditor {
     policy: Policy,
@@ -99,14 +102,12 @@ impl Auditor {
         let (events, refused) = (self.events.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed));
         let _ = write!(
             out,
-            "# HELP apiserver_audit_event_total Counter of audit events generated and sent to the audit backend.\n\
+            "# HELP apiserver_audit_event_total Audit events that were made.\n\
              # TYPE apiserver_audit_event_total counter\napiserver_audit_event_total {events}\n\
-             # HELP apiserver_audit_requests_rejected_total Counter of apiserver requests rejected due to an error in \
-             audit logging backend.\n\
+             # HELP apiserver_audit_requests_rejected_total Requests that failed because they could not be audited.\n\
              # TYPE apiserver_audit_requests_rejected_total counter\n\
              apiserver_audit_requests_rejected_total {refused}\n\
-             # HELP apiserver_audit_error_total Counter of audit events that failed to be audited properly. Plugin \
-             identifies the plugin affected by the error.\n# TYPE apiserver_audit_error_total counter\n"
+             # HELP apiserver_audit_error_total Audit events that were lost, by where they were to go.\n# TYPE apiserver_audit_error_total counter\n"
         );
         for sink in &self.sinks {
             let lost = sink.lost.load(Ordering::Relaxed);
@@ -217,7 +218,21 @@ impl Trail {
             }
             trail.0.complete();
         });
-        Response::from_parts(parts, body)
+        // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
+        let sinks = || self.0.auditor.sinks.iter().filter(|sink| sink.blocks());
+        let is_short = http_body::Body::size_hint(&body).exact().is_some_and(|size| size <= HELD_BACK as u64);
+        if stays_open || !is_short || sinks().next().is_none() || !self.0.wanted.has(Stage::ResponseComplete)
+        {
+            return Response::from_parts(parts, body);
+        }
+        let whole = crate::response::read(body, HELD_BACK).await;
+        for sink in sinks() {
+            sink.flush().await;
+        }
+        match whole {
+            Ok(bytes) => Response::from_parts(parts, crate::server::body(bytes)),
+            Err(_) => crate::response::text(502, "the answer broke off"),
+        }
     }
 
     async fn keep(&self, stage: Stage) -> bool {

@@ -42,6 +42,11 @@ impl Sink {
         (Sink { name, mode, queue, lost: Arc::default() }, entries)
     }
 
+    /// Whether requests wait for it.
+    pub(super) fn blocks(&self) -> bool {
+        self.mode != Mode::Batch
+    }
+
     /// False if the request must not go on without this event.
     pub(super) async fn keep(&self, event: Bytes) -> bool {
         if self.mode == Mode::Batch {

@@ -284,6 +284,19 @@ impl Authenticator {
         self.config.request_header.as_ref().map_or(Ok(()), |verifier| verifier.rotate(authorities))
     }
 
+    /// The subjects, in DER, of the authorities whose certificates count now: of clients, and of proxies.
+    pub fn authorities(&self) -> Vec<Vec<u8>> {
+        let clients = self.config.x509.iter().flat_map(|verifier| verifier.subjects());
+        clients.chain(self.config.request_header.iter().flat_map(|verifier| verifier.subjects())).collect()
+    }
+
+    /// In Prometheus' text form.
+    pub fn write_metrics(&self, out: &mut String) {
+        if let Some(verifier) = &self.config.x509 {
+            verifier.write_metrics(out);
+        }
+    }
+
     /// What verifies service account tokens, if they are on.
     pub fn service_accounts(&self) -> Option<&Arc<service_account::Verifier>> {
         self.config.service_accounts.as_ref()

@@ -74,6 +74,11 @@ impl Verifier {
         self.ca.rotate(ca_pem)
     }
 
+    /// Of the proxies' authorities, in DER.
+    pub fn subjects(&self) -> Vec<Vec<u8>> {
+        self.ca.subjects()
+    }
+
     pub fn ca_pem(&self) -> String {
         self.ca.ca_pem()
     }

@@ -4,7 +4,7 @@
 //! with validity and the client-auth usage.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
 use jiff::{SignedDuration, Timestamp};
@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CREDENTIAL_ID, UserInfo, authenticated, x509_direct};
-use crate::server::tls::provider;
+use crate::{metrics::Tally, server::tls::provider};
 
 /// Why a CA bundle cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +33,25 @@ struct Known {
 const KNOWN_FOR: SignedDuration = SignedDuration::from_secs(60);
 const KNOWN_ENTRIES: usize = 1024;
 
+/// Upstream's buckets of how long a certificate has left, in seconds: half an hour to a year.
+const LEFT: [f64; 15] = [
+    0.0,
+    1.8e3,
+    3.6e3,
+    7.2e3,
+    21.6e3,
+    43.2e3,
+    86.4e3,
+    172.8e3,
+    345.6e3,
+    604.8e3,
+    2.592e6,
+    7.776e6,
+    15.552e6,
+    31.104e6,
+    f64::INFINITY,
+];
+
 /// A client CA, and the chains known to be good under it: they are checked at most once a minute, and another
 /// CA knows none.
 struct Trust {
@@ -45,12 +64,14 @@ struct Trust {
 /// Knows the client CA.
 pub struct Verifier {
     trust: ArcSwap<Trust>,
+    /// Of each good certificate whenever it is checked.
+    left: Mutex<Tally<{ LEFT.len() }>>,
 }
 
 impl Verifier {
     /// With the certificates of a PEM bundle as roots.
     pub fn new(ca_pem: &[u8]) -> Result<Self, Error> {
-        Ok(Self { trust: ArcSwap::from_pointee(trust(ca_pem)?) })
+        Ok(Self { trust: ArcSwap::from_pointee(trust(ca_pem)?), left: Mutex::default() })
     }
 
     /// Trusts another bundle from now on, open connections included.
@@ -62,6 +83,11 @@ impl Verifier {
     /// The bundle that is trusted now.
     pub fn ca_pem(&self) -> String {
         self.trust.load().pem.clone()
+    }
+
+    /// The subjects of its certificates, in DER.
+    pub fn subjects(&self) -> Vec<Vec<u8>> {
+        self.trust.load().verifier.root_hint_subjects().iter().map(|name| name.as_ref().to_vec()).collect()
     }
 
     /// Who sent this chain (DER, the client's own certificate first). `None` if it is good and names nobody.
@@ -94,6 +120,8 @@ impl Verifier {
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
         let Some(user) = user(&cert, leaf, uid(&cert)?) else { return Ok(None) };
         let not_after = Timestamp::from_second(cert.validity().not_after.timestamp()).unwrap_or(now);
+        let left = not_after.duration_since(now).as_secs_f64();
+        self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LEFT, left);
         let until = not_after.min(now + KNOWN_FOR);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_ENTRIES {
@@ -101,6 +129,14 @@ impl Verifier {
         }
         known.insert(chain.clone(), Known { until, user: user.clone() });
         Ok(Some(user))
+    }
+
+    /// What the usual alert of certificates that end soon goes by.
+    pub fn write_metrics(&self, out: &mut String) {
+        let name = "apiserver_client_certificate_expiration_seconds";
+        let help = "How long the certificates in use have left; each counts about once a minute.";
+        out.push_str(&format!("# HELP {name} {help}\n# TYPE {name} histogram\n"));
+        self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, name, "", out);
     }
 }
 

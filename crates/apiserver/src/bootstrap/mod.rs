@@ -32,8 +32,9 @@ use crate::server::ApiServer;
 /// What to do about an object that is there: `(existing, expected)`.
 pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 
-/// How long to wait before trying again what did not work.
+/// How long to wait before trying again what did not work: at first, and at most.
 const RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// The steps of [`run`], as upstream's post-start hooks: their health checks are named after them.
 pub const HOOKS: [&str; 26] = [
@@ -65,7 +66,7 @@ pub const HOOKS: [&str; 26] = [
     "apiservice-openapiv3-controller",
 ];
 
-/// What a start does, in order, and the hooks that end with each.
+/// What a start does, in order, and the hooks that end with each. The others end with the start.
 const START: [(Duty, &[&str]); 9] = [
     (Duty::Namespaces, &["storage-readiness", "start-system-namespaces-controller"]),
     (Duty::Roles, &["rbac/bootstrap-roles"]),
@@ -116,7 +117,12 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     server.catalog.catch_up();
     done(&["start-apiextensions-informers", "crd-informer-synced", "start-apiserver-admission-initializer"]);
     let mut due = BTreeSet::new();
+    let mut presence = presence::Presence::default();
     for (duty, hooks) in START {
+        if duty == Duty::Objects {
+            // Before the endpoints lead here, or another server would take this one out of them.
+            presence.appear(server).await?;
+        }
         if let Err(status) = duty.carry_out(server).await {
             if !has_run || crate::health::etcd(server).await.is_err() {
                 return Err(status);
@@ -126,14 +132,9 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
         done(hooks);
     }
-    let presence = presence::appear(server).await?;
-    done(&[
-        "start-kube-apiserver-identity-lease-controller",
-        "start-kube-apiserver-identity-lease-garbage-collector",
-    ]);
     tokio::spawn(aggregator);
     tokio::spawn(crate::custom::controller::keep(server.clone()));
-    done(&["start-apiextensions-controllers"]);
+    done(&HOOKS);
     server.ready.store(true, Ordering::Release);
     tokio::spawn(follow(server.clone(), watches, due));
     tokio::spawn(presence.keep(server.clone()));
@@ -248,6 +249,7 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
 
 /// Puts right what changes, until the server ends. What failed stays `due`.
 async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
+    let mut wait = RETRY;
     loop {
         let next = select_all(watches.iter_mut().map(|(duty, watch)| {
             let duty = *duty;
@@ -260,7 +262,10 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 due.insert(duty);
                 !matches!(event, Some(Ok(_)))
             }
-            () = tokio::time::sleep(RETRY), if !due.is_empty() => false,
+            () = tokio::time::sleep(wait), if !due.is_empty() => {
+                wait = LONGEST_RETRY.min(wait * 2);
+                false
+            }
         };
         if broken {
             // Far behind, or the store stops; the shutdown follows then.
@@ -282,6 +287,9 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 tracing::warn!(error = %status, "keeping the cluster's own objects");
                 due.insert(duty);
             }
+        }
+        if due.is_empty() {
+            wait = RETRY;
         }
     }
 }

@@ -59,19 +59,8 @@ pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     out
 }
 
-/// Writes this server's address and Lease. A Lease that is refused is tried again with its next renewal.
-pub async fn appear(server: &Arc<ApiServer>) -> Result<Presence, Status> {
-    let mut presence = Presence { lease: 0, holder: String::new() };
-    presence.keep_address(server).await?;
-    let uid = meta::uid(&*server.entropy);
-    presence.holder = format!("{}_{uid}", identity(&server.settings.hostname));
-    if let Err(status) = presence.renew(server).await {
-        tracing::warn!(error = %status, "writing this server's Lease");
-    }
-    Ok(presence)
-}
-
 /// What keeps a server among those that live.
+#[derive(Default)]
 pub struct Presence {
     /// Of the store; 0: none yet.
     lease: i64,
@@ -80,6 +69,16 @@ pub struct Presence {
 }
 
 impl Presence {
+    /// Writes this server's address and Lease. A Lease that is refused is tried again with its next renewal.
+    pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
+        self.keep_address(server).await?;
+        self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
+        if let Err(status) = self.renew(server).await {
+            tracing::warn!(error = %status, "writing this server's Lease");
+        }
+        Ok(())
+    }
+
     /// Until the server ends.
     pub async fn keep(mut self, server: Arc<ApiServer>) {
         for beat in 1_u64.. {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use apiextensions::{
     expressions::Rules,
-    structural::{Compiler, Structural},
+    structural::{Compiler, Structural, defaults::prune_defaults},
 };
 use apimachinery::jsonpath::JsonPath;
 use tree::Value;
@@ -33,9 +33,10 @@ impl Compiled {
     pub(super) fn new(version: &Value, compiler: &mut Compiler) -> Compiled {
         let schema = version["schema"].get("openAPIV3Schema");
         // A schema from before schemas had to be structural says nothing that could be relied on.
-        let structural = schema
+        let mut structural = schema
             .and_then(|schema| compiler.compile(schema).ok())
             .unwrap_or_else(|| Structural { preserve_unknown: true, ..Structural::default() });
+        prune_defaults(&mut structural, super::metadata_type());
         let paths = version["selectableFields"].as_array().into_iter().flatten();
         let selectable = paths.filter_map(|field| {
             let path = field["jsonPath"].as_str()?;

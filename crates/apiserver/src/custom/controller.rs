@@ -110,7 +110,8 @@ async fn look_after(
 ) -> Result<(), Status> {
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
-    if let Some(status) = status::plan(&definition, known.0.values(), &now) {
+    let bad_bundle = kinds::apiextensions::has_bad_bundle(&definition);
+    if let Some(status) = status::plan(&definition, known.0.values(), bad_bundle, &now) {
         definition["status"] = status;
         match put_status(server, &definition).await {
             // Somebody was faster: theirs is an event, and we come by again.

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{Compiled, Custom, types::Types};
-use crate::storage;
+use crate::{registry::meta, storage};
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
@@ -136,7 +136,9 @@ impl Definition {
             kind,
             namespaced: spec["scope"] == "Namespaced",
             established,
-            terminating: is_true(status, "Terminating"),
+            // Upstream goes by the condition alone, which ends when the objects are gone. What is made then, while another
+            // finalizer holds the definition, would stay in the store without one.
+            terminating: is_true(status, "Terminating") || meta::is_being_deleted(&object),
             conversion: match &spec["conversion"]["strategy"] {
                 Value::String(strategy) if strategy == "Webhook" => {
                     Conversion::Webhook(spec["conversion"]["webhook"].clone())

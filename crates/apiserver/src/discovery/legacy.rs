@@ -56,7 +56,9 @@ pub fn resources(served: &[ResourceRef], group: &str, version: &str) -> Option<V
     for resource in served.iter().filter(|r| r.group == group && r.version == version) {
         list.push((resource.plural.to_string(), resource_entry(resource)));
         for sub in &resource.subresources {
-            list.push((format!("{}/{}", resource.plural, sub.name), subresource_entry(resource, sub)));
+            // Those of a custom resource stay in their order: status, then scale.
+            let place = if custom::of(resource).is_some() { "" } else { &*sub.name };
+            list.push((format!("{}/{place}", resource.plural), subresource_entry(resource, sub)));
         }
     }
     if list.is_empty() {

@@ -138,7 +138,7 @@ fn decode_custom(
             field::Error::invalid(&field::Path::new("kind"), given_kind.as_str(), format!("must be {kind}"));
         return Err(Status::invalid(
             group,
-            kind,
+            &given_kind,
             value["metadata"]["name"].as_str().unwrap_or_default(),
             &[error],
         ));

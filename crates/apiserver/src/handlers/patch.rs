@@ -240,10 +240,15 @@ pub(super) fn apply(
     let resets = patched["metadata"]["managedFields"].as_array().is_some_and(List::is_empty);
     let invalid = |why: String| {
         // made again rather than kept: nearly always nobody asks
-        let mut shown =
-            self::patched(patch_type, bytes, old, expected, lenient).map_or(Value::Null, |it| it.0);
-        managed_fields::unfold(&mut shown);
-        let error = field::Error::invalid(&Path::new("patch"), shown.to_string(), why);
+        let shown = if patch_type == PatchType::Strategic {
+            object_patch(bytes, "").map(|(patch, _)| strategic::go_print(&patch))
+        } else {
+            self::patched(patch_type, bytes, old, expected, lenient).map(|(mut object, _)| {
+                managed_fields::unfold(&mut object);
+                object.to_string()
+            })
+        };
+        let error = field::Error::invalid(&Path::new("patch"), shown.unwrap_or_default(), why);
         Status::invalid("", "", "", &[error])
     };
     let mut decoded = match custom {
@@ -253,7 +258,7 @@ pub(super) fn apply(
             codec::Decoded { value, strict, ..codec::Decoded::default() }
         }
         None => codec::normal::conform_changed(schema, expected.object, patched, old)
-            .map_err(|e| invalid(e.to_string()))?,
+            .map_err(|e| invalid(mismatch(patch_type, &e.to_string())))?,
     };
     complaints.append(&mut decoded.strict);
     decoded.strict = complaints;
@@ -274,6 +279,27 @@ pub(super) fn apply(
         meta::set(&mut value, "managedFields", Some(json!([])));
     }
     Ok(value)
+}
+
+/// What is said of a value that does not fit its field. Of a strategic patch upstream says only that it "cannot restore" a map
+/// or a list; here that comes before the field is named.
+fn mismatch(patch_type: PatchType, why: &str) -> String {
+    let restored = || {
+        let (found, rest) = why.strip_prefix("json: cannot unmarshal ")?.split_once(' ')?;
+        let wanted = match rest.rsplit_once(" of type ")?.1 {
+            map if map.starts_with("map[") => "map",
+            list if list.starts_with("[]") => "slice",
+            _ => return None,
+        };
+        let found = match found {
+            "object" => "map",
+            "array" => "slice",
+            "number" => "int64",
+            same => same,
+        };
+        Some(format!("cannot restore {wanted} from {found}: {why}"))
+    };
+    restored().filter(|_| patch_type == PatchType::Strategic).unwrap_or_else(|| why.to_owned())
 }
 
 /// The object after the patch, as the patch leaves it, and what strict reading has to say of the patch.

@@ -64,17 +64,17 @@ impl Conversions {
         };
         registry.register(
             "apiserver_crd_conversion_webhook_duration_seconds",
-            "CRD webhook conversion duration in seconds",
+            "How long a webhook took to convert, by definition and versions",
             this.conversions.clone(),
         );
         registry.register(
             "apiserver_conversion_webhook_request",
-            "Counter for conversion webhook requests with success/failure and failure error type",
+            "Requests to conversion webhooks, by how they ended",
             this.requests.clone(),
         );
         registry.register(
             "apiserver_conversion_webhook_duration_seconds",
-            "Conversion webhook request latency",
+            "How long they took",
             this.durations.clone(),
         );
         this

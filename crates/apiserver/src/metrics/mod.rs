@@ -1,62 +1,41 @@
 //! `/metrics`: what this server really measures, under upstream's names.
 //!
-//! [`start`] and [`finish`] stand around every request. What is a state and not an event (objects stored, the
-//! process) is read when somebody asks.
+//! What is a state and not an event (objects stored, the process) is read when somebody asks.
 
 pub mod conversions;
+mod pod_security;
 pub mod process;
+mod requests;
 mod store;
+mod tally;
 pub mod webhooks;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use tokio::time::Instant;
 
+pub use self::pod_security::PodSecurity;
+pub use self::requests::{Terminated, finish, start};
 pub use self::store::StoreTimes;
+pub use self::tally::Tally;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
 
-const BUCKETS: [f64; 23] = [
-    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
-    20.0, 30.0, 45.0, 60.0,
-];
-
-/// Upstream's buckets of answers' sizes, in bytes.
-const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
-
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
-fn histogram() -> Histogram {
-    Histogram::new(BUCKETS)
-}
-
-fn sizes() -> Histogram {
-    Histogram::new(SIZES)
-}
-
-/// The counters of one kind of request, found by hash so that a request makes no labels.
-struct Counters {
-    of: (Box<str>, u16),
-    requests: Counter,
-    durations: Histogram,
-    sizes: Histogram,
-    /// Of what stays open: how many are.
-    open: Gauge,
-}
+/// Counters whose names are older than the rule that they end in `_total`.
+const WITHOUT_TOTAL: [&str; 2] = ["authentication_attempts", "authenticated_user_requests"];
 
 /// How a health check went last, and how often well and badly.
 type Checked = (bool, u64, u64);
@@ -64,10 +43,7 @@ type Checked = (bool, u64, u64);
 /// Everything that is counted.
 pub struct Metrics {
     registry: Registry,
-    requests: Family<Labels, Counter>,
-    durations: Durations,
-    sizes: Durations,
-    open: Family<Labels, Gauge>,
+    requests: requests::Requests,
     deprecated: Family<Labels, Gauge>,
     watch_events: Family<Labels, Counter>,
     /// By code: commands that were translated, and port-forwards that were tunnelled.
@@ -81,9 +57,7 @@ pub struct Metrics {
     pub policies: crate::admission::policy::metrics::Metrics,
     pub webhooks: webhooks::Webhooks,
     pub conversions: conversions::Conversions,
-    mutating: Gauge,
-    read_only: Gauge,
-    known: RwLock<HashMap<u64, Arc<Counters>>>,
+    pub pod_security: PodSecurity,
     /// By page and check: how it went last, and how often well and badly.
     checks: Mutex<BTreeMap<(String, String), Checked>>,
 }
@@ -91,41 +65,7 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::default();
-        let requests = Family::default();
-        registry.register(
-            "apiserver_request",
-            "Counter of apiserver requests broken out for each verb, dry run value, group, version, resource, scope, \
-             component, and HTTP response code",
-            requests.clone(),
-        );
-        let durations = Durations::new_with_constructor(histogram);
-        registry.register(
-            "apiserver_request_duration_seconds",
-            "Response latency distribution in seconds for each verb, dry run value, group, version, resource, \
-             subresource, scope and component",
-            durations.clone(),
-        );
-        // The same here: what webhooks take is not told apart.
-        registry.register(
-            "apiserver_request_sli_duration_seconds",
-            "Response latency distribution (not counting webhook duration and priority & fairness queue wait times) in \
-             seconds for each verb, group, version, resource, subresource, scope and component",
-            durations.clone(),
-        );
-        let sizes = Durations::new_with_constructor(sizes as fn() -> Histogram);
-        registry.register(
-            "apiserver_response_sizes",
-            "Response size distribution in bytes for each group, version, verb, resource, subresource, scope and \
-             component",
-            sizes.clone(),
-        );
-        let open = Family::<Labels, Gauge>::default();
-        registry.register(
-            "apiserver_longrunning_requests",
-            "Gauge of all active long-running apiserver requests broken out by verb, group, version, resource, scope \
-             and component. Not all requests are tracked this way.",
-            open.clone(),
-        );
+        let requests = requests::Requests::register(&mut registry);
         let deprecated = Family::<Labels, Gauge>::default();
         registry.register(
             "apiserver_requested_deprecated_apis",
@@ -133,26 +73,16 @@ impl Default for Metrics {
             deprecated.clone(),
         );
         let watch_events = Family::<Labels, Counter>::default();
-        registry.register(
-            "apiserver_watch_events",
-            "Number of events sent in watch clients",
-            watch_events.clone(),
-        );
+        registry.register("apiserver_watch_events", "Events that watches have sent", watch_events.clone());
         let [translated, tunnelled, websockets] = [
             (
                 "apiserver_stream_translator_requests",
-                "Total number of requests that were handled by the StreamTranslatorProxy, which processes streaming \
-                 RemoteCommand/V5",
+                "Commands that came over WebSocket and went on over SPDY",
             ),
-            (
-                "apiserver_stream_tunnel_requests",
-                "Total number of requests that were handled by the StreamTunnelProxy, which processes streaming \
-                 PortForward/V2",
-            ),
+            ("apiserver_stream_tunnel_requests", "Port-forwards that came inside a WebSocket"),
             (
                 "apiserver_websocket_streaming_requests",
-                "Total number of WebSocket streaming requests (exec/attach/portforward) routed by the API server, \
-                 labeled by subresource and proxy_type.",
+                "Streams over WebSocket, by whether they were translated",
             ),
         ]
         .map(|(name, help)| {
@@ -167,21 +97,20 @@ impl Default for Metrics {
         };
         let authentications = results(
             "authentication_attempts",
-            "Counter of authenticated attempts.",
+            "Tries to say who one is",
             ["success", "failure"],
             &mut registry,
         );
         let authorizations = results(
             "authorization_attempts",
-            "Counter of authorization attempts broken down by result. It can be either 'allowed', 'denied', \
-             'no-opinion' or 'error'.",
+            "Questions whether somebody may do something",
             ["allowed", "no-opinion"],
             &mut registry,
         );
         let users = Family::<Labels, Counter>::default();
         registry.register(
             "authenticated_user_requests",
-            "Counter of authenticated requests broken out by username.",
+            "Requests by user; only the system's own are told apart",
             users.clone(),
         );
         let store = StoreTimes::default();
@@ -190,20 +119,9 @@ impl Default for Metrics {
         policies.register(&mut registry);
         let webhooks = webhooks::Webhooks::register(&mut registry);
         let conversions = conversions::Conversions::register(&mut registry);
-        let in_flight = Family::<Labels, Gauge>::default();
-        registry.register(
-            "apiserver_current_inflight_requests",
-            "Number of requests currently handled by this apiserver, by kind",
-            in_flight.clone(),
-        );
-        let kind = |kind: &str| in_flight.get_or_create(&vec![("request_kind", kind.to_owned())]).clone();
-        let (mutating, read_only) = (kind("mutating"), kind("readOnly"));
         Self {
             registry,
             requests,
-            durations,
-            sizes,
-            open,
             deprecated,
             watch_events,
             translated,
@@ -216,34 +134,9 @@ impl Default for Metrics {
             policies,
             webhooks,
             conversions,
-            mutating,
-            read_only,
-            known: RwLock::default(),
+            pod_security: PodSecurity::default(),
             checks: Mutex::default(),
         }
-    }
-}
-
-/// A request that has begun.
-pub struct Measured {
-    began: Instant,
-    in_flight: Option<Gauge>,
-}
-
-impl Drop for Measured {
-    fn drop(&mut self) {
-        if let Some(gauge) = &self.in_flight {
-            gauge.dec();
-        }
-    }
-}
-
-/// Counts while it lives: held by the body of an answer that stays open.
-struct LongRunning(Gauge);
-
-impl Drop for LongRunning {
-    fn drop(&mut self) {
-        self.0.dec();
     }
 }
 
@@ -335,7 +228,7 @@ impl Metrics {
     fn indicators(&self) -> String {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let mut out = String::from(
-            "# HELP kubernetes_healthcheck [STABLE] This metric records the result of a single healthcheck.\n\
+            "# HELP kubernetes_healthcheck [STABLE] How a health check went last.\n\
              # TYPE kubernetes_healthcheck gauge\n",
         );
         for ((page, name), (last, ..)) in &*checks {
@@ -343,7 +236,7 @@ impl Metrics {
             let _ = writeln!(out, "kubernetes_healthcheck{{name=\"{name}\",type=\"{page}\"}} {last}");
         }
         out.push_str(
-            "# HELP kubernetes_healthchecks_total [STABLE] This metric records the results of all healthcheck.\n\
+            "# HELP kubernetes_healthchecks_total [STABLE] How often it went well, and badly.\n\
              # TYPE kubernetes_healthchecks_total counter\n",
         );
         for ((page, name), (_, well, badly)) in &*checks {
@@ -357,131 +250,6 @@ impl Metrics {
         }
         out
     }
-
-    fn counters(&self, info: &RequestInfo, code: u16) -> Arc<Counters> {
-        let verb = verb(info);
-        let mut hasher = DefaultHasher::new();
-        let scope = scope(info);
-        (verb, &info.api_group, &info.api_version, &info.resource, &info.subresource, scope, code)
-            .hash(&mut hasher);
-        if !info.is_resource_request {
-            path(info).hash(&mut hasher);
-        }
-        let key = hasher.finish();
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some(counters) = known.get(&key)
-            && *counters.of.0 == *info.resource
-            && counters.of.1 == code
-        {
-            return counters.clone();
-        }
-        drop(known);
-        let mut labels: Labels = vec![
-            ("component", "apiserver".into()),
-            ("dry_run", String::new()),
-            ("group", info.api_group.clone()),
-            ("resource", info.resource.clone()),
-            ("scope", scope.into()),
-            (
-                "subresource",
-                if info.is_resource_request { info.subresource.clone() } else { path(info).into() },
-            ),
-            ("verb", verb.into()),
-            ("version", info.api_version.clone()),
-        ];
-        let durations = self.durations.get_or_create(&labels).clone();
-        let mut fewer = labels.clone();
-        fewer.retain(|(name, _)| *name != "dry_run");
-        let sizes = self.sizes.get_or_create(&fewer).clone();
-        let open =
-            if info.is_long_running() { self.open.get_or_create(&fewer).clone() } else { Gauge::default() };
-        labels.insert(0, ("code", code.to_string()));
-        let requests = self.requests.get_or_create(&labels).clone();
-        let counters =
-            Arc::new(Counters { of: (Box::from(&*info.resource), code), requests, durations, sizes, open });
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        // Resources that do not exist must not fill memory.
-        if known.len() < 4096 {
-            known.insert(key, counters.clone());
-        }
-        counters
-    }
-}
-
-/// Upstream's verb label: the HTTP method, or what a GET really is.
-fn verb(info: &RequestInfo) -> &'static str {
-    match info.verb.as_str() {
-        "get" => "GET",
-        "list" => "LIST",
-        "watch" => "WATCH",
-        "create" | "post" => match info.subresource.as_str() {
-            "exec" | "attach" | "portforward" | "proxy" => "CONNECT",
-            _ => "POST",
-        },
-        "update" | "put" => "PUT",
-        "patch" => "PATCH",
-        "delete" => "DELETE",
-        "deletecollection" => "DELETECOLLECTION",
-        "proxy" => "CONNECT",
-        _ => "other",
-    }
-}
-
-fn scope(info: &RequestInfo) -> &'static str {
-    match (info.is_resource_request, info.name.is_empty(), info.namespace.is_empty()) {
-        (false, ..) => "",
-        (true, false, _) => "resource",
-        (true, true, _) if info.verb == "create" => "resource",
-        (true, true, false) => "namespace",
-        (true, true, true) => "cluster",
-    }
-}
-
-/// The paths that are counted by themselves; anything else counts together.
-fn path(info: &RequestInfo) -> &str {
-    match info.path.as_str() {
-        known @ ("/healthz" | "/livez" | "/readyz" | "/metrics" | "/version" | "/api" | "/apis"
-        | "/openapi/v2") => known,
-        path if path.starts_with("/openapi/v3") => "/openapi/v3",
-        path if path.starts_with("/apis/") => "/apis/*",
-        _ => "",
-    }
-}
-
-/// A request begins.
-pub fn start(server: &ApiServer, info: &RequestInfo) -> Measured {
-    let in_flight = (!info.is_long_running()).then(|| {
-        let mutating = !matches!(info.verb.as_str(), "get" | "list" | "watch" | "head");
-        let gauge = if mutating { &server.metrics.mutating } else { &server.metrics.read_only };
-        gauge.inc();
-        gauge.clone()
-    });
-    Measured { began: Instant::now(), in_flight }
-}
-
-/// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
-pub fn finish(
-    server: &ApiServer,
-    measured: Measured,
-    info: &RequestInfo,
-    response: Response<Body>,
-) -> Response<Body> {
-    let counters = server.metrics.counters(info, response.status().as_u16());
-    counters.requests.inc();
-    if info.is_long_running() {
-        counters.open.inc();
-        let guard = LongRunning(counters.open.clone());
-        let keep = move |frame| {
-            let _ = &guard;
-            frame
-        };
-        return response.map(|body| body.map_frame(keep).boxed_unsync());
-    }
-    counters.durations.observe(measured.began.elapsed().as_secs_f64());
-    if let Some(size) = http_body::Body::size_hint(response.body()).exact() {
-        counters.sizes.observe(size as f64);
-    }
-    response
 }
 
 /// Answers `/metrics`; `None` for other paths.
@@ -502,6 +270,11 @@ pub fn handle(
         return Some(response::text(500, "encoding metrics failed"));
     }
     let mut out = classic(&text);
+    for name in WITHOUT_TOTAL {
+        out = out.replace(&format!("{name}_total"), name);
+    }
+    server.metrics.pod_security.write(&mut out);
+    server.authenticator.write_metrics(&mut out);
     server.metrics.webhooks.write(&mut out);
     if let Some(auditor) = &server.auditor {
         auditor.write_metrics(&mut out);
@@ -548,9 +321,7 @@ fn build(out: &mut String) {
     let version = crate::discovery::GIT_VERSION;
     let _ = writeln!(
         out,
-        "# HELP kubernetes_build_info [ALPHA] A metric with a constant '1' value labeled by major, minor, git version, \
-         git commit, git tree state, build date, Go version, and compiler from which Kubernetes was built, and platform \
-         on which it is running.\n# TYPE kubernetes_build_info gauge\n\
+        "# HELP kubernetes_build_info [ALPHA] 1, with what runs here as labels.\n# TYPE kubernetes_build_info gauge\n\
          kubernetes_build_info{{compiler=\"rustc\",git_version=\"{version}\",major=\"1\",minor=\"36\"}} 1"
     );
 }
@@ -558,8 +329,7 @@ fn build(out: &mut String) {
 /// Which features are on.
 fn features(server: &ApiServer, out: &mut String) {
     out.push_str(
-        "# HELP kubernetes_feature_enabled [BETA] This metric records the data about the stage and enablement of a k8s \
-         feature.\n# TYPE kubernetes_feature_enabled gauge\n",
+        "# HELP kubernetes_feature_enabled [BETA] 1 for a feature that is on, else 0.\n# TYPE kubernetes_feature_enabled gauge\n",
     );
     for feature in crate::server::features::all() {
         let stage = match feature.stage {
@@ -576,10 +346,10 @@ fn features(server: &ApiServer, out: &mut String) {
 
 /// How many objects of each kind there are.
 fn stored(server: &ApiServer, out: &mut String) {
-    out.push_str("# HELP apiserver_storage_objects Number of stored objects at the time of last check split by kind.\n");
+    out.push_str("# HELP apiserver_storage_objects How many objects are stored.\n");
     out.push_str("# TYPE apiserver_storage_objects gauge\n");
     let mut newer = String::from(
-        "# HELP apiserver_resource_objects [ALPHA] Number of stored objects at the time of last check split by kind.\n\
+        "# HELP apiserver_resource_objects [ALPHA] How many objects are stored.\n\
          # TYPE apiserver_resource_objects gauge\n",
     );
     let mut seen: Vec<&str> = Vec::new();
@@ -621,27 +391,5 @@ mod tests {
         let open = "# HELP a_b Text.\n# TYPE a_b counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n# EOF\n";
         let expect = "# HELP a_b_total Text.\n# TYPE a_b_total counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n";
         assert_eq!(classic(open), expect);
-    }
-
-    #[test]
-    fn counting() {
-        let metrics = Metrics::default();
-        let info = |verb: &str, resource: &str| RequestInfo {
-            is_resource_request: true,
-            verb: verb.into(),
-            api_version: "v1".into(),
-            resource: resource.into(),
-            ..RequestInfo::default()
-        };
-        for (verb, resource, code) in
-            [("get", "pods", 200), ("list", "pods", 200), ("list", "pods", 200), ("list", "pods", 403)]
-        {
-            metrics.counters(&info(verb, resource), code).requests.inc();
-        }
-        let mut text = String::new();
-        encode(&mut text, &metrics.registry).unwrap();
-        let line = "apiserver_request_total{code=\"200\",component=\"apiserver\",dry_run=\"\",group=\"\",\
-                    resource=\"pods\",scope=\"cluster\",subresource=\"\",verb=\"LIST\",version=\"v1\"} 2\n";
-        assert!(text.contains(line), "{text}");
     }
 }

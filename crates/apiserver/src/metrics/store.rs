@@ -9,7 +9,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Hi
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use super::{Durations, Labels, histogram};
+use super::{Durations, Labels, requests::SECONDS};
 
 /// By operation (`get`, `list`, `create`, `update`, `delete`) and resource. Cheap to clone; all clones count together.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ struct Known {
 impl Default for StoreTimes {
     fn default() -> Self {
         Self {
-            durations: Durations::new_with_constructor(histogram),
+            durations: Durations::new_with_constructor(|| Histogram::new(SECONDS)),
             requests: Family::default(),
             errors: Family::default(),
             known: Arc::default(),
@@ -76,21 +76,9 @@ impl StoreTimes {
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "etcd_request_duration_seconds",
-            "Etcd request latency in seconds for each operation and object type.",
-            self.durations.clone(),
-        );
-        registry.register(
-            "etcd_requests",
-            "Etcd request counts for each operation and object type.",
-            self.requests.clone(),
-        );
-        registry.register(
-            "etcd_request_errors",
-            "Etcd failed request counts for each operation and object type.",
-            self.errors.clone(),
-        );
+        registry.register("etcd_request_duration_seconds", "How long the store took", self.durations.clone());
+        registry.register("etcd_requests", "What the store was asked", self.requests.clone());
+        registry.register("etcd_request_errors", "What it could not do", self.errors.clone());
     }
 }
 

@@ -55,22 +55,17 @@ impl Webhooks {
         };
         registry.register(
             "apiserver_admission_webhook_admission_duration_seconds",
-            "Admission webhook latency histogram in seconds, identified by name and broken out for each operation and \
-             API resource and type (validate or admit).",
+            "How long admission webhooks took",
             this.durations.clone(),
         );
         registry.register(
             "apiserver_admission_webhook_request",
-            "Admission webhook request total, identified by name and broken out for each admission type (validating or \
-             admit) and operation. Additional labels specify whether the request was rejected or not and an HTTP \
-             status code.",
+            "Requests to admission webhooks, by how they ended",
             this.requests.clone(),
         );
         registry.register(
             "apiserver_admission_match_condition_exclusions",
-            "Admission match condition evaluation exclusions count, identified by name of resource containing the match \
-             condition and broken out for each kind containing matchConditions (webhook or policy), operation and \
-             admission type (validate or admit).",
+            "Requests that a match condition kept from a webhook",
             this.excluded.clone(),
         );
         this
@@ -81,14 +76,12 @@ impl Webhooks {
         for (name, help, family) in [
             (
                 "apiserver_admission_webhook_rejection_count",
-                "Admission webhook rejection count, identified by name and broken out for each admission type \
-                 (validating or admit) and operation.",
+                "Requests that failed by an admission webhook.",
                 &self.rejections,
             ),
             (
                 "apiserver_admission_webhook_fail_open_count",
-                "Admission webhook fail open count, identified by name and broken out for each admission type \
-                 (validating or admit).",
+                "Requests that passed though their webhook failed.",
                 &self.failed_open,
             ),
         ] {

@@ -94,7 +94,11 @@ fn write(
     }
     resources.extend(custom.iter().map(|resource| &**resource));
     let resources = &*resources;
-    let schemas_of_custom = || custom.iter().flat_map(|resource| super::custom::schemas(resource));
+    // A definition's group can be chosen so that its schema has the name of a built-in one, which then wins.
+    let schemas_of_custom = || {
+        let all = custom.iter().flat_map(|resource| super::custom::schemas(resource));
+        all.filter(|(name, _)| api::schema().find(name).is_none())
+    };
     let others: Vec<others::Other> = others::all(served).into_iter().map(|(_, other)| other).collect();
     let types: Vec<&str> = others.iter().filter_map(|other| other.answer).collect();
     let all_paths = others.into_iter().map(|other| (other.path, other.item)).chain(paths::all(resources));

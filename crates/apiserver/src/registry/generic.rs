@@ -293,6 +293,7 @@ impl Scope<'_> {
             warn: &|text| self.warnings.add(text),
             entropy: &*self.server.entropy,
             configuration: self.server.admission.configuration(),
+            judged: &self.server.metrics.pod_security,
             policies: admission::policy::Around {
                 policies: &self.server.admission.policies,
                 storage: Some(storage),

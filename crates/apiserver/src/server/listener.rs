@@ -21,7 +21,7 @@ use tokio_util::{
     task::{AbortOnDropHandle, TaskTracker},
 };
 
-use super::{ApiServer, Peer};
+use super::{ApiServer, Peer, tls::Acceptor};
 use crate::response;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
@@ -39,14 +39,11 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// Serves connections, and looks after the store, until `shutdown`, then lets requests in flight end (watches end at once) and returns.
-///
-/// `tls` must offer ALPN `h2` and `http/1.1` and take client certificates without verifying them (see
-/// [`super::tls::server_config`]). The caller may swap certificates behind the config's resolver at any time.
 #[inline(never)]
 pub fn serve(
     server: Arc<ApiServer>,
     listener: TcpListener,
-    tls: Arc<rustls::ServerConfig>,
+    tls: Acceptor,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(accept(server, listener, tls, shutdown))
@@ -55,10 +52,9 @@ pub fn serve(
 async fn accept(
     server: Arc<ApiServer>,
     listener: TcpListener,
-    tls: Arc<rustls::ServerConfig>,
+    mut tls: Acceptor,
     shutdown: CancellationToken,
 ) {
-    let acceptor = TlsAcceptor::from(tls);
     let connections = TaskTracker::new();
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
     loop {
@@ -71,7 +67,7 @@ async fn accept(
             Ok((stream, address)) => {
                 connections.spawn(connection(
                     server.clone(),
-                    acceptor.clone(),
+                    tls.naming(server.authenticator.authorities()),
                     stream,
                     address,
                     shutdown.clone(),

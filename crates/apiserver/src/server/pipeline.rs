@@ -44,7 +44,7 @@ impl ApiServer {
         let output = negotiation::for_error(request.headers(), &query);
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) => {
-                let measured = metrics::start(self, &info);
+                let measured = metrics::start(self, &info, &query, request.headers());
                 let response = match self.answer(peer, &info, &query, request, output, &audit_id).await {
                     Ok(response) => response,
                     Err(status) => response::status(&status, output),
@@ -117,7 +117,7 @@ impl ApiServer {
         };
         let admitted = match self.flow.admit(self.storage.store(), &user, info, query).await {
             Ok(admitted) => admitted,
-            Err((admitted, _)) => return Ok(flow::refused(&admitted)),
+            Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
         };
         let deadline = patience.and_then(|patience| Instant::now().checked_add(patience));
         // Pinned where it is made: each move would copy it, and take its room once more.
@@ -125,10 +125,8 @@ impl ApiServer {
         let answer = match deadline {
             None => answer.await,
             Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| {
-                Err(Status::timeout(
-                    "request did not complete within the requested timeout - context deadline exceeded",
-                    0,
-                ))
+                let why = "request did not complete within the requested timeout - context deadline exceeded";
+                Ok(terminated(response::status(&Status::timeout(why, 0), output)))
             }),
         };
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
@@ -313,6 +311,11 @@ impl ApiServer {
         }
         Err(tree::from_value(value).unwrap_or_else(Status::internal))
     }
+}
+
+fn terminated(mut answer: Response<Body>) -> Response<Body> {
+    answer.extensions_mut().insert(metrics::Terminated);
+    answer
 }
 
 /// How long a request may take: `?timeout=`, but not longer than the server allows.

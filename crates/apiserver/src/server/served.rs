@@ -54,7 +54,7 @@ pub struct Served {
 
 impl Served {
     /// Reads `api/beta=true,group/version=false,group/version/resource=true`; `=true` may be left out. The core
-    /// group's version is `/v1`.
+    /// group's version is `/v1`, `v1` or `api/v1`; `api/legacy` says nothing any more.
     ///
     /// # Errors
     /// The first key or value that means nothing.
@@ -82,7 +82,7 @@ impl Served {
         }
         let mut exact: Vec<Rule<'_>> = Vec::new();
         for (key, value) in &pairs {
-            if !CLASSES.iter().any(|(class, _)| class == key) {
+            if *key != "api/legacy" && !CLASSES.iter().any(|(class, _)| class == key) {
                 exact.push(Rule::parse(key, value)?);
             }
         }
@@ -131,6 +131,8 @@ impl<'a> Rule<'a> {
     fn parse(key: &'a str, value: &str) -> Result<Self, Error> {
         let parts: Vec<&str> = key.split('/').collect();
         let (group, version, resource) = match parts[..] {
+            // Upstream takes the whole version even where a resource follows.
+            ["v1", ..] | ["api", "v1", ..] => ("", "v1", None),
             [group, version] => (group, version, None),
             [group, version, resource] => (group, version, Some(resource)),
             _ => return Err(Error::Key(key.to_owned())),
@@ -190,6 +192,7 @@ mod tests {
                 Ok("v1"),
             ),
             ("/v1=false", "", Ok("v1")),
+            ("api/v1,v1=true,api/legacy=false", "", Ok("v1")),
             ("api/all=false", "", Err("invalid key with only api/all=false")),
             ("api/beta=1", "", Err("invalid value api/beta=1")),
             ("nonsense", "", Err("runtime-config invalid key nonsense")),

@@ -14,10 +14,44 @@ use rustls::{
     },
 };
 
+use tokio_rustls::TlsAcceptor;
+
 use crate::authentication::x509_direct;
 
-/// A server configuration for [`super::serve`]. `certificates` is asked at every handshake, so that
-/// rotation needs no restart.
+/// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
+const MOST_NAMED: usize = 16 << 10;
+
+/// What [`super::serve`] accepts connections with. A handshake names the authorities whose certificates count, so that a
+/// browser or a keystore knows which to show; they may change while the server runs.
+pub struct Acceptor {
+    agreement: Agreement,
+    named: Vec<Vec<u8>>,
+    config: Arc<ServerConfig>,
+}
+
+impl Acceptor {
+    /// `certificates` is asked at every handshake, so that rotation needs no restart.
+    ///
+    /// # Errors
+    /// When nothing is left to agree on.
+    pub fn new(certificates: Arc<dyn ResolvesServerCert>, agreement: &Agreement) -> Result<Self, Error> {
+        let config = server_config_with(certificates, agreement)?;
+        Ok(Self { agreement: agreement.clone(), named: Vec::new(), config })
+    }
+
+    /// For a connection at a time when these authorities count: their subjects, in DER.
+    pub fn naming(&mut self, authorities: Vec<Vec<u8>>) -> TlsAcceptor {
+        // It could be made before, and names are no reason why not.
+        if authorities != self.named
+            && let Ok(config) = config(self.config.cert_resolver.clone(), &self.agreement, &authorities)
+        {
+            (self.named, self.config) = (authorities, config);
+        }
+        self.config.clone().into()
+    }
+}
+
+/// A server configuration that names no authorities.
 ///
 /// # Errors
 /// When the ring provider lacks the default protocol versions, which would be a build fault.
@@ -52,6 +86,14 @@ pub fn server_config_with(
     certificates: Arc<dyn ResolvesServerCert>,
     agreement: &Agreement,
 ) -> Result<Arc<ServerConfig>, Error> {
+    config(certificates, agreement, &[])
+}
+
+fn config(
+    certificates: Arc<dyn ResolvesServerCert>,
+    agreement: &Agreement,
+    authorities: &[Vec<u8>],
+) -> Result<Arc<ServerConfig>, Error> {
     let mut provider = rustls::crypto::ring::default_provider();
     if !agreement.suites.is_empty() {
         provider
@@ -60,7 +102,10 @@ pub fn server_config_with(
     }
     let only = [&rustls::version::TLS13];
     let versions = if agreement.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
-    let verifier = Arc::new(AnyClientCertificate { algorithms: provider.signature_verification_algorithms });
+    let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MOST_NAMED;
+    let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
+    let verifier =
+        Arc::new(AnyClientCertificate { algorithms: provider.signature_verification_algorithms, named });
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(versions)?
         .with_client_cert_verifier(verifier)
@@ -121,12 +166,13 @@ impl ServerCertVerifier for AnyServer {
 
 #[derive(Debug)]
 struct AnyClientCertificate {
+    named: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientCertVerifier for AnyClientCertificate {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        &self.named
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -85,8 +85,7 @@ pub fn leader_pages(
     let leader = Family::<Vec<(&str, &str)>, Gauge>::default();
     registry.register(
         "leader_election_master_status",
-        "Gauge of if the reporting system is master of the relevant lease, 0 indicates backup, 1 indicates master. \
-         'name' is the string used to identify the lease",
+        "1 while this process holds the named Lease, else 0",
         leader.clone(),
     );
     Arc::new(move |path| match path {

@@ -1,6 +1,6 @@
 //! `corten kube-apiserver`: the API server over a store of its own.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use apiserver::authorization::{Asked, Mode};
 use apiserver::connection::egress;
+use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
 
@@ -23,6 +24,7 @@ use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::request_header::RequestHeaderFlags;
 use super::{Common, duration, execute, read};
 use crate::certificates::Pair;
+use crate::certificates::issue::Subject;
 use crate::certificates::tls::Identity;
 use crate::wiring::{World, api_server, store};
 
@@ -48,10 +50,6 @@ pub struct Flags {
     /// The host name of the URLs that this server gives away [default: the advertised address]
     #[arg(long, value_name = "NAME")]
     external_hostname: Option<String>,
-    #[arg(long, value_name = "FILE")]
-    tls_cert_file: PathBuf,
-    #[arg(long, value_name = "FILE")]
-    tls_private_key_file: PathBuf,
     #[command(flatten)]
     tls: TlsFlags,
     /// Let containers be privileged
@@ -211,9 +209,11 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.other.note();
         let shown = Shown::read(&flags)?;
-        let options = options(&flags, advertise_address(&flags).await?, &shown)?;
-        let pair = Pair { certificate: read(&flags.tls_cert_file)?, key: read(&flags.tls_private_key_file)? };
-        let identity = Identity::new(&pair)?;
+        let advertised = advertise_address(&flags).await?;
+        let options = options(&flags, advertised, &shown)?;
+        flags.tls.provide(&subject(&flags, advertised), world.clock.now())?;
+        let [certificate, key] = flags.tls.files();
+        let identity = Identity::new(&Pair { certificate: read(&certificate)?, key: read(&key)? })?;
         let opened = match flags.etcd.mirror() {
             Some(config) => store::connect(config).await?,
             None => store::open(&flags.data_dir, &world)?,
@@ -223,6 +223,21 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         opened.close();
         served
     })
+}
+
+/// Whom a certificate that this server makes for itself names: as upstream's.
+fn subject(flags: &Flags, advertised: Option<IpAddr>) -> Subject {
+    let names = ["kubernetes.default.svc", "kubernetes.default", "kubernetes", "localhost"];
+    // A range that does not read is refused later.
+    let services = flags.service_cluster_ip_range.split(',').next().and_then(|cidr| cidr.trim().parse().ok());
+    let bound =
+        if flags.bind_address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { flags.bind_address };
+    let addresses = [advertised, services.as_ref().map(Cidr::first), Some(bound)];
+    Subject::server(
+        "kube-apiserver",
+        names.map(str::to_owned).into(),
+        addresses.into_iter().flatten().collect(),
+    )
 }
 
 async fn serve(
@@ -266,7 +281,7 @@ fn watched(
             _ => Ok(()),
         })
     };
-    let mut all = vec![pair([flags.tls_cert_file.clone(), flags.tls_private_key_file.clone()], identity)];
+    let mut all = vec![pair(flags.tls.files(), identity)];
     all.extend(certificates.named().map(|(files, identity)| pair(files.clone(), identity)));
     all.extend(shown.all().map(|(files, identity)| pair(files.clone(), identity)));
     let who = &flags.authentication;

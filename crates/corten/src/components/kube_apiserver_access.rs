@@ -22,7 +22,7 @@ pub struct AccessFlags {
     /// Who is asked what users may do; read again when it changes
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
-    /// Let requests without a credential in [default: true]
+    /// Let requests without a credential in; never with the mode AlwaysAllow [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     anonymous_auth: Option<bool>,
     /// Asked one after the other: ABAC, AlwaysAllow, AlwaysDeny, Node, RBAC, Webhook [default: Node,RBAC]
@@ -206,8 +206,16 @@ impl AccessFlags {
         Ok((issuers(&config, own, &self.oidc.algorithms())?, self.anonymous()))
     }
 
+    /// As upstream, AlwaysAllow turns it off even where it is asked for: anybody who reaches the port would own the cluster.
     fn anonymous(&self) -> configuration::Anonymous {
-        configuration::Anonymous::everywhere(self.anonymous_auth.unwrap_or(true))
+        let asked = self.anonymous_auth.unwrap_or(true);
+        let allows_all = self.authorization_mode.iter().any(|mode| mode == "AlwaysAllow");
+        if asked && allows_all {
+            tracing::warn!(
+                "with --authorization-mode AlwaysAllow, requests without a credential are refused"
+            );
+        }
+        configuration::Anonymous::everywhere(asked && !allows_all)
     }
 
     /// Who is asked, in order.
@@ -393,6 +401,12 @@ mod tests {
                 vec![],
                 "--anonymous-auth=false --authorization-mode=AlwaysAllow",
                 "0 false 0 false AlwaysAllow",
+            ),
+            (vec![], "--authorization-mode=AlwaysAllow", "0 false 0 false AlwaysAllow"),
+            (
+                vec![],
+                "--anonymous-auth --authorization-mode=RBAC,AlwaysAllow",
+                "0 false 0 false RBAC,AlwaysAllow",
             ),
             (vec![], "--authorization-mode=RBAC,RBAC", "has mode specified more than once"),
             (vec![], "--authorization-mode=Sometimes", "\"Sometimes\" is not a valid mode"),

@@ -23,13 +23,13 @@ pub struct AuditFlags {
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
     /// Old files are deleted after so many days; 0: never
-    #[arg(long, value_name = "DAYS", default_value_t = 0)]
+    #[arg(long, value_name = "DAYS", default_value_t = 366)]
     audit_log_maxage: u32,
     /// So many old files are kept; 0: all
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 100)]
     audit_log_maxbackup: usize,
     /// A file is put aside when it reaches so many megabytes; 0: never
-    #[arg(long, value_name = "MB", default_value_t = 0)]
+    #[arg(long, value_name = "MB", default_value_t = 100)]
     audit_log_maxsize: u64,
     /// Compress files that are put aside
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]

@@ -38,7 +38,6 @@ const TABLE: &[(&str, Rule)] = &[
     ("audit-webhook-truncate-enabled", Only(&["false"], TRUNCATION)),
     ("audit-webhook-truncate-max-batch-size", Idle(TRUNCATION)),
     ("audit-webhook-truncate-max-event-size", Idle(TRUNCATION)),
-    ("cert-dir", Refused("certificates are not made here: give --tls-cert-file and --tls-private-key-file")),
     ("contention-profiling", Only(&["false"], "profiling is not built")),
     ("coordinated-leadership-lease-duration", Refused("coordinated leader election is not built")),
     ("coordinated-leadership-renew-deadline", Refused("coordinated leader election is not built")),

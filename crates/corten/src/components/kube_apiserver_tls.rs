@@ -5,16 +5,28 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use apiserver::server::tls::{Agreement, suites};
+use jiff::Timestamp;
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::read;
 use crate::certificates::Pair;
+use crate::certificates::issue::{AUTHORITY_DAYS, Authority, Subject};
+use crate::certificates::store::write_file;
 use crate::certificates::tls::Identity;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFlags {
+    /// The server's certificate [default: apiserver.crt in --cert-dir]
+    #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]
+    tls_cert_file: Option<PathBuf>,
+    /// Its key [default: apiserver.key in --cert-dir]
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    tls_private_key_file: Option<PathBuf>,
+    /// Where they are otherwise; they are made if neither is there
+    #[arg(long, value_name = "D", default_value = "/var/run/kubernetes")]
+    cert_dir: PathBuf,
     /// The oldest version of TLS: VersionTLS12 or VersionTLS13
     #[arg(long, value_name = "VERSION", default_value = "VersionTLS12")]
     tls_min_version: String,
@@ -28,6 +40,29 @@ pub struct TlsFlags {
 }
 
 impl TlsFlags {
+    /// Of the server's certificate, and of its key.
+    pub fn files(&self) -> [PathBuf; 2] {
+        [(&self.tls_cert_file, "apiserver.crt"), (&self.tls_private_key_file, "apiserver.key")]
+            .map(|(given, name)| given.clone().unwrap_or_else(|| self.cert_dir.join(name)))
+    }
+
+    /// Makes them where none are named and none are there. The certificate is followed by that of its authority, so that
+    /// clients can trust the file; it lives as long as that, whose key is forgotten.
+    pub fn provide(&self, subject: &Subject, now: Timestamp) -> Result<()> {
+        let [certificate, key] = self.files();
+        if self.tls_cert_file.is_some() || certificate.exists() || key.exists() {
+            return Ok(());
+        }
+        let authority = Authority::new("kube-apiserver-ca", None, now)?;
+        let pair = authority.sign_for(subject, now, AUTHORITY_DAYS * 86_400)?;
+        std::fs::create_dir_all(&self.cert_dir)
+            .with_context(|| format!("--cert-dir {}", self.cert_dir.display()))?;
+        write_file(&key, pair.key.as_bytes(), 0o600)?;
+        write_file(&certificate, (pair.certificate + &authority.pair.certificate).as_bytes(), 0o644)?;
+        tracing::info!(file = %certificate.display(), "made a certificate for this server");
+        Ok(())
+    }
+
     /// What a handshake may agree on.
     pub fn agreement(&self) -> Result<Agreement> {
         let only_tls13 = match self.tls_min_version.as_str() {
@@ -183,6 +218,7 @@ mod tests {
             tls_min_version: version.into(),
             tls_cipher_suites: suite.iter().map(|name| (*name).into()).collect(),
             tls_sni_cert_key: vec![one.clone(), format!("{two}:two.example.org,*.c.example.org")],
+            ..TlsFlags::default()
         };
         let config = |flags: &TlsFlags| {
             let identity = Identity::new(&default).unwrap();
@@ -230,7 +266,7 @@ mod tests {
         let flags = |version: &str, suites: &[&str]| TlsFlags {
             tls_min_version: version.into(),
             tls_cipher_suites: suites.iter().map(|name| (*name).into()).collect(),
-            tls_sni_cert_key: Vec::new(),
+            ..TlsFlags::default()
         };
         type Row<'a> = (TlsFlags, Result<(bool, usize), &'a str>);
         let table: [Row<'_>; 6] = [

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
+use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
 use rustls::client::ResolvesClientCert;
@@ -97,11 +98,7 @@ pub fn build_with(
     issuer.longest_seconds = options.longest_token;
     issuer.extend = options.extend_tokens;
     config.issuer = Some(Arc::new(issuer));
-    config.service_cidrs = options
-        .service_cidrs
-        .split(',')
-        .map(|cidr| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a service range")))
-        .collect::<Result<_>>()?;
+    config.service_cidrs = service_ranges(&options.service_cidrs)?;
     config.advertise = options.advertise;
     config.hostname = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     if !options.kubelet_address_types.is_empty() {
@@ -158,7 +155,7 @@ pub async fn start_with(
         format!("binding the API server to {address}; --secure-port chooses another port")
     })?;
     let address = listener.local_addr()?;
-    let tls = tls::server_config_with(identity, agreement).context("preparing TLS")?;
+    let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
     let shutdown = CancellationToken::new();
     let listening = tokio::spawn(serve(server.clone(), listener, tls, shutdown.clone()));
     apiserver::bootstrap::run(&server)
@@ -178,6 +175,35 @@ impl Serving {
         self.shutdown.cancel();
         if let Err(error) = self.listening.await {
             tracing::error!("the API server's listener: {error}");
+        }
+    }
+}
+
+/// One range, or one of each family with a comma between.
+fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
+    let one = |cidr: &str| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a service range"));
+    let all: Vec<Cidr> = text.split(',').map(one).collect::<Result<_>>()?;
+    match &all[..] {
+        [_] => Ok(all),
+        [first, second] if first.address.is_ipv4() != second.address.is_ipv4() => Ok(all),
+        _ => anyhow::bail!(
+            "--service-cluster-ip-range {text}: one range is wanted, or one of IPv4 and one of IPv6"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn service_ranges() {
+        for (text, expect) in [
+            ("10.0.0.0/24", Some(1)),
+            ("fd00::/112, 10.0.0.0/24", Some(2)),
+            ("10.0.0.0/24,10.1.0.0/24", None),
+            ("10.0.0.0/24,fd00::/112,10.1.0.0/24", None),
+            ("", None),
+        ] {
+            assert_eq!(super::service_ranges(text).ok().map(|all| all.len()), expect, "{text}");
         }
     }
 }

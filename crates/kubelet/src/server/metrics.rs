@@ -22,13 +22,13 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
         let states = status.container_statuses.iter().flatten().filter_map(|s| s.state.as_ref());
         running += states.filter(|s| s.running.is_some()).count();
     }
-    let _ = writeln!(out, "# HELP kubelet_running_pods Number of pods that have a running pod sandbox");
+    let _ = writeln!(out, "# HELP kubelet_running_pods Pods that this kubelet looks after.");
     let _ = writeln!(out, "# TYPE kubelet_running_pods gauge\nkubelet_running_pods {}", handles.len());
-    let _ = writeln!(out, "# HELP kubelet_running_containers Number of containers currently running");
+    let _ = writeln!(out, "# HELP kubelet_running_containers Containers that run.");
     let _ = writeln!(out, "# TYPE kubelet_running_containers gauge");
     let _ = writeln!(out, "kubelet_running_containers{{container_state=\"running\"}} {running}");
     let name = &shared.context.config.node_name;
-    let _ = writeln!(out, "# HELP kubelet_node_name The node's name. The count is always 1.");
+    let _ = writeln!(out, "# HELP kubelet_node_name 1, with the node's name as a label.");
     let _ = writeln!(out, "# TYPE kubelet_node_name gauge\nkubelet_node_name{{node={name:?}}} 1");
     full(StatusCode::OK, TEXT, out)
 }
@@ -104,7 +104,7 @@ fn resources(seen: &Snapshot) -> String {
         ("pod_memory_working_set_bytes", "Current working set of the pod in bytes", "gauge", pod_memory),
         (
             "resource_scrape_error",
-            "1 if there was an error while getting container metrics, 0 otherwise",
+            "Whether the containers' figures could not be read",
             "gauge",
             vec![(none(), f64::from(u8::from(seen.incomplete)))],
         ),

@@ -75,7 +75,7 @@ fn go_type(value: Option<&Value>) -> &'static str {
 }
 
 /// A value as Go's `%v` prints it.
-pub(crate) fn go_print(value: &Value) -> String {
+pub fn go_print(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),
         Value::String(text) => text.to_string(),

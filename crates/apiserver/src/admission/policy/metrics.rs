@@ -49,12 +49,12 @@ impl Metrics {
         ] {
             registry.register(
                 format!("apiserver_{name}_check"),
-                format!("{what} admission policy check total, labeled by policy and further identified by binding."),
+                format!("{what}s by policies, by how they ended"),
                 checks.clone(),
             );
             registry.register(
                 format!("apiserver_{name}_check_duration_seconds"),
-                format!("{what} admission latency for individual expressions in seconds, labeled by policy and binding."),
+                format!("{what}s by policies: how long each expression took"),
                 durations.clone(),
             );
         }

@@ -3,13 +3,14 @@
 //! A level may use its nominal seats (its part of all, by shares), and beyond them what others lend and do not
 //! use. What waits, waits in the level's [`Queues`].
 
+mod metrics;
+
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::classify::{Level, Limited};
 use super::dump::heads;
@@ -59,6 +60,8 @@ struct Room {
     queues: Queues,
     dispatched: BTreeMap<Arc<str>, u64>,
     rejected: BTreeMap<(Arc<str>, Refusal), u64>,
+    /// How long those waited that had to, by schema and by whether their turn came.
+    waits: BTreeMap<(Arc<str>, bool), metrics::Waits>,
     /// Their clients went away while they waited.
     cancelled: u64,
 }
@@ -121,7 +124,11 @@ impl Levels {
         // A request whose client goes away while it waits leaves a waiter that is skipped, or seats that were
         // just given to it: `abandoned` gives those back.
         let mut abandoned = Abandoned { levels: self, level, width, turn: &mut turn, late: false };
+        let began = Instant::now();
         let waited = timeout(patience, &mut *abandoned.turn).await;
+        if let Some(room) = self.lock().levels.get_mut(level) {
+            room.has_waited(schema, matches!(waited, Ok(Ok(()))), began.elapsed());
+        }
         match waited {
             Ok(Ok(())) => {
                 std::mem::forget(abandoned);
@@ -227,104 +234,7 @@ impl Levels {
             _ => return None,
         })
     }
-
-    /// Upstream's names.
-    pub fn write_metrics(&self, out: &mut String) {
-        let state = self.lock();
-        let mut family = |name: &str, kind: &str, help: &str, lines: Vec<String>| {
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-            lines.iter().for_each(|line| {
-                let _ = writeln!(out, "{name}{line}");
-            });
-        };
-        let gauges = |value: &dyn Fn(&Room) -> Option<u64>| -> Vec<String> {
-            let each = state.levels.iter();
-            each.filter_map(|(name, room)| Some(format!("{{priority_level=\"{name}\"}} {}", value(room)?)))
-                .collect()
-        };
-        const P: &str = "apiserver_flowcontrol_";
-        let limits: [Limit; 3] = [
-            (
-                "nominal_limit_seats",
-                "[BETA] Nominal number of execution seats configured for each priority level",
-                |r| r.nominal,
-            ),
-            (
-                "upper_limit_seats",
-                "[BETA] Configured upper bound on number of execution seats available to each priority level",
-                |r| r.most,
-            ),
-            (
-                "lower_limit_seats",
-                "[BETA] Configured lower bound on number of execution seats available to each priority level",
-                |r| r.nominal - r.lendable,
-            ),
-        ];
-        for (name, help, get) in limits {
-            let lines = gauges(&|room| room.limited.is_some().then(|| u64::from(get(room))));
-            family(&format!("{P}{name}"), "gauge", help, lines);
-        }
-        family(
-            &format!("{P}current_executing_seats"),
-            "gauge",
-            "[BETA] Concurrency (number of seats) occupied by the currently executing requests in the API Priority and Fairness subsystem",
-            gauges(&|room| Some(u64::from(room.executing))),
-        );
-        family(
-            &format!("{P}current_limit_seats"),
-            "gauge",
-            "[ALPHA] current derived number of execution seats available to each priority level",
-            gauges(&|room| room.limited.is_some().then(|| u64::from(room.nominal))),
-        );
-        family(
-            &format!("{P}current_executing_requests"),
-            "gauge",
-            "[BETA] Number of requests in initial (for a WATCH) or any (for a non-WATCH) execution stage in the API Priority and Fairness subsystem",
-            gauges(&|room| Some(u64::from(room.requests))),
-        );
-        family(
-            &format!("{P}current_inqueue_seats"),
-            "gauge",
-            "[ALPHA] Number of seats currently pending in queues of the API Priority and Fairness subsystem",
-            gauges(&|room| Some(room.queues.iter().map(|queue| u64::from(queue.seats())).sum())),
-        );
-        family(
-            &format!("{P}current_inqueue_requests"),
-            "gauge",
-            "[BETA] Number of requests currently pending in queues of the API Priority and Fairness subsystem",
-            gauges(&|room| Some(room.waiting as u64)),
-        );
-        let each = || state.levels.iter();
-        let dispatched = each().flat_map(|(level, room)| {
-            let line = move |(schema, n): (&Arc<str>, &u64)| {
-                format!("{{flow_schema=\"{schema}\",priority_level=\"{level}\"}} {n}")
-            };
-            room.dispatched.iter().map(line)
-        });
-        family(
-            &format!("{P}dispatched_requests_total"),
-            "counter",
-            "[BETA] Number of requests executed by API Priority and Fairness subsystem",
-            dispatched.collect(),
-        );
-        let rejected = each().flat_map(|(level, room)| {
-            let line = move |((schema, why), n): (&(Arc<str>, Refusal), &u64)| {
-                let why = why.label();
-                format!("{{flow_schema=\"{schema}\",priority_level=\"{level}\",reason=\"{why}\"}} {n}")
-            };
-            room.rejected.iter().map(line)
-        });
-        family(
-            &format!("{P}rejected_requests_total"),
-            "counter",
-            "[BETA] Number of requests rejected by API Priority and Fairness subsystem",
-            rejected.collect(),
-        );
-    }
 }
-
-/// A metric's name, what it says, and where it stands.
-type Limit = (&'static str, &'static str, fn(&Room) -> u32);
 
 /// A waiter that may be dropped while it waits.
 struct Abandoned<'a> {

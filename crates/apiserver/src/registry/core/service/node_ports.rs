@@ -3,11 +3,12 @@
 //! Upstream has one bitmap for all, which every such write contends for and which is written apart from the Service. It is
 //! neither read nor kept here: each sort of server mends its own record from the Services.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use apimachinery::status::Status;
 use bytes::Bytes;
-use etcd::{Put, Range};
+use etcd::{KeyValue, Put, Range};
+use tree::Value;
 
 use super::held_ports;
 use crate::{server::ApiServer, storage};
@@ -38,22 +39,39 @@ pub fn is_listed(server: &ApiServer, port: u16) -> bool {
     server.storage.store().get(&key(port)).is_some()
 }
 
-/// Makes the keys agree with the Services, which somebody else may have written without them.
+/// All keys.
 ///
 /// # Errors
 /// What the store refused.
-pub(super) async fn repair(server: &ApiServer) -> Result<(), Status> {
-    let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
+pub(super) fn listed(server: &ApiServer) -> Result<Vec<Arc<KeyValue>>, Status> {
+    let found = server.storage.store().range(&Range::prefix(PREFIX));
+    found.map(|found| found.kvs).map_err(|error| storage::store_error(&error))
+}
+
+/// The keys that no Service holds, and those that are missing.
+fn plan(mut listed: Vec<Arc<KeyValue>>, services: &[Value]) -> (Vec<Arc<KeyValue>>, BTreeSet<Bytes>) {
+    let mut held: BTreeSet<Bytes> = services.iter().flat_map(held_ports).map(key).collect();
+    listed.retain(|kv| !held.remove(&kv.key));
+    (listed, held)
+}
+
+/// Makes the keys agree with the Services, which somebody else may have written without them. The keys must have been
+/// [`listed`] first: then the Service of each is at least as old, and none that is in use looks idle.
+///
+/// # Errors
+/// What the store refused.
+pub(super) async fn repair(
+    server: &ApiServer,
+    listed: Vec<Arc<KeyValue>>,
+    services: &[Value],
+) -> Result<(), Status> {
     let (store, failed) = (server.storage.store(), |error: etcd::Error| storage::store_error(&error));
-    // The keys first: the Service of each is at least as old, so none that is in use looks idle.
-    let listed = store.range(&Range::prefix(PREFIX)).map_err(failed)?.kvs;
-    let mut held: BTreeSet<Bytes> =
-        server.storage.read_all(services, "").iter().flat_map(held_ports).map(key).collect();
+    let (idle, missing) = plan(listed, services);
     // Who loses one of these races has nothing left to do.
-    for kv in listed.iter().filter(|kv| !held.remove(&kv.key)).collect::<Vec<_>>() {
+    for kv in idle {
         drop(store.delete_if(kv.key.clone(), kv.mod_revision).await.map_err(failed)?);
     }
     let value = value()?;
-    let missing = held.into_iter().map(|key| store.put_if(Put::new(key, value.clone()), 0));
+    let missing = missing.into_iter().map(|key| store.put_if(Put::new(key, value.clone()), 0));
     futures::future::try_join_all(missing).await.map(drop).map_err(failed)
 }

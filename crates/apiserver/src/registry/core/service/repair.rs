@@ -118,14 +118,15 @@ fn is_labelled(object: &Value, address: &IpAddr) -> bool {
 pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some((resource, cidrs)) = addresses::resources() else { return Ok(()) };
     let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
-    node_ports::repair(server).await?;
     let storage = &server.storage;
-    let stored = storage.read_all(resource, "");
+    let (ports, stored) = (node_ports::listed(server)?, storage.read_all(resource, ""));
+    let services = storage.read_all(services, "");
     let mut ranges = server.settings.service_cidrs.clone();
     ranges.extend(
         storage.kept_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
     );
-    let repairs = plan(&storage.read_all(services, ""), &stored, &ranges, server.clock.now());
+    let repairs = plan(&services, &stored, &ranges, server.clock.now());
+    node_ports::repair(server, ports, &services).await?;
     let mut done = futures::stream::iter(repairs).map(|repair| mend(server, repair)).buffer_unordered(64);
     while let Some(result) = done.next().await {
         result?;

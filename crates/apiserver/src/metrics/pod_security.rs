@@ -1,0 +1,77 @@
+//! What Pod Security has judged, under upstream's names (KEP-2579, "Monitoring").
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::{Mutex, PoisonError};
+
+use kinds::pod_security::{Level, Standard, Version};
+
+use crate::request::{AdmissionAttributes, Operation};
+
+/// Later versions, of which a label may name any, count together.
+const OWN: Version = Version::Minor(36);
+
+/// Operation, resource and subresource, as labels.
+type Request = [&'static str; 3];
+
+/// Mode, whether it allows, level, and version unless that is a later one.
+type Evaluation = (&'static str, bool, Level, Option<Version>);
+
+/// Counts by request, and by evaluation unless the request was exempt.
+pub struct PodSecurity(Mutex<BTreeMap<(Option<Evaluation>, Request), u64>>);
+
+impl Default for PodSecurity {
+    /// The usual exemptions are there from the start, so that the first shows as a rise.
+    fn default() -> Self {
+        let requests =
+            ["create", "update"].into_iter().flat_map(|to| [[to, "pod", ""], [to, "controller", ""]]);
+        Self(Mutex::new(requests.map(|request| ((None, request), 0)).collect()))
+    }
+}
+
+impl PodSecurity {
+    /// `mode`: `enforce`, `audit` or `warn`. Of the last two, upstream counts only what they do not allow.
+    pub fn evaluated(&self, a: &AdmissionAttributes<'_>, mode: &'static str, by: Standard, allowed: bool) {
+        let version = if by.level == Level::Privileged { Version::Latest } else { by.version };
+        let version = Some(version).filter(|version| *version <= OWN || *version == Version::Latest);
+        self.count(a, Some((mode, allowed, by.level, version)));
+    }
+
+    pub fn exempted(&self, a: &AdmissionAttributes<'_>) {
+        self.count(a, None);
+    }
+
+    fn count(&self, a: &AdmissionAttributes<'_>, evaluation: Option<Evaluation>) {
+        let request = [
+            if a.operation == Operation::Create { "create" } else { "update" },
+            if a.resource == "pods" { "pod" } else { "controller" },
+            ["ephemeralcontainers", "resize"].into_iter().find(|known| *known == a.subresource).unwrap_or(""),
+        ];
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((evaluation, request)).or_default() += 1;
+    }
+
+    pub(super) fn write(&self, out: &mut String) {
+        let head = |name: &str, help: &str| format!("# HELP {name} {help}\n# TYPE {name} counter\n");
+        let mut evaluations = head("pod_security_evaluations_total", "Pods and templates that were judged.");
+        let mut exemptions = head("pod_security_exemptions_total", "Pods and templates that were exempt.");
+        for ((evaluation, [operation, resource, subresource]), count) in
+            &*self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        {
+            let request = format!(
+                r#"request_operation="{operation}",resource="{resource}",subresource="{subresource}""#
+            );
+            let Some((mode, allowed, level, version)) = evaluation else {
+                let _ = writeln!(exemptions, "pod_security_exemptions_total{{{request}}} {count}");
+                continue;
+            };
+            let decision = if *allowed { "allow" } else { "deny" };
+            let version = version.map_or("future".into(), |version| version.to_string());
+            let policy = format!(r#"mode="{mode}",policy_level="{level}",policy_version="{version}""#);
+            let _ = writeln!(
+                evaluations,
+                r#"pod_security_evaluations_total{{decision="{decision}",{policy},{request}}} {count}"#
+            );
+        }
+        out.extend([evaluations, exemptions]);
+    }
+}

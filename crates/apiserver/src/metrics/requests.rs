@@ -1,0 +1,293 @@
+//! Requests: how many, how long they took, how large their answers were. [`start`] and [`finish`] stand around each.
+//!
+//! A series stays for ever, and anybody may ask for any path. So what a client has made up is never a label.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use apimachinery::schema::ResourceRef;
+use http::{HeaderMap, Response, header};
+use http_body_util::BodyExt as _;
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
+use prometheus_client::registry::Registry;
+use tokio::time::Instant;
+
+use super::{Durations, Labels};
+use crate::request::{Query, RequestInfo};
+use crate::server::{ApiServer, Body};
+
+/// Upstream's buckets, in seconds and in bytes.
+pub(super) const SECONDS: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
+    20.0, 30.0, 45.0, 60.0,
+];
+const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
+
+/// So many sorts of requests are told apart by their resources: definitions come and go, and an extension server may answer to any name.
+const MOST: usize = 16_384;
+
+/// Marks an answer that the server gave for itself: it had no room for the request, or no more time.
+#[derive(Clone, Copy)]
+pub struct Terminated;
+
+/// What requests are counted by.
+#[derive(Clone, Copy, Default, Hash)]
+struct Sort<'a> {
+    code: u16,
+    verb: &'static str,
+    dry_run: bool,
+    /// Empty for what is no resource.
+    scope: &'static str,
+    group: &'a str,
+    version: &'a str,
+    resource: &'a str,
+    /// Of what is no resource, the path.
+    subresource: &'a str,
+    long_running: bool,
+}
+
+/// The series of one sort.
+struct Counters {
+    requests: Counter,
+    /// Durations and sizes. What was not let in has none, as upstream, which does not even count it.
+    served: Option<(Histogram, Histogram)>,
+    /// Of what stays open: how many are.
+    open: Gauge,
+}
+
+pub(super) struct Requests {
+    requests: Family<Labels, Counter>,
+    terminations: Family<Labels, Counter>,
+    durations: Durations,
+    sizes: Durations,
+    open: Family<Labels, Gauge>,
+    mutating: Gauge,
+    read_only: Gauge,
+    /// By the hash of the sort, so that a request makes no labels.
+    known: RwLock<HashMap<u64, Arc<Counters>>>,
+    hasher: RandomState,
+}
+
+/// A request that has begun.
+pub struct Measured {
+    began: Instant,
+    verb: &'static str,
+    dry_run: bool,
+    _in_flight: Option<Raised>,
+}
+
+/// Counts while it lives.
+struct Raised(Gauge);
+
+impl Raised {
+    fn new(gauge: &Gauge) -> Raised {
+        gauge.inc();
+        Raised(gauge.clone())
+    }
+}
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+/// A request begins.
+pub fn start(server: &ApiServer, info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Measured {
+    let all = &server.metrics.requests;
+    let reads = matches!(info.verb.as_str(), "get" | "list" | "watch" | "head");
+    let in_flight = if reads { &all.read_only } else { &all.mutating };
+    Measured {
+        began: Instant::now(),
+        verb: verb(info, headers),
+        dry_run: !reads && query.get("dryRun") == Some("All"),
+        _in_flight: (!info.is_long_running()).then(|| Raised::new(in_flight)),
+    }
+}
+
+/// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
+pub fn finish(
+    server: &ApiServer,
+    measured: Measured,
+    info: &RequestInfo,
+    response: Response<Body>,
+) -> Response<Body> {
+    let all = &server.metrics.requests;
+    let sort = Sort::of(info, &measured, response.status().as_u16());
+    let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
+    counters.requests.inc();
+    if response.extensions().get::<Terminated>().is_some() {
+        all.terminations.get_or_create(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
+    }
+    if sort.long_running {
+        let open = Raised::new(&counters.open);
+        let keep = move |frame| {
+            let _ = &open;
+            frame
+        };
+        return response.map(|body| body.map_frame(keep).boxed_unsync());
+    }
+    if let Some((durations, sizes)) = &counters.served {
+        durations.observe(measured.began.elapsed().as_secs_f64());
+        if let Some(size) = http_body::Body::size_hint(response.body()).exact() {
+            sizes.observe(size as f64);
+        }
+    }
+    response
+}
+
+impl Requests {
+    pub fn register(registry: &mut Registry) -> Self {
+        let in_flight = Family::<Labels, Gauge>::default();
+        let kind = |kind: &str| in_flight.get_or_create(&vec![("request_kind", kind.to_owned())]).clone();
+        let this = Self {
+            requests: Family::default(),
+            terminations: Family::default(),
+            durations: Durations::new_with_constructor(|| Histogram::new(SECONDS)),
+            sizes: Durations::new_with_constructor(|| Histogram::new(SIZES)),
+            open: Family::default(),
+            mutating: kind("mutating"),
+            read_only: kind("readOnly"),
+            known: RwLock::default(),
+            hasher: RandomState::new(),
+        };
+        registry.register("apiserver_request", "Requests that were answered", this.requests.clone());
+        registry.register(
+            "apiserver_request_terminations",
+            "Requests for which the server had no room, or no more time",
+            this.terminations.clone(),
+        );
+        for (name, help, family) in [
+            ("apiserver_request_duration_seconds", "How long requests took", &this.durations),
+            (
+                "apiserver_request_sli_duration_seconds",
+                "How long requests took; unlike upstream, with the time of webhooks and queues",
+                &this.durations,
+            ),
+            ("apiserver_response_sizes", "How many bytes answers had", &this.sizes),
+        ] {
+            registry.register(name, help, family.clone());
+        }
+        registry.register(
+            "apiserver_longrunning_requests",
+            "Watches and streams that are open",
+            this.open.clone(),
+        );
+        registry.register(
+            "apiserver_current_inflight_requests",
+            "Other requests that are under way",
+            in_flight,
+        );
+        this
+    }
+
+    fn find(&self, sort: &Sort<'_>) -> Option<Arc<Counters>> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).get(&self.hasher.hash_one(sort)).cloned()
+    }
+
+    fn add(&self, sort: Sort<'_>) -> Arc<Counters> {
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let make = || {
+            let fewer = sort.labels(&["code", "dry_run"]);
+            let let_in = !matches!(sort.code, 401 | 403);
+            let served = (let_in && !sort.long_running).then(|| {
+                let durations = self.durations.get_or_create(&sort.labels(&["code"])).clone();
+                (durations, self.sizes.get_or_create(&fewer).clone())
+            });
+            let open = (let_in && sort.long_running).then(|| self.open.get_or_create(&fewer).clone());
+            let requests = self.requests.get_or_create(&sort.labels(&[])).clone();
+            Arc::new(Counters { requests, served, open: open.unwrap_or_default() })
+        };
+        known.entry(self.hasher.hash_one(sort)).or_insert_with(make).clone()
+    }
+
+    fn is_full(&self) -> bool {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).len() >= MOST
+    }
+}
+
+impl<'a> Sort<'a> {
+    fn of(info: &'a RequestInfo, measured: &Measured, code: u16) -> Self {
+        let (verb, dry_run) = (measured.verb, measured.dry_run);
+        let any = Sort { code, verb, dry_run, long_running: info.is_long_running(), ..Sort::default() };
+        if !info.is_resource_request {
+            return Sort { subresource: path(&info.path), ..any };
+        }
+        let scope = match () {
+            () if info.parts.len() > 1 || info.verb == "create" => "resource",
+            () if info.namespace.is_empty() => "cluster",
+            () => "namespace",
+        };
+        let (group, version) = (&info.api_group, &info.api_version);
+        Sort { scope, group, version, resource: &info.resource, subresource: &info.subresource, ..any }
+    }
+
+    /// Without the names that are not known to mean something.
+    fn vouched_for(self, server: &ApiServer, info: &RequestInfo) -> Self {
+        let nameless = Sort { group: "", version: "", resource: "", subresource: "", ..self };
+        if server.metrics.requests.is_full() && info.is_resource_request {
+            return nameless;
+        }
+        if !info.is_resource_request || self.code < 300 {
+            return self;
+        }
+        let built_in = api::resource(self.group, self.version, self.resource).map(ResourceRef::from);
+        match built_in.or_else(|| server.catalog.find(self.group, self.version, self.resource)) {
+            Some(found) if found.subresource(self.subresource).is_some() => self,
+            Some(_) => Sort { subresource: "", ..self },
+            None if server.aggregator.elsewhere(server.storage.store(), &info.path).is_some() => {
+                Sort { resource: "", subresource: "", ..self }
+            }
+            None => nameless,
+        }
+    }
+
+    fn labels(&self, without: &[&str]) -> Labels {
+        let all = [
+            ("code", &*self.code.to_string()),
+            ("component", if self.scope.is_empty() { "" } else { "apiserver" }),
+            ("dry_run", if self.dry_run { "All" } else { "" }),
+            ("group", self.group),
+            ("resource", self.resource),
+            ("scope", self.scope),
+            ("subresource", self.subresource),
+            ("verb", self.verb),
+            ("version", self.version),
+        ]
+        .map(|(name, value)| (name, value.to_owned()));
+        all.into_iter().filter(|(name, _)| !without.contains(name)).collect()
+    }
+}
+
+/// Upstream's verb label: the HTTP method, or what it really is.
+fn verb(info: &RequestInfo, headers: &HeaderMap) -> &'static str {
+    let applies = || {
+        let content_type = headers.get(header::CONTENT_TYPE);
+        content_type.is_some_and(|given| given.as_bytes().starts_with(b"application/apply-patch+"))
+    };
+    match info.verb.as_str() {
+        "watch" => "WATCH",
+        _ if info.is_long_running() => "CONNECT",
+        "get" => "GET",
+        "list" => "LIST",
+        "create" | "post" => "POST",
+        "update" | "put" => "PUT",
+        "patch" if applies() => "APPLY",
+        "patch" => "PATCH",
+        "delete" | "deletecollection" => "DELETE",
+        _ => "other",
+    }
+}
+
+/// The paths that are counted by themselves; anything else counts together.
+fn path(path: &str) -> &str {
+    match path {
+        "/healthz" | "/livez" | "/readyz" | "/metrics" | "/version" | "/api" | "/apis" | "/openapi/v2" => {
+            path
+        }
+        _ if path.starts_with("/openapi/v3") => "openapi/v3",
+        _ if path.starts_with("/apis/") => "/apis/*",
+        _ => "",
+    }
+}

@@ -1,0 +1,81 @@
+//! The levels at `/metrics`, under upstream's names (page "API Priority and Fairness", "Observability").
+
+use std::{fmt::Write as _, sync::Arc, time::Duration};
+
+use super::{Levels, Room};
+use crate::metrics::Tally;
+
+/// Upstream's buckets, in seconds.
+const WAITS: [f64; 14] =
+    [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0, f64::INFINITY];
+
+pub(super) type Waits = Tally<{ WAITS.len() }>;
+
+/// A name, what it says, and its value for a level that has one.
+type Gauge = (&'static str, &'static str, fn(&Room) -> Option<u32>);
+
+const GAUGES: [Gauge; 8] = [
+    ("nominal_limit_seats", "A level's part of all seats.", |room| room.limited.map(|_| room.nominal)),
+    ("current_limit_seats", "The same; seats are borrowed one by one.", |room| {
+        room.limited.map(|_| room.nominal)
+    }),
+    ("upper_limit_seats", "Its seats with all that it may borrow.", |room| room.limited.map(|_| room.most)),
+    ("lower_limit_seats", "The seats that it does not lend.", |room| {
+        room.limited.map(|_| room.nominal - room.lendable)
+    }),
+    ("current_executing_seats", "Seats that are taken.", |room| Some(room.executing)),
+    ("current_executing_requests", "Requests that have seats.", |room| Some(room.requests)),
+    ("current_inqueue_seats", "Seats that are waited for.", |room| {
+        Some(room.queues.iter().map(|queue| queue.seats()).sum())
+    }),
+    ("current_inqueue_requests", "Requests that wait.", |room| room.waiting.try_into().ok()),
+];
+
+impl Room {
+    pub(super) fn has_waited(&mut self, schema: &Arc<str>, executes: bool, took: Duration) {
+        self.waits.entry((schema.clone(), executes)).or_default().observe(&WAITS, took.as_secs_f64());
+    }
+}
+
+impl Levels {
+    /// In Prometheus' text form.
+    pub fn write_metrics(&self, out: &mut String) {
+        let state = self.lock();
+        let head = |name: &str, kind: &str, help: &str, out: &mut String| {
+            let name = format!("apiserver_flowcontrol_{name}");
+            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+            name
+        };
+        for (name, help, get) in GAUGES {
+            let name = head(name, "gauge", help, out);
+            for (level, value) in state.levels.iter().filter_map(|(level, room)| Some((level, get(room)?))) {
+                let _ = writeln!(out, "{name}{{priority_level={level:?}}} {value}");
+            }
+        }
+        let flow = |schema: &str, level: &str| format!("flow_schema={schema:?},priority_level={level:?}");
+        let name = head("dispatched_requests_total", "counter", "Requests that were given seats.", out);
+        for (level, room) in &state.levels {
+            for (schema, count) in &room.dispatched {
+                let _ = writeln!(out, "{name}{{{}}} {count}", flow(schema, level));
+            }
+        }
+        let name = head("rejected_requests_total", "counter", "Requests that were given none.", out);
+        for (level, room) in &state.levels {
+            for ((schema, why), count) in &room.rejected {
+                let _ = writeln!(out, "{name}{{{},reason={:?}}} {count}", flow(schema, level), why.label());
+            }
+        }
+        let name = head("request_wait_duration_seconds", "histogram", "How long requests waited.", out);
+        for (level, room) in &state.levels {
+            // Most get their seats at once, and are counted only as dispatched.
+            let mut waits = room.waits.clone();
+            for (schema, count) in &room.dispatched {
+                let some = waits.entry((schema.clone(), true)).or_default();
+                *some = some.filled_to(*count);
+            }
+            for ((schema, executes), waits) in waits {
+                waits.write(&WAITS, &name, &format!("execute=\"{executes}\",{}", flow(&schema, level)), out);
+            }
+        }
+    }
+}

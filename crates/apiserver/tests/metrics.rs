@@ -1,0 +1,129 @@
+//! `/metrics`.
+
+use tree::json;
+
+use crate::access::{cluster, get};
+use crate::world::{World, config_map};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// The sum of a metric's series that have all of these labels, `name=value name=value`.
+async fn count(world: &World, metric: &str, labels: &str) -> u64 {
+    let wanted: Vec<String> = labels.split(' ').map(|label| label.replacen('=', "=\"", 1) + "\"").collect();
+    let text = world.get("/metrics").await.text;
+    let series =
+        text.lines().filter_map(|line| line.strip_prefix(metric)?.strip_prefix('{')?.split_once("} "));
+    let fits = |has: &str| wanted.iter().all(|label| has.split(',').any(|one| one == label));
+    series.filter(|(has, _)| fits(has)).map(|(_, count)| count.parse::<u64>().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn under_upstreams_names() {
+    let world = cluster(true).await;
+    world.get("/api/v1/namespaces/default/pods").await.ok();
+    world.get("/api/v1/endpoints").await.ok();
+    let refused = world.post("/api/v1/namespaces/none/configmaps", json!({"metadata": {"name": "a"}})).await;
+    assert_eq!(refused.code, 404);
+    let text = world.get("/metrics").await.text;
+    for line in [
+        "apiserver_admission_controller_admission_duration_seconds_count{name=\"NamespaceLifecycle\",\
+         operation=\"CREATE\",rejected=\"true\",type=\"admit\"} 1\n",
+        "apiserver_admission_step_admission_duration_seconds_bucket{operation=\"CREATE\",rejected=\"true\",\
+         type=\"admit\",le=\"+Inf\"} 1\n",
+        "{name=\"ResourceQuota\",operation=\"CREATE\",rejected=\"false\",type=\"validate\"} ",
+        "apiserver_requested_deprecated_apis{group=\"\",removed_release=\"\",resource=\"endpoints\",\
+         subresource=\"\",version=\"v1\"} 1\n",
+        "apiserver_storage_size_bytes{storage_cluster_id=\"etcd-0\"} ",
+        "apiserver_request_total{code=\"200\",component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"pods\",\
+         scope=\"namespace\",subresource=\"\",verb=\"LIST\",version=\"v1\"} 1\n",
+        "apiserver_storage_objects{resource=\"namespaces\"} 4\n",
+        "# TYPE apiserver_request_total counter\n",
+        "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n",
+        "apiserver_flowcontrol_request_wait_duration_seconds_bucket{execute=\"true\",flow_schema=\"exempt\",\
+         priority_level=\"exempt\",le=\"0\"} ",
+        "\nauthentication_attempts{result=\"success\"} ",
+        "process_resident_memory_bytes ",
+        "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"workload-low\"} 245\n",
+        "kubernetes_feature_enabled{name=\"WatchList\",stage=\"BETA\"} 1\n",
+    ] {
+        assert!(text.contains(line), "{line}\n{text}");
+    }
+}
+
+#[tokio::test]
+async fn requests_have_upstreams_labels() {
+    let world = cluster(true).await;
+    let mut map = config_map("a", &[]);
+    (map["apiVersion"], map["kind"]) = ("v1".into(), "ConfigMap".into());
+    world.post(&format!("{MAPS}?dryRun=All"), map.clone()).await.ok();
+    let applied = [("content-type", "application/apply-patch+yaml")];
+    world.send("PATCH", &format!("{MAPS}/a?fieldManager=m"), &applied, map.to_string().into()).await.ok();
+    world.patch("merge", &format!("{MAPS}/a"), json!({})).await.ok();
+    world.get(&format!("{MAPS}?fieldSelector=metadata.name=a")).await.ok();
+    world.delete(MAPS).await.ok();
+    world.get("/api/v1/namespaces/default/pods/none/log").await;
+    for labels in [
+        "resource=configmaps verb=POST scope=resource dry_run=All code=201",
+        "resource=configmaps verb=APPLY scope=resource dry_run=",
+        "resource=configmaps verb=PATCH",
+        "resource=configmaps verb=LIST scope=namespace",
+        "resource=configmaps verb=DELETE scope=namespace",
+        "resource=pods subresource=log verb=CONNECT code=404",
+    ] {
+        assert_eq!(count(&world, "apiserver_request_total", labels).await, 1, "{labels}");
+    }
+}
+
+#[tokio::test]
+async fn what_a_client_makes_up_is_no_label() {
+    let world = cluster(true).await;
+    for token in ["", "wrong", "jane-token", "root-token"] {
+        for path in [
+            "/api/v1/madeup",
+            "/api/madeup/pods",
+            "/apis/madeup.example/v1/pods",
+            "/api/v1/namespaces/default/pods/a/madeup",
+            "/apis/madeup",
+            "/healthz/madeup",
+        ] {
+            assert!(get(&world, path, token).await.code > 400, "{path}");
+        }
+    }
+    assert!(!world.get("/metrics").await.text.contains("madeup"));
+    assert_eq!(count(&world, "apiserver_request_total", "code=401").await, 6);
+    assert_eq!(count(&world, "apiserver_request_total", "code=403 resource=pods").await, 2);
+}
+
+#[tokio::test]
+async fn a_request_without_time_is_terminated() {
+    let world = cluster(true).await;
+    // Nobody writes that revision.
+    let late = world.get(&format!("{MAPS}?resourceVersion=999999999&timeout=10ms")).await;
+    assert_eq!(late.code, 504);
+    let labels = "code=504 resource=configmaps verb=LIST";
+    assert_eq!(count(&world, "apiserver_request_terminations_total", labels).await, 1);
+}
+
+#[tokio::test]
+async fn pod_security_counts_what_it_judges() {
+    let world = cluster(true).await;
+    let pods = "/api/v1/namespaces/default/pods?dryRun=All";
+    let pod = |host: bool| json!({"metadata": {"name": "a"}, "spec": {"hostPID": host, "containers": [{"name": "a", "image": "a"}]}});
+    world.post(pods, pod(true)).await.ok();
+    let labels = json!({"pod-security.kubernetes.io/enforce": "baseline",
+        "pod-security.kubernetes.io/enforce-version": "v1.99",
+        "pod-security.kubernetes.io/audit": "restricted", "pod-security.kubernetes.io/warn": "restricted"});
+    world.patch("merge", "/api/v1/namespaces/default", json!({"metadata": {"labels": labels}})).await.ok();
+    world.post(pods, pod(false)).await.ok();
+    assert_eq!(world.post(pods, pod(true)).await.code, 403);
+    for (labels, expect) in [
+        ("mode=enforce decision=allow policy_level=privileged policy_version=latest", 1),
+        ("mode=enforce decision=allow policy_level=baseline policy_version=future", 1),
+        ("mode=enforce decision=deny request_operation=create resource=pod", 1),
+        // What is refused is audited, and not warned of.
+        ("mode=audit decision=deny", 2),
+        ("mode=warn decision=deny", 1),
+    ] {
+        assert_eq!(count(&world, "pod_security_evaluations_total", labels).await, expect, "{labels}");
+    }
+}
