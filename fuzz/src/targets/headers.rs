@@ -3,7 +3,7 @@
 use apimachinery::managed_fields::manager_name;
 use apiserver::authentication::impersonation::impersonate;
 use apiserver::authorization::Attributes;
-use apiserver::negotiation::{self, Format};
+use apiserver::negotiation::{self, Format, Transform};
 use apiserver::request::{Query, UserInfo};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -30,8 +30,9 @@ fn read(bytes: &[u8]) {
     if plain.is_ok() {
         assert!(output.is_ok(), "what is good for a review is good for an object");
     }
-    if let Ok(output) = output {
-        // the best clause decides for errors, and nothing is better than it
+    // An error is neither rows nor metadata: of the other clauses the best decides.
+    assert_eq!(error.format, plain.map_or(Format::Json, |plain| plain.format));
+    if let Some(output) = output.ok().filter(|output| output.transform == Transform::None) {
         assert_eq!(error.format, output.format);
     }
     if let Ok(stream) = negotiation::stream(&headers) {
