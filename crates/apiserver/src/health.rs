@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, Response, header};
 
-use crate::bootstrap::HOOKS;
+use crate::bootstrap;
 use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
@@ -48,7 +48,7 @@ const HOOK: &str = "poststarthook/";
 fn names(root: &str) -> Vec<String> {
     let ready = |from: usize, to: usize| READY[from..to].iter().filter(|_| root == "readyz");
     let first = FIRST.iter().chain(ready(0, 2)).map(|(name, _)| name.to_string());
-    let hooks = HOOKS.iter().map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
+    let hooks = bootstrap::hooks().map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
     first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use apimachinery::status::Status;
+use apimachinery::{codec::json, status::Status};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::FutureExt;
@@ -76,8 +76,7 @@ pub fn text(code: u16, text: &str) -> Response<Body> {
 /// A Status as the answer.
 pub fn status(status: &Status, output: Output) -> Response<Body> {
     let code = if status.code == 0 { 500 } else { status.code };
-    let json = serde_json::to_vec(status).unwrap_or_default();
-    let mut response = json_text(code, json.into(), output);
+    let mut response = value(code, &tree::to_value(status).unwrap_or_default(), output);
     if let Some(seconds) = status.retry_after_seconds() {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
@@ -88,6 +87,7 @@ pub fn status(status: &Status, output: Output) -> Response<Body> {
 pub fn refusal(why: &Status, output: Output) -> Response<Body> {
     let mut response = status(why, output);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.extensions_mut().insert(crate::metrics::NotLetIn);
     response
 }
 
@@ -106,21 +106,29 @@ pub fn wrong_method() -> Status {
     Status::generic_server_response(405, "", ("", "", ""), "405: Method Not Allowed", 0, false)
 }
 
-/// An object or list as the answer; one of a built-in kind with its fields in upstream's order, on which scripts rely.
+/// An object or list as the answer.
 pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
-    // The oldest documents of discovery have no apiVersion.
-    let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
-    let json = match kind.and_then(|kind| storage::type_of(api_version, kind)) {
-        Some(ty) => apimachinery::codec::json::to_vec(api::schema(), ty, value),
-        None => serde_json::to_vec(value).unwrap_or_default(),
-    };
-    json_text(code, json.into(), output)
+    json_text(code, json(value).into(), output)
 }
 
-/// JSON text as the answer, turned into the negotiated form.
+/// An object or list as Go writes it; one of a built-in kind with its fields in upstream's order, on which scripts rely.
+pub fn json(value: &Value) -> Vec<u8> {
+    // The oldest documents of discovery have no apiVersion.
+    let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
+    let mut out = Vec::with_capacity(512);
+    match kind.and_then(|kind| storage::type_of(api_version, kind)) {
+        Some(ty) => json::write(api::schema(), ty, value, &mut out),
+        None => json::write_value(value, &mut out),
+    }
+    out
+}
+
+/// JSON text as the answer, turned into the negotiated form. As upstream's, it ends its line unless it is indented: scripts
+/// put answers one below the other.
 pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
-        (Format::Json, false) => bytes(code, "application/json", json),
+        // A copy costs less than a second frame.
+        (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
         (Format::Json, true) => bytes(code, "application/json", indent(&json)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json)),
         (Format::Protobuf, _) => match protobuf(&json) {
@@ -292,7 +300,6 @@ pub fn indent(json: &[u8]) -> Vec<u8> {
             b => out.push(b),
         }
     }
-    out.push(b'\n');
     out
 }
 
@@ -303,7 +310,7 @@ mod tests {
     #[test]
     fn indentation() {
         let json = br#"{"a":[1,{"b":"x,:{\"y"}],"c":{},"d":[ ],"e":null}"#;
-        let expect = "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x,:{\\\"y\"\n    }\n  ],\n  \"c\": {},\n  \"d\": [],\n  \"e\": null\n}\n";
+        let expect = "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x,:{\\\"y\"\n    }\n  ],\n  \"c\": {},\n  \"d\": [],\n  \"e\": null\n}";
         assert_eq!(String::from_utf8(indent(json)).unwrap(), expect);
     }
 

@@ -404,3 +404,25 @@ async fn what_scripts_look_for() {
     let why = world.patch("strategic-merge", "/api/v1/namespaces/default", patch).await.fault().2;
     assert!(why.contains(r#""map[metadata:map[labels:invalid]]": cannot restore map from string"#), "{why}");
 }
+
+#[tokio::test]
+async fn json_is_laid_out_as_upstreams() {
+    let world = World::new().await;
+    let maps = format!("{CORE}/configmaps");
+    let made = world.post(&maps, json!({"metadata": {"name": "a"}})).await.text;
+    assert!(made.ends_with("}}\n"), "{made}");
+    for path in [&format!("{maps}/a"), &maps, &format!("{maps}/none"), "/api/v1"] {
+        let line = world.get(path).await.text;
+        assert_eq!(line.find('\n'), Some(line.len() - 1), "{path}");
+        assert!(world.get(&format!("{path}?pretty=true")).await.text.ends_with("\n}"), "{path}");
+    }
+    let version = world.send("GET", "/version", &[("user-agent", "kubectl/v1.36")], Vec::new()).await.text;
+    assert!(version.starts_with("{\n  \"major\": \"1\",\n  \"minor\": \"36\",\n"), "{version}");
+    assert!(world.get("/").await.text.starts_with("{\n  \"paths\": [\n"));
+    let missing = world.get(&format!("{maps}/%3Cb%3E")).await.text;
+    assert!(
+        missing.starts_with(r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","#),
+        "{missing}"
+    );
+    assert!(missing.contains(r#""name":"\u003cb\u003e""#), "{missing}");
+}

@@ -373,7 +373,13 @@ async fn who_would_rather_have_protobuf_gets_json() {
 
 #[tokio::test]
 async fn the_last_page_has_an_empty_token() {
-    assert_eq!(world().await.get(WIDGETS).await.ok()["metadata"]["continue"], "");
+    let list = world().await.get(WIDGETS).await;
+    assert_eq!(list.ok()["metadata"]["continue"], "");
+    assert!(
+        list.text.contains(r#"","items":[],"kind":"WidgetList","metadata":{"continue":"","#),
+        "{}",
+        list.text
+    );
 }
 
 #[tokio::test]

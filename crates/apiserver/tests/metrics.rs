@@ -127,3 +127,13 @@ async fn pod_security_counts_what_it_judges() {
         assert_eq!(count(&world, "pod_security_evaluations_total", labels).await, expect, "{labels}");
     }
 }
+
+#[tokio::test]
+async fn what_admission_refuses_was_let_in() {
+    let world = cluster(true).await;
+    assert_eq!(world.delete("/api/v1/namespaces/default").await.code, 403);
+    assert_eq!(get(&world, "/api/v1/namespaces/default", "jane-token").await.code, 403);
+    let timed = "apiserver_request_duration_seconds_count";
+    assert_eq!(count(&world, timed, "resource=namespaces verb=DELETE").await, 1);
+    assert_eq!(count(&world, timed, "resource=namespaces verb=GET").await, 0);
+}

@@ -6,7 +6,8 @@
 //! controller puts keys into. The two transports are [`HttpTransport`] here and the in-process one, which the
 //! binary wires over the API server's own `handle`.
 //!
-//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so is [`Head`].
+//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so are [`Head`]
+//! and [`exposition`].
 //!
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
@@ -15,6 +16,7 @@ mod client;
 mod discovery;
 mod dynamic;
 mod error;
+pub mod exposition;
 mod head;
 mod informer;
 mod kubeconfig;

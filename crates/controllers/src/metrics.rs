@@ -3,9 +3,10 @@
 //! A [`Metric`] is defined beside the controller that counts it, and appears once that has started.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use client::exposition::Samples;
+pub(crate) use client::exposition::labels as text;
 use tokio::time::Instant;
 
 /// One metric, with all its labels.
@@ -50,12 +51,15 @@ impl Metric {
 }
 
 impl Sort {
+    /// Of a histogram; the last is infinite.
     fn upper_bounds(self) -> Vec<f64> {
-        match self {
-            Sort::Counter | Sort::Gauge => Vec::new(),
+        let mut bounds: Vec<f64> = match self {
+            Sort::Counter | Sort::Gauge => return Vec::new(),
             Sort::Histogram(first, factor, count) => (0..count).map(|n| first * factor.powi(n)).collect(),
             Sort::Bounds(bounds) => bounds.to_vec(),
-        }
+        };
+        bounds.push(f64::INFINITY);
+        bounds
     }
 }
 
@@ -80,8 +84,8 @@ struct Shown {
 
 enum Value {
     Number(f64),
-    /// How many lie within each bound and above the one before, the sum, and how many there are.
-    Spread(Vec<u64>, f64, u64),
+    /// How many lie within each bound and above the one before, and their sum.
+    Spread(Vec<u64>, f64),
 }
 
 impl Metrics {
@@ -107,7 +111,7 @@ impl Metrics {
         self.with(metric, |shown| {
             let none = match metric.sort.upper_bounds().len() {
                 0 => Value::Number(0.0),
-                bounds => Value::Spread(vec![0; bounds], 0.0, 0),
+                bounds => Value::Spread(vec![0; bounds], 0.0),
             };
             shown.values.entry(String::new()).or_insert(none);
         });
@@ -136,12 +140,11 @@ impl Metrics {
     pub(crate) fn observe(&self, metric: &'static Metric, labels: Labels<'_>, value: f64) {
         self.with(metric, |shown| {
             let bounds = metric.sort.upper_bounds();
-            let empty = || Value::Spread(vec![0; bounds.len()], 0.0, 0);
-            if let Value::Spread(counts, sum, all) = shown.values.entry(text(labels)).or_insert_with(empty) {
+            let empty = || Value::Spread(vec![0; bounds.len()], 0.0);
+            if let Value::Spread(counts, sum) = shown.values.entry(text(labels)).or_insert_with(empty) {
                 let place = bounds.iter().position(|bound| value <= *bound);
                 place.and_then(|place| counts.get_mut(place)).into_iter().for_each(|count| *count += 1);
                 *sum += value;
-                *all += 1;
             }
         });
     }
@@ -172,14 +175,22 @@ impl Metrics {
             if shown.values.is_empty() && read.is_empty() {
                 continue;
             }
-            let kind = match sort {
-                Sort::Counter => "counter",
-                Sort::Gauge => "gauge",
-                Sort::Histogram(..) | Sort::Bounds(_) => "histogram",
+            let mut family = match sort {
+                Sort::Counter => Samples::counter(&mut out, name, help),
+                Sort::Gauge => Samples::gauge(&mut out, name, help),
+                Sort::Histogram(..) | Sort::Bounds(_) => Samples::histogram(&mut out, name, help),
             };
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
             for (labels, value) in shown.values.iter().chain(&read) {
-                write_value(&mut out, name, &sort.upper_bounds(), labels, value);
+                match value {
+                    Value::Number(number) => family.series(labels, number),
+                    Value::Spread(counts, sum) => {
+                        family.spread(
+                            labels,
+                            sort.upper_bounds().into_iter().zip(counts.iter().copied()),
+                            *sum,
+                        );
+                    }
+                }
             }
         }
         out
@@ -188,34 +199,6 @@ impl Metrics {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Labels as they are written, in the order of their names.
-pub(crate) fn text(labels: Labels<'_>) -> String {
-    let mut labels = labels.to_vec();
-    labels.sort_unstable();
-    let one = |(name, value): (&str, &str)| {
-        let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        format!("{name}=\"{value}\"")
-    };
-    labels.into_iter().map(one).collect::<Vec<_>>().join(",")
-}
-
-fn write_value(out: &mut String, name: &str, bounds: &[f64], labels: &str, value: &Value) {
-    let braces = |labels: &str| if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
-    match value {
-        Value::Number(number) => drop(writeln!(out, "{name}{} {number}", braces(labels))),
-        Value::Spread(counts, sum, all) => {
-            let (comma, mut below) = (if labels.is_empty() { "" } else { "," }, 0);
-            for (bound, count) in bounds.iter().zip(counts) {
-                below += count;
-                let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {below}");
-            }
-            let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {all}");
-            let labels = braces(labels);
-            let _ = writeln!(out, "{name}_sum{labels} {sum}\n{name}_count{labels} {all}");
-        }
-    }
 }
 
 #[cfg(test)]

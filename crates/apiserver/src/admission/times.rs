@@ -2,11 +2,11 @@
 //!
 //! A write passes thirty plugins, so they share one table and one lock, which a step takes once.
 
-use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use apimachinery::status::Status;
+use client::exposition::Samples;
 use tokio::time::Instant;
 
 use super::{Chain, Operation, PLUGINS};
@@ -51,16 +51,16 @@ impl Chain {
         let all = self.times.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (of, places) in [("controller", 0..WHOLE), ("step", WHOLE..WHOLE + 1)] {
             let name = format!("apiserver_admission_{of}_admission_duration_seconds");
-            let _ = writeln!(out, "# HELP {name} How long an admission {of} took.\n# TYPE {name} histogram");
+            let mut family = Samples::histogram(out, &name, &format!("How long an admission {of} took."));
             for ((step, operation, rejected), histograms) in &all {
                 let operation = format!("{operation:?}").to_uppercase();
                 let step = if *step == Step::Admit { "admit" } else { "validate" };
+                let rejected = rejected.to_string();
                 for at in places.clone() {
-                    let plugin =
-                        self.plugins.get(at).map_or(String::new(), |one| format!("name={:?},", one.name));
-                    let labels =
-                        format!(r#"{plugin}operation="{operation}",rejected="{rejected}",type="{step}""#);
-                    histograms[at].write(&BUCKETS, &name, &labels, out);
+                    let mut labels =
+                        vec![("operation", &*operation), ("rejected", &rejected), ("type", step)];
+                    labels.extend(self.plugins.get(at).map(|plugin| ("name", plugin.name)));
+                    histograms[at].write(&BUCKETS, &labels, &mut family);
                 }
             }
         }

@@ -23,7 +23,6 @@ pub(crate) mod resolve;
 pub mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -189,22 +188,16 @@ impl Aggregator {
 
     /// Under upstream's names (`controllers/status/metrics`).
     pub(crate) fn write_metrics(&self, store: &Store, out: &mut String) {
-        out.push_str(
-            "# HELP aggregator_unavailable_apiservice [ALPHA] 1 for an APIService that is not available, else 0.\n# TYPE aggregator_unavailable_apiservice gauge\n",
-        );
+        use client::exposition::Samples;
+        let help = "[ALPHA] 1 for an APIService that is not available, else 0.";
+        let mut family = Samples::gauge(out, "aggregator_unavailable_apiservice", help);
         for service in self.services(store) {
-            let (name, down) = (&service.description.name, i32::from(!service.description.available));
-            let _ = writeln!(out, "aggregator_unavailable_apiservice{{name=\"{name}\"}} {down}");
+            family.sample(&[("name", &service.description.name)], u8::from(!service.description.available));
         }
-        out.push_str(
-            "# HELP aggregator_unavailable_apiservice_total [ALPHA] How often it ceased to be, and why.\n\
-             # TYPE aggregator_unavailable_apiservice_total counter\n",
-        );
+        let help = "[ALPHA] How often it ceased to be, and why.";
+        let mut family = Samples::counter(out, "aggregator_unavailable_apiservice_total", help);
         for ((name, reason), count) in &*self.lost.lock().unwrap_or_else(PoisonError::into_inner) {
-            let _ = writeln!(
-                out,
-                "aggregator_unavailable_apiservice_total{{name=\"{name}\",reason=\"{reason}\"}} {count}"
-            );
+            family.sample(&[("name", name), ("reason", reason)], count);
         }
     }
 }

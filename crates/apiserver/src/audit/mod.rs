@@ -98,20 +98,16 @@ impl Auditor {
 
     /// Upstream's metrics of audit, in the text form.
     pub(crate) fn write_metrics(&self, out: &mut String) {
-        use std::fmt::Write as _;
-        let (events, refused) = (self.events.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed));
-        let _ = write!(
-            out,
-            "# HELP apiserver_audit_event_total Audit events that were made.\n\
-             # TYPE apiserver_audit_event_total counter\napiserver_audit_event_total {events}\n\
-             # HELP apiserver_audit_requests_rejected_total Requests that failed because they could not be audited.\n\
-             # TYPE apiserver_audit_requests_rejected_total counter\n\
-             apiserver_audit_requests_rejected_total {refused}\n\
-             # HELP apiserver_audit_error_total Audit events that were lost, by where they were to go.\n# TYPE apiserver_audit_error_total counter\n"
-        );
+        use client::exposition::Samples;
+        Samples::counter(out, "apiserver_audit_event_total", "Audit events that were made.")
+            .sample(&[], self.events.load(Ordering::Relaxed));
+        let help = "Requests that failed because they could not be audited.";
+        Samples::counter(out, "apiserver_audit_requests_rejected_total", help)
+            .sample(&[], self.refused.load(Ordering::Relaxed));
+        let help = "Audit events that were lost, by where they were to go.";
+        let mut family = Samples::counter(out, "apiserver_audit_error_total", help);
         for sink in &self.sinks {
-            let lost = sink.lost.load(Ordering::Relaxed);
-            let _ = writeln!(out, "apiserver_audit_error_total{{plugin=\"{}\"}} {lost}", sink.name);
+            family.sample(&[("plugin", sink.name)], sink.lost.load(Ordering::Relaxed));
         }
     }
 }

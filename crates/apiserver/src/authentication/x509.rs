@@ -135,8 +135,8 @@ impl Verifier {
     pub fn write_metrics(&self, out: &mut String) {
         let name = "apiserver_client_certificate_expiration_seconds";
         let help = "How long the certificates in use have left; each counts about once a minute.";
-        out.push_str(&format!("# HELP {name} {help}\n# TYPE {name} histogram\n"));
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, name, "", out);
+        let mut family = client::exposition::Samples::histogram(out, name, help);
+        self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, &[], &mut family);
     }
 }
 

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use apimachinery::schema::Resource;
 use apimachinery::status::Status;
+use client::Backoff;
 use etcd::{KeyRange, Watch, WatchStream};
 use futures::FutureExt as _;
 use futures::future::{join_all, select_all};
@@ -36,67 +37,54 @@ pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
-/// The steps of [`run`], as upstream's post-start hooks: their health checks are named after them.
-pub const HOOKS: [&str; 26] = [
-    "start-apiserver-admission-initializer",
-    "generic-apiserver-start-informers",
-    "start-apiextensions-informers",
-    "start-apiextensions-controllers",
-    "crd-informer-synced",
-    "start-system-namespaces-controller",
-    "start-cluster-authentication-info-controller",
-    "start-kube-apiserver-identity-lease-controller",
-    "start-kube-apiserver-identity-lease-garbage-collector",
-    "storage-readiness",
-    "start-legacy-token-tracking-controller",
-    "rbac/bootstrap-roles",
-    "scheduling/bootstrap-system-priority-classes",
-    "priority-and-fairness-config-producer",
-    "priority-and-fairness-config-consumer",
-    "start-kubernetes-service-cidr-controller",
-    "bootstrap-controller",
-    "start-service-ip-repair-controllers",
-    "start-kube-aggregator-informers",
-    "apiservice-status-local-available-controller",
-    "apiservice-status-remote-available-controller",
-    "apiservice-registration-controller",
-    "apiservice-discovery-controller",
-    "kube-apiserver-autoregistration",
-    "apiservice-openapi-controller",
-    "apiservice-openapiv3-controller",
+/// Upstream's post-start hooks in its order, each with the duty that ends it; `None`: it ends with the start.
+const HOOKS: [(&str, Option<Duty>); 26] = [
+    ("start-apiserver-admission-initializer", Some(Duty::Catalog)),
+    ("generic-apiserver-start-informers", Some(Duty::Catalog)),
+    ("start-apiextensions-informers", Some(Duty::Catalog)),
+    ("start-apiextensions-controllers", None),
+    ("crd-informer-synced", Some(Duty::Catalog)),
+    ("start-system-namespaces-controller", Some(Duty::Namespaces)),
+    ("start-cluster-authentication-info-controller", Some(Duty::Objects)),
+    ("start-kube-apiserver-identity-lease-controller", None),
+    ("start-kube-apiserver-identity-lease-garbage-collector", None),
+    ("storage-readiness", Some(Duty::Namespaces)),
+    ("start-legacy-token-tracking-controller", Some(Duty::LegacyTokens)),
+    ("rbac/bootstrap-roles", Some(Duty::Roles)),
+    ("scheduling/bootstrap-system-priority-classes", Some(Duty::PriorityClasses)),
+    ("priority-and-fairness-config-producer", Some(Duty::FlowControl)),
+    ("priority-and-fairness-config-consumer", Some(Duty::FlowSchemas)),
+    ("start-kubernetes-service-cidr-controller", Some(Duty::Objects)),
+    ("bootstrap-controller", Some(Duty::Objects)),
+    ("start-service-ip-repair-controllers", Some(Duty::Allocations)),
+    ("start-kube-aggregator-informers", Some(Duty::ApiServices)),
+    ("apiservice-status-local-available-controller", Some(Duty::ApiServices)),
+    ("apiservice-status-remote-available-controller", Some(Duty::ApiServices)),
+    ("apiservice-registration-controller", Some(Duty::ApiServices)),
+    ("apiservice-discovery-controller", Some(Duty::ApiServices)),
+    ("kube-apiserver-autoregistration", Some(Duty::ApiServices)),
+    ("apiservice-openapi-controller", Some(Duty::ApiServices)),
+    ("apiservice-openapiv3-controller", Some(Duty::ApiServices)),
 ];
 
-/// What a start does, in order, and the hooks that end with each. The others end with the start.
-const START: [(Duty, &[&str]); 9] = [
-    (Duty::Namespaces, &["storage-readiness", "start-system-namespaces-controller"]),
-    (Duty::Roles, &["rbac/bootstrap-roles"]),
-    (Duty::PriorityClasses, &["scheduling/bootstrap-system-priority-classes"]),
-    (Duty::FlowControl, &["priority-and-fairness-config-producer"]),
-    (Duty::FlowSchemas, &["priority-and-fairness-config-consumer"]),
-    (Duty::LegacyTokens, &["start-legacy-token-tracking-controller"]),
-    (
-        Duty::Objects,
-        &[
-            "start-kubernetes-service-cidr-controller",
-            "bootstrap-controller",
-            "start-cluster-authentication-info-controller",
-        ],
-    ),
-    (
-        Duty::ApiServices,
-        &[
-            "start-kube-aggregator-informers",
-            "apiservice-status-local-available-controller",
-            "apiservice-status-remote-available-controller",
-            "apiservice-registration-controller",
-            "apiservice-discovery-controller",
-            "kube-apiserver-autoregistration",
-            "apiservice-openapi-controller",
-            "apiservice-openapiv3-controller",
-        ],
-    ),
-    (Duty::Allocations, &["start-service-ip-repair-controllers"]),
+/// What a start does, in order.
+const START: [Duty; 10] = [
+    Duty::Catalog,
+    Duty::Namespaces,
+    Duty::Roles,
+    Duty::PriorityClasses,
+    Duty::FlowControl,
+    Duty::FlowSchemas,
+    Duty::LegacyTokens,
+    Duty::Objects,
+    Duty::ApiServices,
+    Duty::Allocations,
 ];
+
+/// The steps of [`run`], by the names that their health checks have.
+pub fn hooks() -> impl Iterator<Item = &'static str> {
+    HOOKS.iter().map(|(name, _)| *name)
+}
 
 /// Brings everything about, then marks the server ready and leaves tasks behind that keep it so.
 ///
@@ -106,19 +94,15 @@ const START: [(Duty, &[&str]); 9] = [
 /// # Errors
 /// The first write that was refused, of a new cluster or by a store that does not answer.
 pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let done = |hooks: &[&str]| server.finish_hooks(hooks);
+    let done = |duty| server.finish_hooks(HOOKS.iter().filter(|(_, by)| *by == duty).map(|(name, _)| *name));
     let namespaces = api::resource("", "v1", "namespaces");
     let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
     // From before the first look, so that nothing is missed.
     let watches = watches(server);
     let aggregator = crate::aggregator::follow::prepare(server);
-    done(&["generic-apiserver-start-informers"]);
-    // Admission finds custom kinds there, too.
-    server.catalog.catch_up();
-    done(&["start-apiextensions-informers", "crd-informer-synced", "start-apiserver-admission-initializer"]);
     let mut due = BTreeSet::new();
     let mut presence = presence::Presence::default();
-    for (duty, hooks) in START {
+    for duty in START {
         if duty == Duty::Objects {
             // Before the endpoints lead here, or another server would take this one out of them.
             presence.appear(server).await?;
@@ -130,11 +114,11 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
             tracing::warn!(error = %status, ?duty, "laying the cluster's own objects; this is tried again");
             due.insert(duty);
         }
-        done(hooks);
+        done(Some(duty));
     }
     tokio::spawn(aggregator);
     tokio::spawn(crate::custom::controller::keep(server.clone()));
-    done(&HOOKS);
+    done(None);
     server.ready.store(true, Ordering::Release);
     tokio::spawn(follow(server.clone(), watches, due));
     tokio::spawn(presence.keep(server.clone()));
@@ -189,6 +173,8 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
 /// What a start sees to; some of it again, whenever an event may have put it wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
+    /// First, since admission finds custom kinds there, too.
+    Catalog,
     Namespaces,
     Roles,
     PriorityClasses,
@@ -203,6 +189,10 @@ enum Duty {
 impl Duty {
     async fn carry_out(self, server: &Arc<ApiServer>) -> Result<(), Status> {
         match self {
+            Self::Catalog => {
+                server.catalog.catch_up();
+                Ok(())
+            }
             Self::Namespaces => ensure_all(server, system::namespaces(), reconcile::leave).await,
             Self::Roles => {
                 let (roles, bindings) =
@@ -249,8 +239,9 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
 
 /// Puts right what changes, until the server ends. What failed stays `due`.
 async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
-    let mut wait = RETRY;
+    let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
     loop {
+        let wait = (!due.is_empty()).then(|| backoff.next(&*server.entropy));
         let next = select_all(watches.iter_mut().map(|(duty, watch)| {
             let duty = *duty;
             watch.next().map(move |event| (duty, event)).boxed()
@@ -262,10 +253,7 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 due.insert(duty);
                 !matches!(event, Some(Ok(_)))
             }
-            () = tokio::time::sleep(wait), if !due.is_empty() => {
-                wait = LONGEST_RETRY.min(wait * 2);
-                false
-            }
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => false,
         };
         if broken {
             // Far behind, or the store stops; the shutdown follows then.
@@ -289,7 +277,7 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
             }
         }
         if due.is_empty() {
-            wait = RETRY;
+            backoff.reset();
         }
     }
 }

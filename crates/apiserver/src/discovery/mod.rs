@@ -13,13 +13,16 @@ use tree::{Value, json};
 
 use crate::authentication::issuer;
 use crate::health;
-use crate::negotiation::{self, Format};
+use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
 
 /// What `/version` says. The minor version decides what clients believe we can do.
 pub const GIT_VERSION: &str = concat!("v1.36.2+corten", env!("CARGO_PKG_VERSION"));
+
+/// `/` and `/version` come in lines whoever asks: scripts pick one out with `grep`.
+const INDENTED: Output = Output { pretty: true, ..Output::JSON };
 
 /// Answers discovery paths; `None` for others.
 pub fn handle(
@@ -34,12 +37,18 @@ pub fn handle(
     let all = server.resources();
     let served = &all[..];
     let refused = |status: &Status| Some(response::status(status, negotiation::for_error(headers, query)));
-    // Routes take GET and nothing else; the lists of groups take any method.
-    let routed = !matches!(parts.as_slice(), [] | ["apis"] | ["apis", _]);
     let is_get = *request.method() == Method::GET;
+    // Routes take GET and nothing else; the lists of groups take any method.
+    let route =
+        |forms| if is_get { negotiation::route(headers, forms) } else { Err(response::wrong_method()) };
     let mut document = match parts.as_slice() {
-        [] => json!({ "paths": paths(server) }),
-        ["version"] => version(),
+        [] => return Some(response::value(200, &json!({ "paths": paths(server) }), INDENTED)),
+        ["version"] => {
+            return match route(negotiation::Route::Json) {
+                Ok(()) => Some(response::json_text(200, version().into(), INDENTED)),
+                Err(status) => refused(&status),
+            };
+        }
         ["api"] | ["apis"] => {
             let core = parts == ["api"];
             match wanted(headers) {
@@ -75,16 +84,10 @@ pub fn handle(
         }
         _ => return None,
     };
-    if routed {
-        let only_json = parts == ["version"];
-        let forms = if only_json { negotiation::Route::Json } else { negotiation::Route::Object };
-        let checked = if is_get { negotiation::route(headers, forms) } else { Err(response::wrong_method()) };
-        if let Err(status) = checked {
-            return refused(&status);
-        }
-        if only_json {
-            return Some(response::value(200, &document, negotiation::json(headers, query)));
-        }
+    if !matches!(parts.as_slice(), ["apis"] | ["apis", _])
+        && let Err(status) = route(negotiation::Route::Object)
+    {
+        return refused(&status);
     }
     Some(match negotiation::output(headers, query) {
         Ok(output) => {
@@ -120,27 +123,47 @@ fn public(media_type: &'static str, document: &Value) -> Response<Body> {
     response
 }
 
-fn version() -> Value {
+fn version() -> Vec<u8> {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
-    json!({
-        "major": "1",
-        "minor": "36",
-        "emulationMajor": "1",
-        "emulationMinor": "36",
-        "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
-        "gitVersion": GIT_VERSION,
-        "gitCommit": "",
-        "gitTreeState": "clean",
-        "buildDate": "1970-01-01T00:00:00Z",
-        "goVersion": "",
-        "compiler": "rustc",
-        "platform": format!("linux/{arch}"),
-    })
+    let info = Info {
+        major: "1",
+        minor: "36",
+        emulation_major: "1",
+        emulation_minor: "36",
+        min_compatibility_major: "1",
+        min_compatibility_minor: "35",
+        git_version: GIT_VERSION,
+        git_commit: "",
+        git_tree_state: "clean",
+        build_date: "1970-01-01T00:00:00Z",
+        go_version: "",
+        compiler: "rustc",
+        platform: &format!("linux/{arch}"),
+    };
+    serde_json::to_vec(&info).unwrap_or_default()
+}
+
+/// `version.Info`, in its order.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Info<'a> {
+    major: &'a str,
+    minor: &'a str,
+    emulation_major: &'a str,
+    emulation_minor: &'a str,
+    min_compatibility_major: &'a str,
+    min_compatibility_minor: &'a str,
+    git_version: &'a str,
+    git_commit: &'a str,
+    git_tree_state: &'a str,
+    build_date: &'a str,
+    go_version: &'a str,
+    compiler: &'a str,
+    platform: &'a str,
 }
 
 fn paths(server: &ApiServer) -> Vec<String> {

@@ -12,6 +12,7 @@ use super::{table, transform};
 use crate::{
     custom,
     negotiation::{Format, Output, Transform},
+    response,
     storage::{self, Selection, Storage, codec, encoding::Form, splice},
 };
 
@@ -130,7 +131,7 @@ impl View {
                 table
             }
         };
-        format!("{{\"type\":\"{event}\",\"object\":{json}}}\n").into()
+        line(event, &json)
     }
 
     /// Says how far the watcher has come; `initial`: that the state at the start is complete (KEP-3157).
@@ -156,9 +157,14 @@ impl View {
         let status = tree::to_value(status).unwrap_or_default();
         match self.format {
             Format::Protobuf => packed("ERROR", &status),
-            _ => format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n").into(),
+            _ => line("ERROR", &status),
         }
     }
+}
+
+/// A frame of JSON around an object.
+fn line(event: &str, object: &Value) -> Bytes {
+    storage::encoding::frame(event, |out| out.extend(response::json(object))).into()
 }
 
 /// A frame of protobuf around an object by what it calls itself. Only called with kinds of ours.

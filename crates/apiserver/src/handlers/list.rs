@@ -176,6 +176,8 @@ struct ListBody {
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
+    /// Fields that follow the items, in JSON.
+    tail: String,
     first: bool,
     done: bool,
     /// Made already, to be sent first.
@@ -199,6 +201,7 @@ impl ListBody {
             shape,
             items: found.items.into_iter(),
             head: None,
+            tail: String::new(),
             first: true,
             done: false,
             pending: None,
@@ -212,20 +215,19 @@ impl ListBody {
     /// Everything before the first item. A protobuf envelope says first how long it is.
     fn make_head(&mut self, meta: &ListMeta) -> Result<Vec<u8>, Status> {
         let kind = &self.resource.kind;
-        let mut metadata = meta.to_json();
-        // A list of custom objects also says that nothing follows.
-        if matches!(self.shape, Shape::Json)
-            && meta.continue_token.is_empty()
-            && custom::of(&self.resource).is_some()
-        {
-            metadata.insert_str(1, "\"continue\":\"\",");
-        }
+        let metadata = meta.to_json();
         let json = |kind: &str, api_version: &str, more: &str| {
             let head = format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\"");
             format!("{head},\"metadata\":{metadata},{more}:[").into_bytes()
         };
         let of_meta = |version: &str| format!("meta.k8s.io/{version}");
         let (kind, api_version, metadata_only) = match &self.shape {
+            // Upstream has no struct for these, so that their keys are sorted.
+            Shape::Json if custom::of(&self.resource).is_some() => {
+                let (kind, metadata) = (custom::list_kind(&self.resource), meta.of_custom_objects());
+                self.tail = format!(r#","kind":"{kind}","metadata":{metadata}"#);
+                return Ok(format!(r#"{{"apiVersion":"{}","items":["#, self.resource.api_version()).into());
+            }
             Shape::Json => {
                 let kind = custom::list_kind(&self.resource);
                 return Ok(json(&kind, &self.resource.api_version(), "\"items\""));
@@ -284,7 +286,7 @@ impl ListBody {
         self.done = true;
         match self.shape {
             Shape::Protobuf | Shape::ProtobufMetadata(_) => envelope::end(&mut out),
-            _ => out.extend_from_slice(b"]}\n"),
+            _ => out.extend_from_slice(format!("]{}}}\n", self.tail).as_bytes()),
         }
         Ok(Some(out.into()))
     }

@@ -26,6 +26,13 @@ impl ListMeta {
         out + "}"
     }
 
+    /// A list of custom objects also says that nothing follows.
+    pub(super) fn of_custom_objects(&self) -> Value {
+        let mut value = self.to_value();
+        value["continue"] = json!(self.continue_token);
+        value
+    }
+
     /// As a `ListMeta` message.
     pub(super) fn to_message(&self) -> Vec<u8> {
         let mut out = Vec::new();

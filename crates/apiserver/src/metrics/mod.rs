@@ -15,6 +15,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
+use client::exposition::Samples;
 use http::{Request, Response};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -24,7 +25,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 pub use self::pod_security::PodSecurity;
-pub use self::requests::{Terminated, finish, start};
+pub use self::requests::{NotLetIn, Terminated, finish, start};
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 use crate::request::{Query, RequestInfo, UserInfo};
@@ -227,25 +228,18 @@ impl Metrics {
     /// `/metrics/slis` (KEP-3466).
     fn indicators(&self) -> String {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut out = String::from(
-            "# HELP kubernetes_healthcheck [STABLE] How a health check went last.\n\
-             # TYPE kubernetes_healthcheck gauge\n",
-        );
+        let mut out = String::new();
+        let mut family =
+            Samples::gauge(&mut out, "kubernetes_healthcheck", "[STABLE] How a health check went last.");
         for ((page, name), (last, ..)) in &*checks {
-            let last = i32::from(*last);
-            let _ = writeln!(out, "kubernetes_healthcheck{{name=\"{name}\",type=\"{page}\"}} {last}");
+            family.sample(&[("name", name), ("type", page)], u8::from(*last));
         }
-        out.push_str(
-            "# HELP kubernetes_healthchecks_total [STABLE] How often it went well, and badly.\n\
-             # TYPE kubernetes_healthchecks_total counter\n",
-        );
+        let help = "[STABLE] How often it went well, and badly.";
+        let mut family = Samples::counter(&mut out, "kubernetes_healthchecks_total", help);
         for ((page, name), (_, well, badly)) in &*checks {
             for (status, count) in [("error", badly), ("success", well)].into_iter().filter(|(_, n)| **n > 0)
             {
-                let _ = writeln!(
-                    out,
-                    "kubernetes_healthchecks_total{{name=\"{name}\",status=\"{status}\",type=\"{page}\"}} {count}"
-                );
+                family.sample(&[("name", name), ("status", status), ("type", page)], count);
             }
         }
         out
@@ -280,13 +274,9 @@ pub fn handle(
         auditor.write_metrics(&mut out);
     }
     stored(server, &mut out);
-    let _ = writeln!(
-        out,
-        "# HELP corten_object_encodings_total Encodings made of stored objects; readers share those that are kept.\n\
-         # TYPE corten_object_encodings_total counter\n\
-         corten_object_encodings_total {}",
-        server.storage.encodings_made()
-    );
+    let help = "Encodings made of stored objects; readers share those that are kept.";
+    Samples::counter(&mut out, "corten_object_encodings_total", help)
+        .sample(&[], server.storage.encodings_made());
     server.admission.write_metrics(&mut out);
     server.flow.write_metrics(&mut out);
     server.aggregator.write_metrics(server.storage.store(), &mut out);
@@ -319,18 +309,15 @@ pub fn classic(open_metrics: &str) -> String {
 /// What runs here.
 fn build(out: &mut String) {
     let version = crate::discovery::GIT_VERSION;
-    let _ = writeln!(
-        out,
-        "# HELP kubernetes_build_info [ALPHA] 1, with what runs here as labels.\n# TYPE kubernetes_build_info gauge\n\
-         kubernetes_build_info{{compiler=\"rustc\",git_version=\"{version}\",major=\"1\",minor=\"36\"}} 1"
-    );
+    let labels = [("compiler", "rustc"), ("git_version", version), ("major", "1"), ("minor", "36")];
+    Samples::gauge(out, "kubernetes_build_info", "[ALPHA] 1, with what runs here as labels.")
+        .sample(&labels, 1);
 }
 
 /// Which features are on.
 fn features(server: &ApiServer, out: &mut String) {
-    out.push_str(
-        "# HELP kubernetes_feature_enabled [BETA] 1 for a feature that is on, else 0.\n# TYPE kubernetes_feature_enabled gauge\n",
-    );
+    let mut family =
+        Samples::gauge(out, "kubernetes_feature_enabled", "[BETA] 1 for a feature that is on, else 0.");
     for feature in crate::server::features::all() {
         let stage = match feature.stage {
             "alpha" => "ALPHA",
@@ -338,21 +325,16 @@ fn features(server: &ApiServer, out: &mut String) {
             "deprecated" => "DEPRECATED",
             _ => "",
         };
-        let on = i32::from(server.gates.enabled(feature.name));
-        let name = feature.name;
-        let _ = writeln!(out, "kubernetes_feature_enabled{{name=\"{name}\",stage=\"{stage}\"}} {on}");
+        family.sample(
+            &[("name", feature.name), ("stage", stage)],
+            u8::from(server.gates.enabled(feature.name)),
+        );
     }
 }
 
 /// How many objects of each kind there are.
 fn stored(server: &ApiServer, out: &mut String) {
-    out.push_str("# HELP apiserver_storage_objects How many objects are stored.\n");
-    out.push_str("# TYPE apiserver_storage_objects gauge\n");
-    let mut newer = String::from(
-        "# HELP apiserver_resource_objects [ALPHA] How many objects are stored.\n\
-         # TYPE apiserver_resource_objects gauge\n",
-    );
-    let mut seen: Vec<&str> = Vec::new();
+    let (mut seen, mut counts): (Vec<&str>, Vec<_>) = Default::default();
     for resource in api::resources() {
         let Some(at) = &resource.storage else { continue };
         if !server.served.has(resource) || seen.contains(&&*at.prefix) {
@@ -361,25 +343,19 @@ fn stored(server: &ApiServer, out: &mut String) {
         seen.push(&at.prefix);
         let Ok(prefix) = crate::storage::prefix(resource, "") else { continue };
         let range = etcd::Range { count_only: true, ..etcd::Range::prefix(prefix) };
-        if let Ok(found) = server.storage.store().range(&range) {
-            let name = resource.qualified();
-            let _ = writeln!(out, "apiserver_storage_objects{{resource=\"{name}\"}} {}", found.count);
-            let (group, plural) = (&*resource.group, &*resource.plural);
-            let _ = writeln!(
-                newer,
-                "apiserver_resource_objects{{group=\"{group}\",resource=\"{plural}\"}} {}",
-                found.count
-            );
-        }
+        counts.extend(server.storage.store().range(&range).map(|found| (resource, found.count)));
     }
-    out.push_str(&newer);
-    let _ = writeln!(
-        out,
-        "# HELP apiserver_storage_size_bytes Bytes of all revisions that the store has.\n\
-         # TYPE apiserver_storage_size_bytes gauge\n\
-         apiserver_storage_size_bytes{{storage_cluster_id=\"etcd-0\"}} {}",
-        server.storage.store().size()
-    );
+    let mut family = Samples::gauge(out, "apiserver_storage_objects", "How many objects are stored.");
+    for (resource, count) in &counts {
+        family.sample(&[("resource", &resource.qualified())], count);
+    }
+    let mut family =
+        Samples::gauge(out, "apiserver_resource_objects", "[ALPHA] How many objects are stored.");
+    for (resource, count) in &counts {
+        family.sample(&[("group", &resource.group), ("resource", &resource.plural)], count);
+    }
+    Samples::gauge(out, "apiserver_storage_size_bytes", "Bytes of all revisions that the store has.")
+        .sample(&[("storage_cluster_id", "etcd-0")], server.storage.store().size());
 }
 
 #[cfg(test)]

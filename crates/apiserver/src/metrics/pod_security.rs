@@ -1,9 +1,9 @@
 //! What Pod Security has judged, under upstream's names (KEP-2579, "Monitoring").
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
+use client::exposition::Samples;
 use kinds::pod_security::{Level, Standard, Version};
 
 use crate::request::{AdmissionAttributes, Operation};
@@ -51,27 +51,29 @@ impl PodSecurity {
     }
 
     pub(super) fn write(&self, out: &mut String) {
-        let head = |name: &str, help: &str| format!("# HELP {name} {help}\n# TYPE {name} counter\n");
-        let mut evaluations = head("pod_security_evaluations_total", "Pods and templates that were judged.");
-        let mut exemptions = head("pod_security_exemptions_total", "Pods and templates that were exempt.");
-        for ((evaluation, [operation, resource, subresource]), count) in
-            &*self.0.lock().unwrap_or_else(PoisonError::into_inner)
-        {
-            let request = format!(
-                r#"request_operation="{operation}",resource="{resource}",subresource="{subresource}""#
-            );
-            let Some((mode, allowed, level, version)) = evaluation else {
-                let _ = writeln!(exemptions, "pod_security_exemptions_total{{{request}}} {count}");
-                continue;
-            };
-            let decision = if *allowed { "allow" } else { "deny" };
-            let version = version.map_or("future".into(), |version| version.to_string());
-            let policy = format!(r#"mode="{mode}",policy_level="{level}",policy_version="{version}""#);
-            let _ = writeln!(
-                evaluations,
-                r#"pod_security_evaluations_total{{decision="{decision}",{policy},{request}}} {count}"#
-            );
+        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let labels = |[operation, resource, subresource]: Request| {
+            [("request_operation", operation), ("resource", resource), ("subresource", subresource)]
+        };
+        let mut family =
+            Samples::counter(out, "pod_security_evaluations_total", "Pods and templates that were judged.");
+        for ((evaluation, request), count) in &*counts {
+            let Some((mode, allowed, level, version)) = *evaluation else { continue };
+            let (level, version) =
+                (level.to_string(), version.map_or("future".into(), |version| version.to_string()));
+            let decision = if allowed { "allow" } else { "deny" };
+            let policy = [
+                ("decision", decision),
+                ("mode", mode),
+                ("policy_level", &level),
+                ("policy_version", &version),
+            ];
+            family.sample(&[&policy[..], &labels(*request)].concat(), count);
         }
-        out.extend([evaluations, exemptions]);
+        let mut family =
+            Samples::counter(out, "pod_security_exemptions_total", "Pods and templates that were exempt.");
+        for ((_, request), count) in counts.iter().filter(|((evaluation, _), _)| evaluation.is_none()) {
+            family.sample(&labels(*request), count);
+        }
     }
 }

@@ -31,6 +31,10 @@ const MOST: usize = 16_384;
 #[derive(Clone, Copy)]
 pub struct Terminated;
 
+/// Marks the authorizer's refusal, to tell it from one of admission.
+#[derive(Clone, Copy)]
+pub struct NotLetIn;
+
 /// What requests are counted by.
 #[derive(Clone, Copy, Default, Hash)]
 struct Sort<'a> {
@@ -45,6 +49,7 @@ struct Sort<'a> {
     /// Of what is no resource, the path.
     subresource: &'a str,
     long_running: bool,
+    let_in: bool,
 }
 
 /// The series of one sort.
@@ -114,7 +119,7 @@ pub fn finish(
     response: Response<Body>,
 ) -> Response<Body> {
     let all = &server.metrics.requests;
-    let sort = Sort::of(info, &measured, response.status().as_u16());
+    let sort = Sort::of(info, &measured, &response);
     let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
     counters.requests.inc();
     if response.extensions().get::<Terminated>().is_some() {
@@ -190,12 +195,11 @@ impl Requests {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let make = || {
             let fewer = sort.labels(&["code", "dry_run"]);
-            let let_in = !matches!(sort.code, 401 | 403);
-            let served = (let_in && !sort.long_running).then(|| {
+            let served = (sort.let_in && !sort.long_running).then(|| {
                 let durations = self.durations.get_or_create(&sort.labels(&["code"])).clone();
                 (durations, self.sizes.get_or_create(&fewer).clone())
             });
-            let open = (let_in && sort.long_running).then(|| self.open.get_or_create(&fewer).clone());
+            let open = (sort.let_in && sort.long_running).then(|| self.open.get_or_create(&fewer).clone());
             let requests = self.requests.get_or_create(&sort.labels(&[])).clone();
             Arc::new(Counters { requests, served, open: open.unwrap_or_default() })
         };
@@ -208,9 +212,11 @@ impl Requests {
 }
 
 impl<'a> Sort<'a> {
-    fn of(info: &'a RequestInfo, measured: &Measured, code: u16) -> Self {
-        let (verb, dry_run) = (measured.verb, measured.dry_run);
-        let any = Sort { code, verb, dry_run, long_running: info.is_long_running(), ..Sort::default() };
+    fn of(info: &'a RequestInfo, measured: &Measured, answer: &Response<Body>) -> Self {
+        let (verb, dry_run, code) = (measured.verb, measured.dry_run, answer.status().as_u16());
+        let let_in = code != 401 && answer.extensions().get::<NotLetIn>().is_none();
+        let any =
+            Sort { code, verb, dry_run, long_running: info.is_long_running(), let_in, ..Sort::default() };
         if !info.is_resource_request {
             return Sort { subresource: path(&info.path), ..any };
         }

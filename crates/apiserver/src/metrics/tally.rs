@@ -1,6 +1,6 @@
 //! A histogram without a lock of its own, for who holds one anyway.
 
-use std::fmt::Write as _;
+use client::exposition::{Samples, labels};
 
 /// Values counted by `N` upper bounds, which whoever counts knows; the last of them is infinite.
 #[derive(Clone, Copy)]
@@ -27,20 +27,11 @@ impl<const N: usize> Tally<N> {
         self
     }
 
-    /// In Prometheus' text form; nothing before the first value. `labels`: `a="b",c="d"`, or none.
-    pub fn write(&self, bounds: &[f64; N], name: &str, labels: &str, out: &mut String) {
-        if self.counts == [0; N] {
-            return;
+    /// Nothing before the first value.
+    pub fn write(&self, bounds: &[f64; N], of: &[(&str, &str)], family: &mut Samples<'_>) {
+        if self.counts != [0; N] {
+            family.spread(&labels(of), bounds.iter().copied().zip(self.counts), self.sum);
         }
-        let (comma, all) =
-            if labels.is_empty() { ("", String::new()) } else { (",", format!("{{{labels}}}")) };
-        let mut count = 0;
-        for (bound, more) in bounds.iter().zip(self.counts) {
-            count += more;
-            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".into() };
-            let _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}");
-        }
-        let _ = writeln!(out, "{name}_sum{all} {}\n{name}_count{all} {count}", self.sum);
     }
 }
 
@@ -52,12 +43,13 @@ mod tests {
     fn the_text_form() {
         const BOUNDS: [f64; 3] = [0.0, 1.0, f64::INFINITY];
         let (mut tally, mut out) = (Tally::default(), String::new());
-        tally.write(&BOUNDS, "t", "", &mut out);
+        let family = &mut Samples::histogram(&mut out, "t", "T.");
+        tally.write(&BOUNDS, &[], family);
         tally.observe(&BOUNDS, 1.0);
         tally.observe(&BOUNDS, 2.5);
-        tally.filled_to(5).write(&BOUNDS, "t", "", &mut out);
+        tally.filled_to(5).write(&BOUNDS, &[], family);
         let expect =
             "t_bucket{le=\"0\"} 3\nt_bucket{le=\"1\"} 4\nt_bucket{le=\"+Inf\"} 5\nt_sum 3.5\nt_count 5\n";
-        assert_eq!(out, expect);
+        assert_eq!(out, format!("# HELP t T.\n# TYPE t histogram\n{expect}"));
     }
 }

@@ -110,16 +110,6 @@ enum Owners {
     Given,
 }
 
-impl Owners {
-    /// Takes the managed fields out of an object that the store found too large, so that it may be tried again. An
-    /// apply means nothing without them.
-    fn give_way(self, refusal: &Status, object: &mut Value) -> bool {
-        self == Owners::Recorded
-            && refusal.message == etcd::Error::TooLarge.to_string()
-            && meta::of(object).remove("managedFields").is_some()
-    }
-}
-
 /// What a write leaves behind.
 pub enum Outcome {
     /// The object as it is stored now.
@@ -308,7 +298,10 @@ impl Scope<'_> {
                 decide: &|user, attributes| self.server.authorizer.decide(user, attributes),
                 matched: &|| self.warnings.depend(),
                 annotate: &|key, value| {
-                    self.warnings.depend();
+                    // Also without a trail: the same request may have one when it comes through another's hands.
+                    if self.server.auditor.is_some() {
+                        self.warnings.depend();
+                    }
                     if let Some(trail) = self.trail {
                         trail.annotate(key, value);
                     }
@@ -458,13 +451,8 @@ impl Scope<'_> {
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
-        let written = loop {
-            let value = self.server.encode(self.resource, &mut object, None).await?;
-            match self.server.storage.put_with(self.resource, key.clone(), value, 0, beside.clone()).await {
-                Err(status) if owners.give_way(&status, &mut object) => {}
-                written => break written?,
-            }
-        };
+        let value = self.server.encode(self.resource, &mut object, None).await?;
+        let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
                 self.server.storage.note_written(self.resource, &kv, object, None);
@@ -635,7 +623,7 @@ impl Scope<'_> {
                 false => self.as_if_stored(new).await.map(Some),
             };
         }
-        let mut value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
+        let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
         if value == kv.value {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {
@@ -649,14 +637,7 @@ impl Scope<'_> {
         }
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &new, r)).transpose()?;
         let beside = beside.unwrap_or_default();
-        let written = loop {
-            let storage = &self.server.storage;
-            match storage.put_with(self.resource, key.clone(), value, kv.mod_revision, beside.clone()).await {
-                Err(status) if owners.give_way(&status, &mut new) => {}
-                written => break written?,
-            }
-            value = self.server.encode(self.resource, &mut new, None).await?;
-        };
+        let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
         match written {
             Ok(written) => {
                 self.server.storage.note_written(self.resource, &written, new, Some(kv));
@@ -666,6 +647,33 @@ impl Scope<'_> {
                 Ok(Some(self.stored(written).await?))
             }
             Err(_) => Ok(None),
+        }
+    }
+
+    /// [`storage::Storage::put_with`] of an object and its encoding. What the store finds too large is tried again without its
+    /// managed fields, unless it was applied: that means nothing without them.
+    async fn store(
+        &self,
+        (key, revision): (&Bytes, i64),
+        object: &mut Value,
+        mut value: Bytes,
+        beside: storage::Beside,
+        owners: Owners,
+    ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
+        loop {
+            match self
+                .server
+                .storage
+                .put_with(self.resource, key.clone(), value, revision, beside.clone())
+                .await
+            {
+                Err(status)
+                    if owners == Owners::Recorded
+                        && status == storage::store_error(&etcd::Error::TooLarge)
+                        && meta::of(object).remove("managedFields").is_some() => {}
+                written => return written,
+            }
+            value = self.server.encode(self.resource, object, None).await?;
         }
     }
 

@@ -117,8 +117,7 @@ impl Scope<'_> {
             && let Err(why) = apimachinery::managed_fields::decode(Some(now))
         {
             self.warnings.add(format!(
-                ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
-                 mutating admission controller; please fix your requests: {why}"
+                "a mutating webhook has spoilt .metadata.managedFields, so they stay as they were: {why}"
             ));
             meta::set(object, "managedFields", Some(before).filter(|before| !before.is_null()));
         }

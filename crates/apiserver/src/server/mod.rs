@@ -83,6 +83,8 @@ pub struct Config {
     pub advertise: Option<(IpAddr, u16)>,
     /// For connections to kubelets: trusts their CA, presents the API server's certificate.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+    /// Serve `metrics.k8s.io` from the kubelets' figures, unless an extension server does.
+    pub metrics_api: bool,
     /// `--kubelet-preferred-address-types`. Upstream begins with the host name, which a cluster of one command
     /// cannot expect to resolve.
     pub kubelet_address_types: Vec<String>,
@@ -143,6 +145,7 @@ impl Config {
             node_ports: (30000, 32767),
             advertise: None,
             kubelet_tls: None,
+            metrics_api: false,
             kubelet_address_types: ["InternalIP", "InternalDNS", "Hostname", "ExternalIP", "ExternalDNS"]
                 .map(String::from)
                 .into(),
@@ -249,7 +252,7 @@ impl ApiServer {
         let mut storage = Storage::new(store, config.encoding_bytes, config.event_ttl);
         storage.times = metrics.store_times();
         let shutdown = CancellationToken::new();
-        let has_metrics = config.kubelet_tls.is_some();
+        let has_metrics = config.metrics_api;
         let server = Arc::new(Self {
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::custom::Catalog::new(storage.store(), shutdown.clone()),
@@ -329,9 +332,9 @@ impl ApiServer {
         self.terminating.store(true, Ordering::Release);
     }
 
-    pub(crate) fn finish_hooks(&self, names: &[&str]) {
+    pub(crate) fn finish_hooks(&self, names: impl Iterator<Item = &'static str>) {
         let mut hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
-        hooks.extend(names.iter().map(|name| name.to_string()));
+        hooks.extend(names.map(str::to_owned));
     }
 
     /// A step of the start is done.

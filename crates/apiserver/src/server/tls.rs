@@ -35,7 +35,7 @@ impl Acceptor {
     /// # Errors
     /// When nothing is left to agree on.
     pub fn new(certificates: Arc<dyn ResolvesServerCert>, agreement: &Agreement) -> Result<Self, Error> {
-        let config = server_config_with(certificates, agreement)?;
+        let config = config(certificates, agreement, &[])?;
         Ok(Self { agreement: agreement.clone(), named: Vec::new(), config })
     }
 
@@ -56,7 +56,7 @@ impl Acceptor {
 /// # Errors
 /// When the ring provider lacks the default protocol versions, which would be a build fault.
 pub fn server_config(certificates: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, Error> {
-    server_config_with(certificates, &Agreement::default())
+    config(certificates, &Agreement::default(), &[])
 }
 
 /// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
@@ -76,17 +76,6 @@ pub fn suites() -> Vec<(String, CipherSuite, bool)> {
         Some((name, suite.suite(), suite.tls13().is_some()))
     })
     .collect()
-}
-
-/// As [`server_config`], with a say in what is agreed on.
-///
-/// # Errors
-/// When nothing is left to agree on.
-pub fn server_config_with(
-    certificates: Arc<dyn ResolvesServerCert>,
-    agreement: &Agreement,
-) -> Result<Arc<ServerConfig>, Error> {
-    config(certificates, agreement, &[])
 }
 
 fn config(

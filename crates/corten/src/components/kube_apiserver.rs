@@ -229,10 +229,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 fn subject(flags: &Flags, advertised: Option<IpAddr>) -> Subject {
     let names = ["kubernetes.default.svc", "kubernetes.default", "kubernetes", "localhost"];
     // A range that does not read is refused later.
-    let services = flags.service_cluster_ip_range.split(',').next().and_then(|cidr| cidr.trim().parse().ok());
+    let services = api_server::service_ranges(&flags.service_cluster_ip_range).unwrap_or_default();
     let bound =
         if flags.bind_address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { flags.bind_address };
-    let addresses = [advertised, services.as_ref().map(Cidr::first), Some(bound)];
+    let addresses = [advertised, services.first().map(Cidr::first), Some(bound)];
     Subject::server(
         "kube-apiserver",
         names.map(str::to_owned).into(),
@@ -466,22 +466,13 @@ impl Shown {
     }
 }
 
-fn kubelets(flags: &KubeletFlags, shown: &Shown) -> Result<Option<api_server::Kubelets>> {
+fn kubelets(flags: &KubeletFlags, shown: &Shown) -> Result<api_server::Kubelets> {
     let authority = flags.kubelet_certificate_authority.as_deref().map(read).transpose()?;
-    match &shown.kubelets {
-        Some((_, identity)) => {
-            if authority.is_none() {
-                tracing::warn!(
-                    "without --kubelet-certificate-authority, kubelets are not asked who they are"
-                );
-            }
-            Ok(Some(api_server::Kubelets { authority, identity: identity.clone() }))
-        }
-        _ if authority.is_some() => {
-            bail!("--kubelet-certificate-authority goes with --kubelet-client-certificate and its key")
-        }
-        _ => Ok(None),
+    if authority.is_none() && shown.kubelets.is_some() {
+        tracing::warn!("without --kubelet-certificate-authority, kubelets are not asked who they are");
     }
+    let identity = shown.kubelets.as_ref().map(|(_, identity)| identity.clone() as _);
+    Ok(api_server::Kubelets { authority, identity })
 }
 
 #[cfg(test)]
@@ -524,6 +515,17 @@ mod tests {
         assert_eq!(etcd.client.endpoints, ["https://127.0.0.1:2379"]);
         assert_eq!((&*etcd.prefix, &*etcd.remote_prefix), ("/registry", "/registry"));
         assert!(etcd.client.tls.ca.is_some() && etcd.client.tls.key.is_some());
+    }
+
+    #[test]
+    fn kubelets_are_reached_without_a_certificate_too() {
+        let authority = tempfile::NamedTempFile::new().unwrap();
+        let flag = format!("--kubelet-certificate-authority={}", authority.path().display());
+        let flags = Program::try_parse_from(["x", &flag].into_iter().chain(KUBEADM.split_whitespace()))
+            .unwrap()
+            .flags;
+        let way = kubelets(&flags.kubelet, &Shown { kubelets: None, extensions: None }).unwrap();
+        assert!(way.authority.is_some() && way.identity.is_none());
     }
 
     #[test]

@@ -223,7 +223,8 @@ mod tests {
         let config = |flags: &TlsFlags| {
             let identity = Identity::new(&default).unwrap();
             let certificates = flags.certificates(identity).unwrap();
-            apiserver::server::tls::server_config_with(certificates, &flags.agreement().unwrap()).unwrap()
+            let acceptor = apiserver::server::tls::Acceptor::new(certificates, &flags.agreement().unwrap());
+            acceptor.unwrap().naming(Vec::new()).config().clone()
         };
         let any = config(&flags("", &[]));
         for (host, expect) in [

@@ -42,7 +42,7 @@ pub struct Options {
     pub anonymous: bool,
     pub service_cidrs: String,
     pub advertise: Option<(IpAddr, u16)>,
-    pub kubelets: Option<Kubelets>,
+    pub kubelets: Kubelets,
     /// Which of a node's addresses its kubelet is reached under, the best first; empty for the default.
     pub kubelet_address_types: Vec<String>,
 }
@@ -51,8 +51,8 @@ pub struct Options {
 pub struct Kubelets {
     /// Who signs their serving certificates; without it nobody checks them (upstream's default).
     pub authority: Option<String>,
-    /// What to show them.
-    pub identity: Arc<dyn ResolvesClientCert>,
+    /// What to show them; without it only those answer that let anybody in.
+    pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
 
 /// Builds the server over a store; nothing is served yet. `tune` has the last word on what is not in the
@@ -104,9 +104,8 @@ pub fn build_with(
     if !options.kubelet_address_types.is_empty() {
         config.kubelet_address_types = options.kubelet_address_types;
     }
-    if let Some(kubelets) = options.kubelets {
-        config.kubelet_tls = Some(kubelet_tls(kubelets)?);
-    }
+    config.metrics_api = options.kubelets.identity.is_some();
+    config.kubelet_tls = Some(kubelet_tls(options.kubelets)?);
     tune(&mut config)?;
     Ok(ApiServer::build(config, store, world.clock.clone(), world.entropy.clone()))
 }
@@ -124,7 +123,10 @@ fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
         }
         None => builder.dangerous().with_custom_certificate_verifier(tls::any_server()),
     };
-    Ok(Arc::new(builder.with_client_cert_resolver(kubelets.identity)))
+    Ok(Arc::new(match kubelets.identity {
+        Some(identity) => builder.with_client_cert_resolver(identity),
+        None => builder.with_no_client_auth(),
+    }))
 }
 
 /// A server that listens. [`Serving::stop`] ends its watches and waits for requests in flight.
@@ -180,7 +182,7 @@ impl Serving {
 }
 
 /// One range, or one of each family with a comma between.
-fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
+pub fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
     let one = |cidr: &str| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a service range"));
     let all: Vec<Cidr> = text.split(',').map(one).collect::<Result<_>>()?;
     match &all[..] {

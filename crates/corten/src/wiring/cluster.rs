@@ -103,10 +103,10 @@ async fn begin(
         anonymous: settings.anonymous_auth,
         service_cidrs: settings.ranges.services.to_string(),
         advertise: Some((settings.advertise_address, settings.secure_port)),
-        kubelets: Some(api_server::Kubelets {
+        kubelets: api_server::Kubelets {
             authority: Some(bundle.authority.certificate.clone()),
-            identity: identities.api_server_kubelet_client.clone(),
-        }),
+            identity: Some(identities.api_server_kubelet_client.clone()),
+        },
         kubelet_address_types: Vec::new(),
     };
     // For `/flagz`: what a cluster's settings decide, as a server by itself would have been told it.

@@ -219,6 +219,8 @@ fn access() {
     let mut curl = std::process::Command::new("curl");
     curl.args(["-sSk", "--noproxy", "*", "--max-time", "20", "-w", "%{http_code}", &url]);
     super::cluster::run(&mut curl, "").ok().has(&["401"]);
+    // curl fails if a HEAD over HTTP/2 is answered with a body.
+    super::cluster::run(curl.args(["--head", "--http2"]), "").ok().has(&["HTTP/2 401"]);
     assert!(Path::new(&c.dir).join("admin.conf").exists());
 }
 

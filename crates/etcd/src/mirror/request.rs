@@ -341,3 +341,16 @@ fn range_response(read: &Range, answer: proto::RangeResponse, told: &Told<'_>) -
         more: answer.more,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_large_whether_etcd_has_read_it_or_not() {
+        let read = Status::invalid_argument("etcdserver: request is too large");
+        let unread =
+            Status::resource_exhausted("grpc: received message larger than max (3145728 vs. 2097152)");
+        assert!([read, unread].iter().all(|status| matches!(error(status), Error::TooLarge)));
+    }
+}

@@ -1,8 +1,8 @@
 //! `/metrics`, `/metrics/resource` and `/stats/summary`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
+use client::exposition::{self, Samples};
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use tree::{List, Value, json};
@@ -22,14 +22,12 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
         let states = status.container_statuses.iter().flatten().filter_map(|s| s.state.as_ref());
         running += states.filter(|s| s.running.is_some()).count();
     }
-    let _ = writeln!(out, "# HELP kubelet_running_pods Pods that this kubelet looks after.");
-    let _ = writeln!(out, "# TYPE kubelet_running_pods gauge\nkubelet_running_pods {}", handles.len());
-    let _ = writeln!(out, "# HELP kubelet_running_containers Containers that run.");
-    let _ = writeln!(out, "# TYPE kubelet_running_containers gauge");
-    let _ = writeln!(out, "kubelet_running_containers{{container_state=\"running\"}} {running}");
-    let name = &shared.context.config.node_name;
-    let _ = writeln!(out, "# HELP kubelet_node_name 1, with the node's name as a label.");
-    let _ = writeln!(out, "# TYPE kubelet_node_name gauge\nkubelet_node_name{{node={name:?}}} 1");
+    Samples::gauge(&mut out, "kubelet_running_pods", "Pods that this kubelet looks after.")
+        .sample(&[], handles.len());
+    Samples::gauge(&mut out, "kubelet_running_containers", "Containers that run.")
+        .sample(&[("container_state", "running")], running);
+    Samples::gauge(&mut out, "kubelet_node_name", "1, with the node's name as a label.")
+        .sample(&[("node", &shared.context.config.node_name)], 1);
     full(StatusCode::OK, TEXT, out)
 }
 
@@ -41,9 +39,6 @@ pub fn resource(shared: &Shared) -> Response<Body> {
 /// Values by their labels.
 type Values = Vec<(String, f64)>;
 
-/// A family of metrics: its name, what it says, its type, and its values.
-type Family = (&'static str, &'static str, &'static str, Values);
-
 /// Upstream's names (`pkg/kubelet/metrics/collectors/resource_metrics.go`), each value with its time.
 fn resources(seen: &Snapshot) -> String {
     const NANO: f64 = 1e9;
@@ -52,76 +47,39 @@ fn resources(seen: &Snapshot) -> String {
     let mut container: [Values; 3] = Default::default();
     let mut pod: [Values; 2] = Default::default();
     for one in &seen.pods {
-        let of = format!("namespace={:?},pod={:?}", spec::namespace(&one.pod), spec::name(&one.pod));
+        let [namespace, name] = [("namespace", spec::namespace(&one.pod)), ("pod", spec::name(&one.pod))];
         for each in &one.containers {
-            let of = format!("{{container={:?},{of}}}", each.name);
+            let of = exposition::labels(&[("container", &each.name), namespace, name]);
             container[0].push((of.clone(), cpu(&each.usage)));
             container[1].push((of.clone(), memory(&each.usage)));
             container[2].extend(each.started.map(|at| (of, at.as_millisecond() as f64 / 1e3)));
         }
-        pod[0].push((format!("{{{of}}}"), cpu(&one.usage)));
-        pod[1].push((format!("{{{of}}}"), memory(&one.usage)));
+        let of = exposition::labels(&[namespace, name]);
+        pod[0].push((of.clone(), cpu(&one.usage)));
+        pod[1].push((of, memory(&one.usage)));
     }
     let ([container_cpu, container_memory, container_start], [pod_cpu, pod_memory]) = (container, pod);
-    let none = String::new;
-    let families: [Family; 8] = [
-        (
-            "container_cpu_usage_seconds_total",
-            "Cumulative cpu time consumed by the container in core-seconds",
-            "counter",
-            container_cpu,
-        ),
-        (
-            "container_memory_working_set_bytes",
-            "Current working set of the container in bytes",
-            "gauge",
-            container_memory,
-        ),
-        (
-            "container_start_time_seconds",
-            "Start time of the container since unix epoch in seconds",
-            "gauge",
-            container_start,
-        ),
-        (
-            "node_cpu_usage_seconds_total",
-            "Cumulative cpu time consumed by the node in core-seconds",
-            "counter",
-            vec![(none(), cpu(&seen.node))],
-        ),
-        (
-            "node_memory_working_set_bytes",
-            "Current working set of the node in bytes",
-            "gauge",
-            vec![(none(), memory(&seen.node))],
-        ),
-        (
-            "pod_cpu_usage_seconds_total",
-            "Cumulative cpu time consumed by the pod in core-seconds",
-            "counter",
-            pod_cpu,
-        ),
-        ("pod_memory_working_set_bytes", "Current working set of the pod in bytes", "gauge", pod_memory),
-        (
-            "resource_scrape_error",
-            "Whether the containers' figures could not be read",
-            "gauge",
-            vec![(none(), f64::from(u8::from(seen.incomplete)))],
-        ),
+    const CPU: &str = "[STABLE] Processor time so far.";
+    const MEMORY: &str = "[STABLE] Memory that is in use, without idle pages of files.";
+    let families = [
+        ("container_cpu_usage_seconds_total", CPU, container_cpu),
+        ("container_memory_working_set_bytes", MEMORY, container_memory),
+        ("container_start_time_seconds", "[STABLE] When it started, in Unix time.", container_start),
+        ("node_cpu_usage_seconds_total", CPU, vec![(String::new(), cpu(&seen.node))]),
+        ("node_memory_working_set_bytes", MEMORY, vec![(String::new(), memory(&seen.node))]),
+        ("pod_cpu_usage_seconds_total", CPU, pod_cpu),
+        ("pod_memory_working_set_bytes", MEMORY, pod_memory),
     ];
     let at = seen.at.as_millisecond();
     let mut out = String::new();
-    for (name, help, kind, values) in families {
-        if values.is_empty() {
-            continue;
-        }
-        let _ = writeln!(out, "# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}");
-        for (of, value) in values {
-            // Of this one upstream says no time.
-            let time = if name == "resource_scrape_error" { String::new() } else { format!(" {at}") };
-            let _ = writeln!(out, "{name}{of} {value}{time}");
-        }
+    for (name, help, values) in families.into_iter().filter(|(.., values)| !values.is_empty()) {
+        let begin = if name.ends_with("_total") { Samples::counter } else { Samples::gauge };
+        let mut family = begin(&mut out, name, help);
+        values.iter().for_each(|(of, value)| family.series(of, format_args!("{value} {at}")));
     }
+    // Of this one upstream says no time.
+    let help = "[STABLE] Whether the containers' figures could not be read.";
+    Samples::gauge(&mut out, "resource_scrape_error", help).sample(&[], u8::from(seen.incomplete));
     out
 }
 

@@ -6,10 +6,10 @@ use super::{Config, Node, plan, stale_flows};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
+use client::exposition::Samples;
 use client::{Informer, ListParams, SharedInformers};
 use linux::nftables::{self, Family};
 use linux::{conntrack, sysctl};
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -98,18 +98,16 @@ impl Handle {
     pub fn metrics(&self) -> String {
         let s = &self.state;
         let mut out = String::new();
-        for (name, kind, help, value) in [
-            ("sync_proxy_rules_transactions_total", "counter", "Transactions applied", &s.transactions),
-            ("sync_proxy_rules_nftables_sync_failures_total", "counter", "Transactions refused", &s.failures),
-            ("sync_proxy_rules_repairs_total", "counter", "Changes by others that were undone", &s.repairs),
-            ("sync_proxy_rules_service_ports", "gauge", "Service ports known", &s.service_ports),
-            ("sync_proxy_rules_endpoints", "gauge", "Endpoints known", &s.endpoints),
+        for (name, help, value) in [
+            ("transactions_total", "Transactions applied", &s.transactions),
+            ("nftables_sync_failures_total", "Transactions refused", &s.failures),
+            ("repairs_total", "Changes by others that were undone", &s.repairs),
+            ("service_ports", "Service ports known", &s.service_ports),
+            ("endpoints", "Endpoints known", &s.endpoints),
         ] {
-            let value = value.load(Ordering::Relaxed);
-            let _ = writeln!(
-                out,
-                "# HELP kubeproxy_{name} {help}\n# TYPE kubeproxy_{name} {kind}\nkubeproxy_{name} {value}"
-            );
+            let name = format!("kubeproxy_sync_proxy_rules_{name}");
+            let family = if name.ends_with("_total") { Samples::counter } else { Samples::gauge };
+            family(&mut out, &name, help).sample(&[], value.load(Ordering::Relaxed));
         }
         out
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use apimachinery::status::{Cause, Status};
 use kinds::admissionregistration::expression::Wanted;
 use tokio::time::Instant;
-use tree::{Value, json};
+use tree::Value;
 
 use super::super::expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET};
 use super::super::{AdmissionAttributes, View, forbidden};
@@ -19,6 +19,17 @@ const MOST_MESSAGE: usize = 5 * 1024;
 /// Bytes of an audit annotation; a longer one is cut.
 const MOST_ANNOTATION: usize = 10 * 1024;
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
+
+/// An item of [`FAILURE`], in upstream's order.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Failure {
+    message: String,
+    policy: String,
+    binding: String,
+    expression_index: usize,
+    validation_actions: Vec<String>,
+}
 
 /// `validations` and `auditAnnotations`.
 pub(super) struct Rules {
@@ -166,7 +177,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
         }
     }
     if !noted.is_empty() {
-        (view.policies.annotate)(FAILURE, &format!("[{}]", noted.join(",")));
+        (view.policies.annotate)(FAILURE, &serde_json::to_string(&noted).unwrap_or_default());
     }
     match denied.into_iter().next() {
         None => Ok(()),
@@ -210,7 +221,7 @@ fn settle(
     binding: &Arc<Binding>,
     (index, decision): (usize, &Decision),
     denied: &mut Vec<(String, String)>,
-    noted: &mut Vec<String>,
+    noted: &mut Vec<Failure>,
 ) {
     let count = |action: &str| {
         count(view, policy, binding, action, decision.took, &decision.message, decision.is_error);
@@ -228,12 +239,13 @@ fn settle(
                 count("deny");
             }
             "Audit" => {
-                // In upstream's order.
-                let (message, actions) = (json!(decision.message), json!(binding.actions));
-                let (policy, binding) = (json!(policy.name), json!(binding.name));
-                noted.push(format!(
-                    r#"{{"message":{message},"policy":{policy},"binding":{binding},"expressionIndex":{index},"validationActions":{actions}}}"#
-                ));
+                noted.push(Failure {
+                    message: decision.message.clone(),
+                    policy: policy.name.clone(),
+                    binding: binding.name.clone(),
+                    expression_index: index,
+                    validation_actions: binding.actions.clone(),
+                });
                 count("audit");
             }
             "Warn" => {

@@ -15,7 +15,6 @@ mod levels;
 mod queues;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -202,13 +201,11 @@ impl FlowControl {
     /// What the levels do, in the text form of metrics.
     pub fn write_metrics(&self, out: &mut String) {
         if !self.fair {
-            out.push_str(
-                "# HELP apiserver_dropped_requests_total [BETA] Number of requests dropped with 'Try again later' \
-                 response\n# TYPE apiserver_dropped_requests_total counter\n",
-            );
+            let help = "[BETA] Requests for which there was no room.";
+            let mut family =
+                client::exposition::Samples::counter(out, "apiserver_dropped_requests_total", help);
             for (kind, dropped) in [("readOnly", &self.dropped.0), ("mutating", &self.dropped.1)] {
-                let count = dropped.load(Ordering::Relaxed);
-                let _ = writeln!(out, "apiserver_dropped_requests_total{{request_kind=\"{kind}\"}} {count}");
+                family.sample(&[("request_kind", kind)], dropped.load(Ordering::Relaxed));
             }
             return;
         }

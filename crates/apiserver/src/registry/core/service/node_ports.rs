@@ -3,7 +3,10 @@
 //! Upstream has one bitmap for all, which every such write contends for and which is written apart from the Service. It is
 //! neither read nor kept here: each sort of server mends its own record from the Services.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, LazyLock},
+};
 
 use apimachinery::status::Status;
 use bytes::Bytes;
@@ -28,11 +31,14 @@ pub fn key(port: u16) -> Bytes {
 /// What every such key holds: an empty RangeAllocation, since who reads a store expects upstream's envelope in each value.
 pub(super) fn value() -> Result<Bytes, Status> {
     const KIND: &str = "RangeAllocation";
-    let ty =
-        api::object_type("", "v1", KIND).ok_or_else(|| Status::internal("no type of RangeAllocation"))?;
-    let mut object = tree::json!({});
-    storage::codec::normalize(ty, &mut object).map_err(Status::internal)?;
-    storage::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
+    static VALUE: LazyLock<Result<Bytes, Status>> = LazyLock::new(|| {
+        let ty =
+            api::object_type("", "v1", KIND).ok_or_else(|| Status::internal("no type of RangeAllocation"))?;
+        let mut object = tree::json!({});
+        storage::codec::normalize(ty, &mut object).map_err(Status::internal)?;
+        storage::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
+    });
+    VALUE.clone()
 }
 
 pub fn is_listed(server: &ApiServer, port: u16) -> bool {

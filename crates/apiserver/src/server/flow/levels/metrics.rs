@@ -1,6 +1,8 @@
 //! The levels at `/metrics`, under upstream's names (page "API Priority and Fairness", "Observability").
 
-use std::{fmt::Write as _, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
+
+use client::exposition::Samples;
 
 use super::{Levels, Room};
 use crate::metrics::Tally;
@@ -41,31 +43,32 @@ impl Levels {
     /// In Prometheus' text form.
     pub fn write_metrics(&self, out: &mut String) {
         let state = self.lock();
-        let head = |name: &str, kind: &str, help: &str, out: &mut String| {
-            let name = format!("apiserver_flowcontrol_{name}");
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-            name
-        };
         for (name, help, get) in GAUGES {
-            let name = head(name, "gauge", help, out);
+            let name = format!("apiserver_flowcontrol_{name}");
+            let mut family = Samples::gauge(out, &name, help);
             for (level, value) in state.levels.iter().filter_map(|(level, room)| Some((level, get(room)?))) {
-                let _ = writeln!(out, "{name}{{priority_level={level:?}}} {value}");
+                family.sample(&[("priority_level", level)], value);
             }
         }
-        let flow = |schema: &str, level: &str| format!("flow_schema={schema:?},priority_level={level:?}");
-        let name = head("dispatched_requests_total", "counter", "Requests that were given seats.", out);
+        let name = "apiserver_flowcontrol_dispatched_requests_total";
+        let mut family = Samples::counter(out, name, "Requests that were given seats.");
         for (level, room) in &state.levels {
             for (schema, count) in &room.dispatched {
-                let _ = writeln!(out, "{name}{{{}}} {count}", flow(schema, level));
+                family.sample(&[("flow_schema", schema), ("priority_level", level)], count);
             }
         }
-        let name = head("rejected_requests_total", "counter", "Requests that were given none.", out);
+        let name = "apiserver_flowcontrol_rejected_requests_total";
+        let mut family = Samples::counter(out, name, "Requests that were given none.");
         for (level, room) in &state.levels {
             for ((schema, why), count) in &room.rejected {
-                let _ = writeln!(out, "{name}{{{},reason={:?}}} {count}", flow(schema, level), why.label());
+                family.sample(
+                    &[("flow_schema", schema), ("priority_level", level), ("reason", why.label())],
+                    count,
+                );
             }
         }
-        let name = head("request_wait_duration_seconds", "histogram", "How long requests waited.", out);
+        let name = "apiserver_flowcontrol_request_wait_duration_seconds";
+        let mut family = Samples::histogram(out, name, "How long requests waited.");
         for (level, room) in &state.levels {
             // Most get their seats at once, and are counted only as dispatched.
             let mut waits = room.waits.clone();
@@ -74,7 +77,12 @@ impl Levels {
                 *some = some.filled_to(*count);
             }
             for ((schema, executes), waits) in waits {
-                waits.write(&WAITS, &name, &format!("execute=\"{executes}\",{}", flow(&schema, level)), out);
+                let labels = [
+                    ("execute", &*executes.to_string()),
+                    ("flow_schema", &schema),
+                    ("priority_level", level),
+                ];
+                waits.write(&WAITS, &labels, &mut family);
             }
         }
     }

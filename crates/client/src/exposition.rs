@@ -1,0 +1,89 @@
+//! Prometheus' text format, for figures that are kept elsewhere than in a registry.
+
+use std::fmt::{Display, Write as _};
+
+/// The samples of one family of metrics, appended to a page.
+pub struct Samples<'a> {
+    name: &'a str,
+    page: &'a mut String,
+}
+
+/// Names and values of labels as they are written: `a="b",c="d"`, in the order of their names.
+pub fn labels(labels: &[(&str, &str)]) -> String {
+    let mut labels = labels.to_vec();
+    labels.sort_unstable();
+    let one = |(name, value): (&str, &str)| {
+        let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        format!("{name}=\"{value}\"")
+    };
+    labels.into_iter().map(one).collect::<Vec<_>>().join(",")
+}
+
+impl<'a> Samples<'a> {
+    pub fn counter(page: &'a mut String, name: &'a str, help: &str) -> Self {
+        Self::begin(page, name, help, "counter")
+    }
+
+    pub fn gauge(page: &'a mut String, name: &'a str, help: &str) -> Self {
+        Self::begin(page, name, help, "gauge")
+    }
+
+    pub fn histogram(page: &'a mut String, name: &'a str, help: &str) -> Self {
+        Self::begin(page, name, help, "histogram")
+    }
+
+    fn begin(page: &'a mut String, name: &'a str, help: &str, kind: &str) -> Self {
+        // A string takes everything.
+        let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        Self { name, page }
+    }
+
+    /// One value of a counter or gauge.
+    pub fn sample(&mut self, of: &[(&str, &str)], value: impl Display) {
+        self.series(&labels(of), value);
+    }
+
+    /// The same, `of` being what [`labels`] has made.
+    pub fn series(&mut self, of: &str, value: impl Display) {
+        self.line("", of, &value);
+    }
+
+    /// One histogram. `of`: what [`labels`] has made. `buckets`: upper bounds, the last of them infinite, each with how
+    /// many values lie within it and above the one before.
+    pub fn spread(&mut self, of: &str, buckets: impl IntoIterator<Item = (f64, u64)>, sum: f64) {
+        let (comma, mut count) = (if of.is_empty() { "" } else { "," }, 0);
+        for (bound, more) in buckets {
+            count += more;
+            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".into() };
+            self.line("_bucket", &format!("{of}{comma}le=\"{bound}\""), &count);
+        }
+        self.line("_sum", of, &sum);
+        self.line("_count", of, &count);
+    }
+
+    fn line(&mut self, suffix: &str, of: &str, value: &dyn Display) {
+        let (open, close) = if of.is_empty() { ("", "") } else { ("{", "}") };
+        let _ = writeln!(self.page, "{}{suffix}{open}{of}{close} {value}", self.name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_form() {
+        let mut page = String::new();
+        Samples::counter(&mut page, "a_total", "A.").sample(&[], 7);
+        // Three characters are escaped, and no others: a reader refuses the whole page for `\t`.
+        Samples::gauge(&mut page, "b", "B.").sample(&[("z", "\"\\\n\t"), ("c", "d")], 1.5);
+        Samples::histogram(&mut page, "c", "C.").spread(r#"x="y""#, [(0.5, 1), (f64::INFINITY, 2)], 4.2);
+        let expect = [
+            "# HELP a_total A.\n# TYPE a_total counter\na_total 7\n",
+            "# HELP b B.\n# TYPE b gauge\nb{c=\"d\",z=\"\\\"\\\\\\n\t\"} 1.5\n",
+            "# HELP c C.\n# TYPE c histogram\nc_bucket{x=\"y\",le=\"0.5\"} 1\nc_bucket{x=\"y\",le=\"+Inf\"} 3\n",
+            "c_sum{x=\"y\"} 4.2\nc_count{x=\"y\"} 3\n",
+        ];
+        assert_eq!(page, expect.concat());
+    }
+}
