@@ -38,7 +38,7 @@ pub fn run(args: &[String]) -> Result<()> {
         }
         println!("    kubectl is not on PATH: the end-to-end tests will be skipped");
     }
-    let nextest = ["nextest", "run", "--cargo-profile", "ci", "--no-fail-fast"];
+    let nextest = ["nextest", "run", "--cargo-profile", "ci"];
     step("tests", || execute(command("cargo", &nextest).arg("--workspace").args(&filters)))?;
     if full.is_empty() {
         return Ok(());
