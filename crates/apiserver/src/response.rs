@@ -127,7 +127,7 @@ pub fn json(value: &Value) -> Vec<u8> {
 /// put answers one below the other.
 pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
-        // A copy costs less than a second frame.
+        // Copied, so that it goes out in one frame and can be compressed as one piece.
         (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
         (Format::Json, true) => bytes(code, "application/json", indent(&json)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json)),

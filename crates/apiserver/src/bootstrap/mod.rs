@@ -33,7 +33,7 @@ use crate::server::ApiServer;
 /// What to do about an object that is there: `(existing, expected)`.
 pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 
-/// How long to wait before trying again what did not work: at first, and at most.
+/// How long to wait before trying again what did not work: at first, and at last. Jitter adds up to as much again.
 const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
