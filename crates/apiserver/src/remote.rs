@@ -145,7 +145,8 @@ impl Endpoint {
     ) -> BoxFuture<'_, Result<Bytes, Error>> {
         Box::pin(async move {
             let verb = if method == Method::GET { "Get" } else { "Post" };
-            let request = request.header(header::USER_AGENT, "kube-apiserver/v1.36").body(body);
+            let request =
+                request.header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT).body(body);
             let request = request.map_err(|e| self.failed(verb, &e.to_string()))?;
             let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
             let (code, bytes) = tokio::time::timeout(patience, self.exchange(verb, request))

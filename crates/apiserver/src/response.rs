@@ -83,14 +83,6 @@ pub fn status(status: &Status, output: Output) -> Response<Body> {
     response
 }
 
-/// The authorizer's no. It quotes what was asked for, which a browser must not take for a page.
-pub fn refusal(why: &Status, output: Output) -> Response<Body> {
-    let mut response = status(why, output);
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response.extensions_mut().insert(crate::metrics::NotLetIn);
-    response
-}
-
 /// Upstream's answer to a path that nothing serves.
 pub fn not_found() -> Response<Body> {
     text(404, "404 page not found")
@@ -108,19 +100,25 @@ pub fn wrong_method() -> Status {
 
 /// An object or list as the answer.
 pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
-    json_text(code, json(value).into(), output)
+    if output.format == Format::Protobuf
+        && let Some(packed) = protobuf(value)
+    {
+        return bytes(code, Format::Protobuf.media_type(), packed);
+    }
+    let mut json = Vec::with_capacity(512);
+    write_json(value, &mut json);
+    json_text(code, json.into(), output)
 }
 
-/// An object or list as Go writes it; one of a built-in kind with its fields in upstream's order, on which scripts rely.
-pub fn json(value: &Value) -> Vec<u8> {
+/// Appends an object or list as Go writes it; one of a built-in kind with its fields in upstream's order, on which scripts
+/// rely.
+pub fn write_json(value: &Value, out: &mut Vec<u8>) {
     // The oldest documents of discovery have no apiVersion.
     let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
-    let mut out = Vec::with_capacity(512);
     match kind.and_then(|kind| storage::type_of(api_version, kind)) {
-        Some(ty) => json::write(api::schema(), ty, value, &mut out),
-        None => json::write_value(value, &mut out),
+        Some(ty) => json::write(api::schema(), ty, value, out),
+        None => json::write_value(value, out),
     }
-    out
 }
 
 /// JSON text as the answer, turned into the negotiated form. As upstream's, it ends its line unless it is indented: scripts
@@ -131,7 +129,7 @@ pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
         (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
         (Format::Json, true) => bytes(code, "application/json", indent(&json)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json)),
-        (Format::Protobuf, _) => match protobuf(&json) {
+        (Format::Protobuf, _) => match serde_json::from_slice(&json).ok().as_ref().and_then(protobuf) {
             Some(packed) => bytes(code, Format::Protobuf.media_type(), packed),
             None => bytes(code, "application/json", json),
         },
@@ -146,11 +144,10 @@ fn yaml(json: &[u8]) -> Vec<u8> {
 }
 
 /// An object or list in upstream's envelope; `None` for what has no message.
-fn protobuf(json: &[u8]) -> Option<Bytes> {
-    let value: Value = serde_json::from_slice(json).ok()?;
+pub fn protobuf(value: &Value) -> Option<Bytes> {
     let (api_version, kind) = (value["apiVersion"].as_str()?, value["kind"].as_str()?);
     let ty = storage::type_of(api_version, kind)?;
-    storage::codec::encode(ty, api_version, kind, &value).ok()
+    storage::codec::encode(ty, api_version, kind, value).ok()
 }
 
 /// The client takes gzip.

@@ -1,10 +1,10 @@
 //! `/statusz` and `/flagz`: what runs here, since when, and how it was started. Text for people; an object of
 //! `config.k8s.io` for who names its kind and version in `Accept`.
 
+use apimachinery::version::{GIT_VERSION, RELEASE};
 use http::{HeaderMap, Response, header};
 use tree::{Map, Value, json};
 
-use crate::discovery::GIT_VERSION;
 use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
 use crate::response;
@@ -112,7 +112,7 @@ fn flags(server: &ApiServer, object: &mut Value) -> String {
 fn status(server: &ApiServer, object: &mut Value) -> String {
     let up = (server.clock.now().as_second() - server.started.as_second()).max(0);
     let started = apimachinery::time::format(server.started);
-    let (binary, emulated) = (GIT_VERSION.trim_start_matches('v'), "1.36");
+    let (binary, emulated) = (GIT_VERSION.trim_start_matches('v'), RELEASE);
     let mut others = vec!["/healthz", "/livez", "/metrics", "/readyz", "/version"];
     others.extend(paths(server));
     others.sort_unstable();

@@ -202,3 +202,21 @@ async fn an_answer_waits_for_a_blocking_backend() {
     entries.recv().await.unwrap().kept.unwrap().send(true).unwrap();
     assert_eq!(answer.await.fault().1, "NotFound");
 }
+
+/// An apply that changes nothing is not answered from memory if admission has something to note of it.
+#[tokio::test]
+async fn a_repeated_apply_is_annotated_each_time() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Batch);
+    let labels = json!({"pod-security.kubernetes.io/audit": "restricted"});
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default", "labels": labels}})).await.ok();
+    next(&mut entries);
+    let config = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "t"},
+        "template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}});
+    let path = "/api/v1/namespaces/default/podtemplates/t?fieldManager=m";
+    let content = [("content-type", "application/apply-patch+yaml")];
+    for round in 0..4 {
+        w.send("PATCH", path, &content, config.to_string().into_bytes()).await.ok();
+        let noted = &next(&mut entries)["annotations"];
+        assert!(noted["pod-security.kubernetes.io/audit-violations"].is_string(), "{round}: {noted}");
+    }
+}

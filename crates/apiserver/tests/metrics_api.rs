@@ -67,7 +67,7 @@ async fn cluster() -> (World, Arc<AtomicUsize>) {
     let authority = Authority::new();
     let (port, asked) = kubelet(&authority).await;
     let mut config = access::config(true);
-    config.kubelet_tls = Some(Arc::new(authority.client(&[])));
+    config.kubelet_tls = Arc::new(authority.client(&[]));
     config.metrics_api = true;
     let world = World::with(config);
     apiserver::bootstrap::run(&world.server).await.unwrap();

@@ -127,7 +127,7 @@ impl Streams {
             bootstrap_tokens: false,
             ..authentication::Config::default()
         });
-        config.kubelet_tls = Some(Arc::new(authority.client(&[])));
+        config.kubelet_tls = Arc::new(authority.client(&[]));
         let world = World::with(config);
         let namespace = json!({"metadata": {"name": "default"}});
         world.post("/api/v1/namespaces", namespace.clone()).await.ok();

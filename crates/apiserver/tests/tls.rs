@@ -147,7 +147,7 @@ async fn prepare(w: &World, kubelet: SocketAddr) {
 async fn the_wire() {
     let authority = Authority::new();
     let mut config = access::config(false);
-    config.kubelet_tls = Some(Arc::new(authority.client(&[])));
+    config.kubelet_tls = Arc::new(authority.client(&[]));
     let w = World::with(config);
     prepare(&w, kubelet(&authority).await).await;
 

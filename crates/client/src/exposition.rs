@@ -28,6 +28,11 @@ impl<'a> Samples<'a> {
         Self::begin(page, name, help, "gauge")
     }
 
+    /// A counter if the name ends in `_total`, else a gauge: Prometheus' own convention.
+    pub fn by_name(page: &'a mut String, name: &'a str, help: &str) -> Self {
+        Self::begin(page, name, help, if name.ends_with("_total") { "counter" } else { "gauge" })
+    }
+
     pub fn histogram(page: &'a mut String, name: &'a str, help: &str) -> Self {
         Self::begin(page, name, help, "histogram")
     }
@@ -74,9 +79,9 @@ mod tests {
     #[test]
     fn the_text_form() {
         let mut page = String::new();
-        Samples::counter(&mut page, "a_total", "A.").sample(&[], 7);
+        Samples::by_name(&mut page, "a_total", "A.").sample(&[], 7);
         // Three characters are escaped, and no others: a reader refuses the whole page for `\t`.
-        Samples::gauge(&mut page, "b", "B.").sample(&[("z", "\"\\\n\t"), ("c", "d")], 1.5);
+        Samples::by_name(&mut page, "b", "B.").sample(&[("z", "\"\\\n\t"), ("c", "d")], 1.5);
         Samples::histogram(&mut page, "c", "C.").spread(r#"x="y""#, [(0.5, 1), (f64::INFINITY, 2)], 4.2);
         let expect = [
             "# HELP a_total A.\n# TYPE a_total counter\na_total 7\n",

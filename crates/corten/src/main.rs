@@ -11,7 +11,7 @@ mod wiring;
 
 use std::process::ExitCode;
 
-use apiserver::discovery::GIT_VERSION;
+use apimachinery::version::GIT_VERSION;
 use clap::{Parser, Subcommand};
 use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;

@@ -205,7 +205,7 @@ impl Config {
             file_check_frequency: Duration::from_secs(20),
             node_status_max_images: 50,
             max_dead_containers_per_container: 1,
-            version: "v1.36.2".into(),
+            version: apimachinery::version::UPSTREAM.into(),
         }
     }
 }

@@ -71,7 +71,7 @@ pub fn target(
     let has =
         |headers: &[(String, String)], name: &str| headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
     if !has(&headers, "user-agent") {
-        headers.push(("User-Agent".into(), format!("kube-{agent}/1.36")));
+        headers.push(("User-Agent".into(), format!("kube-{agent}/{}", apimachinery::version::RELEASE)));
     }
     if !has(&headers, "accept") {
         headers.push(("Accept".into(), "*/*".into()));

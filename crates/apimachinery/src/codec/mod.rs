@@ -32,10 +32,17 @@ pub enum Error {
     /// Not JSON (or YAML) at all: `invalid character '}' looking for beginning of value`.
     #[error("{0}")]
     Syntax(String),
-    /// A value does not fit its field:
+    /// A value of another sort than its field wants. `found` is JSON's word for it, `target` the field's type in Go:
     /// `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
+    #[error("json: cannot unmarshal {found} into Go {} of type {target}", place(.field.as_deref()))]
+    Mismatch { found: Box<str>, field: Option<Box<str>>, target: Box<str> },
+    /// A value that does not fit in another way: a quantity or a time that does not read.
     #[error("{0}")]
     Type(String),
+}
+
+fn place(field: Option<&str>) -> String {
+    field.map_or_else(|| "value".to_owned(), |path| format!("struct field {path}"))
 }
 
 /// An object in normal form, and what was not in order about its text.

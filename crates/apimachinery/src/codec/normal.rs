@@ -152,12 +152,7 @@ impl<'s> Trail<'s> {
     /// Go's `UnmarshalTypeError`.
     pub(super) fn mismatch(&self, schema: &Schema, found: &str, shape: &Shape) -> Error {
         let target = go_type(schema, shape, self.field());
-        Error::Type(match self.go() {
-            Some(path) => {
-                format!("json: cannot unmarshal {found} into Go struct field {path} of type {target}")
-            }
-            None => format!("json: cannot unmarshal {found} into Go value of type {target}"),
-        })
+        Error::Mismatch { found: found.into(), field: self.go().map(Into::into), target: target.into() }
     }
 }
 

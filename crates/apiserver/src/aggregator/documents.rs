@@ -77,7 +77,7 @@ pub(super) async fn ask(
     let address = server.aggregator.resolve(server, &remote.reference)?;
     let mut request = Request::get(question.path).body(body(Bytes::new())).map_err(|e| e.to_string())?;
     let headers = request.headers_mut();
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("kube-apiserver/v1.36"));
+    headers.insert(header::USER_AGENT, HeaderValue::from_static(apimachinery::version::API_SERVER_AGENT));
     for (name, text) in [(header::ACCEPT, question.accept), (header::IF_NONE_MATCH, question.tag)] {
         if let (false, Ok(value)) = (text.is_empty(), text.parse()) {
             headers.insert(name, value);

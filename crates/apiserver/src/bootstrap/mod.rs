@@ -23,6 +23,7 @@ use etcd::{KeyRange, Watch, WatchStream};
 use futures::FutureExt as _;
 use futures::future::{join_all, select_all};
 use http::Method;
+use tokio::time::{Instant, sleep_until};
 use tree::{List, Value};
 
 use self::reconcile::Change;
@@ -240,8 +241,15 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
 /// Puts right what changes, until the server ends. What failed stays `due`.
 async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
     let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
+    let mut retry = None;
     loop {
-        let wait = (!due.is_empty()).then(|| backoff.next(&*server.entropy));
+        if due.is_empty() {
+            backoff.reset();
+            retry = None;
+        } else if retry.is_none_or(|at| at <= Instant::now()) {
+            // A try that an event brings about neither puts the next one off nor makes the wait grow.
+            retry = Some(Instant::now() + backoff.next(&*server.entropy));
+        }
         let next = select_all(watches.iter_mut().map(|(duty, watch)| {
             let duty = *duty;
             watch.next().map(move |event| (duty, event)).boxed()
@@ -253,7 +261,7 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 due.insert(duty);
                 !matches!(event, Some(Ok(_)))
             }
-            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => false,
+            () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => false,
         };
         if broken {
             // Far behind, or the store stops; the shutdown follows then.
@@ -275,9 +283,6 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 tracing::warn!(error = %status, "keeping the cluster's own objects");
                 due.insert(duty);
             }
-        }
-        if due.is_empty() {
-            backoff.reset();
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::server::Body;
 
 /// The answer, or 304 for a client that has it already.
 pub fn answer(document: &Value, format: Format, headers: &HeaderMap) -> Response<Body> {
-    let json = response::json(document);
+    let mut json = Vec::new();
+    response::write_json(document, &mut json);
     let tag = etag(&json);
     let known = headers.get(header::IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
     let output = Output { format, ..Output::JSON };

@@ -6,7 +6,7 @@
 mod aggregated;
 mod legacy;
 
-use apimachinery::status::Status;
+use apimachinery::{status::Status, version};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use sha2::{Digest, Sha512};
 use tree::{Value, json};
@@ -17,9 +17,6 @@ use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
-
-/// What `/version` says. The minor version decides what clients believe we can do.
-pub const GIT_VERSION: &str = concat!("v1.36.2+corten", env!("CARGO_PKG_VERSION"));
 
 /// `/` and `/version` come in lines whoever asks: scripts pick one out with `grep`.
 const INDENTED: Output = Output { pretty: true, ..Output::JSON };
@@ -131,12 +128,12 @@ fn version() -> Vec<u8> {
     };
     let info = Info {
         major: "1",
-        minor: "36",
+        minor: version::MINOR,
         emulation_major: "1",
-        emulation_minor: "36",
+        emulation_minor: version::MINOR,
         min_compatibility_major: "1",
-        min_compatibility_minor: "35",
-        git_version: GIT_VERSION,
+        min_compatibility_minor: version::MIN_COMPATIBILITY_MINOR,
+        git_version: version::GIT_VERSION,
         git_commit: "",
         git_tree_state: "clean",
         build_date: "1970-01-01T00:00:00Z",

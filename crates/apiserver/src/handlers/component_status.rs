@@ -99,7 +99,7 @@ async fn ask(port: u16) -> (bool, String) {
         let tls = Trust { anybody: true, ..Trust::default() }.config(&[b"http/1.1"])?;
         let request = Request::get("/healthz")
             .header(header::HOST, to.authority())
-            .header(header::USER_AGENT, "kube-probe/1.36")
+            .header(header::USER_AGENT, apimachinery::version::PROBE_AGENT)
             .header(header::ACCEPT, "*/*")
             .body(body(Vec::new()))
             .map_err(|e| e.to_string())?;

@@ -9,7 +9,7 @@ use super::Call;
 use crate::{
     authorization,
     connection::Address,
-    proxy::{Backend, Route, backend::is_upgrade, location, log_options},
+    proxy::{Route, backend::is_upgrade, location, log_options},
     request::{Operation, Options, Query},
     response,
     server::{Body, Upgrade},
@@ -105,7 +105,7 @@ async fn stream(
     route: Route,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let kubelet = kubelets(call)?;
+    let kubelet = &call.server.kubelets;
     let subresource = &*call.info.subresource;
     let headers = request.headers();
     let tunnelled = subresource == "portforward"
@@ -144,7 +144,7 @@ async fn log(call: &Call<'_>, route: &Route, mut request: Request<Body>) -> Resu
     for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_PROTOCOL] {
         request.headers_mut().remove(name);
     }
-    let answer = kubelets(call)?.forward(route, request).await?;
+    let answer = call.server.kubelets.forward(route, request).await?;
     if !answer.status().is_success() {
         return Err(log_failure(call, answer).await);
     }
@@ -168,11 +168,6 @@ fn kubelet_at(call: &Call<'_>, node: &Value) -> Result<(String, u16), Status> {
 /// Address and port of a node's kubelet.
 pub(super) fn kubelet_of(call: &Call<'_>, name: &str) -> Result<(String, u16), Status> {
     kubelet_at(call, &node(call, name)?)
-}
-
-pub(super) fn kubelets<'a>(call: &'a Call<'_>) -> Result<&'a Backend, Status> {
-    let missing = || Status::service_unavailable("the API server has no credentials for kubelets");
-    call.server.kubelets.as_ref().ok_or_else(missing)
 }
 
 /// The kubelet's complaint as a Status.

@@ -164,13 +164,10 @@ impl View {
 
 /// A frame of JSON around an object.
 fn line(event: &str, object: &Value) -> Bytes {
-    storage::encoding::frame(event, |out| out.extend(response::json(object))).into()
+    storage::encoding::frame(event, |out| response::write_json(object, out)).into()
 }
 
 /// A frame of protobuf around an object by what it calls itself. Only called with kinds of ours.
 fn packed(event: &str, object: &Value) -> Bytes {
-    let api_version = object["apiVersion"].as_str().unwrap_or_default();
-    let kind = object["kind"].as_str().unwrap_or_default();
-    let encoded = storage::type_of(api_version, kind).map(|ty| codec::encode(ty, api_version, kind, object));
-    splice::frame(event, encoded.and_then(Result::ok).as_deref().unwrap_or_default()).into()
+    splice::frame(event, &response::protobuf(object).unwrap_or_default()).into()
 }

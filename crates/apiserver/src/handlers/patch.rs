@@ -258,7 +258,7 @@ pub(super) fn apply(
             codec::Decoded { value, strict, ..codec::Decoded::default() }
         }
         None => codec::normal::conform_changed(schema, expected.object, patched, old)
-            .map_err(|e| invalid(mismatch(patch_type, &e.to_string())))?,
+            .map_err(|e| invalid(mismatch(patch_type, &e)))?,
     };
     complaints.append(&mut decoded.strict);
     decoded.strict = complaints;
@@ -283,23 +283,22 @@ pub(super) fn apply(
 
 /// What is said of a value that does not fit its field. Of a strategic patch upstream says only that it "cannot restore" a map
 /// or a list; here that comes before the field is named.
-fn mismatch(patch_type: PatchType, why: &str) -> String {
-    let restored = || {
-        let (found, rest) = why.strip_prefix("json: cannot unmarshal ")?.split_once(' ')?;
-        let wanted = match rest.rsplit_once(" of type ")?.1 {
-            map if map.starts_with("map[") => "map",
-            list if list.starts_with("[]") => "slice",
-            _ => return None,
-        };
-        let found = match found {
-            "object" => "map",
-            "array" => "slice",
-            "number" => "int64",
-            same => same,
-        };
-        Some(format!("cannot restore {wanted} from {found}: {why}"))
+fn mismatch(patch_type: PatchType, error: &codec::Error) -> String {
+    let (PatchType::Strategic, codec::Error::Mismatch { found, target, .. }) = (patch_type, error) else {
+        return error.to_string();
     };
-    restored().filter(|_| patch_type == PatchType::Strategic).unwrap_or_else(|| why.to_owned())
+    let wanted = match target {
+        map if map.starts_with("map[") => "map",
+        list if list.starts_with("[]") => "slice",
+        _ => return error.to_string(),
+    };
+    let found = match &**found {
+        "object" => "map",
+        "array" => "slice",
+        "number" => "int64",
+        same => same,
+    };
+    format!("cannot restore {wanted} from {found}: {error}")
 }
 
 /// The object after the patch, as the patch leaves it, and what strict reading has to say of the patch.

@@ -8,10 +8,7 @@ use flate2::Compression;
 use http::{HeaderValue, Method, Request, Response, header};
 use tree::Value;
 
-use super::{
-    Call,
-    connect::{kubelet_of, kubelets},
-};
+use super::{Call, connect::kubelet_of};
 use crate::{
     connection,
     proxy::{
@@ -77,7 +74,7 @@ async fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Addre
             let (host, port) = kubelet_of(call, target.name)?;
             check_host(&host, port).await?;
             if target.port.is_empty() || target.port == port.to_string() {
-                return Ok((kubelets(call)?.clone(), Address { tls: true, host, port }));
+                return Ok((call.server.kubelets.clone(), Address { tls: true, host, port }));
             }
             target.node(&host)?
         }

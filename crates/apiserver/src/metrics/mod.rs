@@ -308,8 +308,8 @@ pub fn classic(open_metrics: &str) -> String {
 
 /// What runs here.
 fn build(out: &mut String) {
-    let version = crate::discovery::GIT_VERSION;
-    let labels = [("compiler", "rustc"), ("git_version", version), ("major", "1"), ("minor", "36")];
+    use apimachinery::version::{GIT_VERSION, MINOR};
+    let labels = [("compiler", "rustc"), ("git_version", GIT_VERSION), ("major", "1"), ("minor", MINOR)];
     Samples::gauge(out, "kubernetes_build_info", "[ALPHA] 1, with what runs here as labels.")
         .sample(&labels, 1);
 }

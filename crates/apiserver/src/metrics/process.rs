@@ -1,7 +1,8 @@
 //! `process_*`: what the kernel says of this process.
 
-use std::fmt::Write as _;
 use std::fs;
+
+use client::exposition::Samples;
 
 /// Clock ticks of a second in `/proc/self/stat`: the kernel shows a hundred to everybody.
 const TICKS: f64 = 100.0;
@@ -9,9 +10,9 @@ const PAGE: u64 = 4096;
 
 /// Writes what can be read; the rest is absent.
 pub fn write(out: &mut String) {
-    let mut gauge = |name: &str, kind: &str, value: Option<f64>| {
+    let mut tell = |name: &str, help: &str, value: Option<f64>| {
         if let Some(value) = value {
-            let _ = writeln!(out, "# TYPE {name} {kind}\n{name} {value}");
+            Samples::by_name(out, name, help).sample(&[], value);
         }
     };
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -20,18 +21,18 @@ pub fn write(out: &mut String) {
         stat.rsplit_once(')').map(|(_, rest)| rest.split_whitespace().collect()).unwrap_or_default();
     let field = |number: usize| fields.get(number - 3).and_then(|f| f.parse::<u64>().ok());
     let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) as f64 / TICKS);
-    gauge("process_cpu_seconds_total", "counter", cpu);
-    gauge("process_virtual_memory_bytes", "gauge", field(23).map(|v| v as f64));
-    gauge("process_resident_memory_bytes", "gauge", field(24).map(|pages| (pages * PAGE) as f64));
+    tell("process_cpu_seconds_total", "Processor time.", cpu);
+    tell("process_virtual_memory_bytes", "Address space in use.", field(23).map(|v| v as f64));
+    tell("process_resident_memory_bytes", "Memory in use.", field(24).map(|pages| (pages * PAGE) as f64));
     let boot = fs::read_to_string("/proc/stat").ok().and_then(|s| {
         s.lines().find_map(|l| l.strip_prefix("btime ")).and_then(|t| t.trim().parse::<u64>().ok())
     });
     let start = boot.zip(field(22)).map(|(boot, ticks)| boot as f64 + ticks as f64 / TICKS);
-    gauge("process_start_time_seconds", "gauge", start);
-    gauge("process_open_fds", "gauge", fs::read_dir("/proc/self/fd").ok().map(|d| d.count() as f64));
+    tell("process_start_time_seconds", "When the process began, since 1970.", start);
+    tell("process_open_fds", "Open files.", fs::read_dir("/proc/self/fd").ok().map(|d| d.count() as f64));
     let limit = fs::read_to_string("/proc/self/limits").ok().and_then(|s| {
         let line = s.lines().find_map(|l| l.strip_prefix("Max open files"))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     });
-    gauge("process_max_fds", "gauge", limit.map(|v| v as f64));
+    tell("process_max_fds", "How many files may be open.", limit.map(|v| v as f64));
 }

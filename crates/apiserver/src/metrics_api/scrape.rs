@@ -15,7 +15,7 @@ use tree::{List, Value};
 use super::objects::{self, Summary};
 use super::{GROUP, Selection};
 use crate::connection::Address;
-use crate::proxy::{Backend, Route, location};
+use crate::proxy::{Route, location};
 use crate::response;
 use crate::server::{ApiServer, body};
 
@@ -50,7 +50,7 @@ pub(super) async fn nodes(
         known.retain(|name, _| names.contains(name.as_str()));
     }
     let chosen: List = all.into_iter().filter(|node| selection.takes(node)).collect();
-    let summaries = summaries(server, &chosen).await?;
+    let summaries = summaries(server, &chosen).await;
     let now = apimachinery::time::format(server.clock.now());
     let each = chosen.iter().zip(summaries);
     Ok(each.filter_map(|(node, summary)| objects::node(node, &*summary?, &now)).collect())
@@ -71,7 +71,7 @@ pub(super) async fn pods(
     for name in names {
         nodes.extend(stored(server, "nodes", "", Some(name)).unwrap_or_default());
     }
-    let summaries = summaries(server, &nodes).await?;
+    let summaries = summaries(server, &nodes).await;
     let by_node: BTreeMap<&str, Arc<Summary>> = nodes
         .iter()
         .zip(summaries)
@@ -90,17 +90,15 @@ fn stored(server: &ApiServer, plural: &str, namespace: &str, named: Option<&str>
 }
 
 /// What the kubelets of these nodes say, in their order; `None` for one that says nothing.
-async fn summaries(server: &ApiServer, nodes: &[Value]) -> Result<Vec<Option<Arc<Summary>>>, Status> {
-    let missing = || Status::service_unavailable("the API server has no credentials for kubelets");
-    let kubelets = server.kubelets.as_ref().ok_or_else(missing)?;
+async fn summaries(server: &ApiServer, nodes: &[Value]) -> Vec<Option<Arc<Summary>>> {
     let mut found = Vec::with_capacity(nodes.len());
     for some in nodes.chunks(AT_ONCE) {
-        found.extend(join_all(some.iter().map(|node| summary(server, kubelets, node).boxed())).await);
+        found.extend(join_all(some.iter().map(|node| summary(server, node).boxed())).await);
     }
-    Ok(found)
+    found
 }
 
-async fn summary(server: &ApiServer, kubelets: &Backend, node: &Value) -> Option<Arc<Summary>> {
+async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
     let name = node["metadata"]["name"].as_str().unwrap_or_default();
     let kept = {
         let mut known = server.scrapes.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -110,7 +108,7 @@ async fn summary(server: &ApiServer, kubelets: &Backend, node: &Value) -> Option
     if let Some(scraped) = kept.as_ref().filter(|scraped| scraped.at.elapsed() < GOOD) {
         return scraped.summary.clone();
     }
-    let asked = timeout(PATIENCE, ask(server, kubelets, node)).await;
+    let asked = timeout(PATIENCE, ask(server, node)).await;
     let summary = match asked.unwrap_or_else(|_| Err("it did not answer in time".into())) {
         Ok(summary) => Some(Arc::new(summary)),
         Err(why) => {
@@ -122,14 +120,14 @@ async fn summary(server: &ApiServer, kubelets: &Backend, node: &Value) -> Option
     summary
 }
 
-async fn ask(server: &ApiServer, kubelets: &Backend, node: &Value) -> Result<Summary, String> {
+async fn ask(server: &ApiServer, node: &Value) -> Result<Summary, String> {
     let settings = &server.settings;
     let at = location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port);
     let (host, port) = at.map_err(|status| status.message)?;
     let route = Route { to: Address { host, port }, path_and_query: PATH.into() };
     let request = Request::get(PATH).header(header::ACCEPT, "application/json").body(body(Bytes::new()));
     let request = request.map_err(|e| e.to_string())?;
-    let answer = kubelets.forward(&route, request).await.map_err(|status| status.message)?;
+    let answer = server.kubelets.forward(&route, request).await.map_err(|status| status.message)?;
     let code = answer.status();
     let text = response::read(answer.into_body(), LARGEST).await.map_err(|status| status.message)?;
     if !code.is_success() {

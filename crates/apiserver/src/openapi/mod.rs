@@ -29,7 +29,6 @@ use sha2::{Digest, Sha256};
 use tree::{Map, Value, json};
 
 use crate::aggregator::openapi::Specification;
-use crate::discovery::GIT_VERSION;
 use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body, Served};
@@ -38,7 +37,7 @@ use crate::server::{ApiServer, Body, Served};
 const KEPT: usize = 512 << 10;
 
 /// What documents say of themselves: upstream's emulated version.
-const VERSION: &str = "1.36";
+const VERSION: &str = apimachinery::version::RELEASE;
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
@@ -88,7 +87,7 @@ impl Documents {
     fn hash_of<'a>(&self, path: &str, definitions: impl Iterator<Item = &'a Arc<Resource>>) -> String {
         let fingerprint = self.fingerprint.get_or_init(|| {
             let mut hash = Sha256::new();
-            hash.update(GIT_VERSION);
+            hash.update(apimachinery::version::GIT_VERSION);
             hash.update(include_str!("schemas.rs"));
             hash.update(include_str!("enums.txt"));
             for source in [

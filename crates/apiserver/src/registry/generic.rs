@@ -660,16 +660,12 @@ impl Scope<'_> {
         beside: storage::Beside,
         owners: Owners,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
+        let storage = &self.server.storage;
         loop {
-            match self
-                .server
-                .storage
-                .put_with(self.resource, key.clone(), value, revision, beside.clone())
-                .await
-            {
+            match storage.put_with(self.resource, key.clone(), value, revision, beside.clone()).await {
                 Err(status)
                     if owners == Owners::Recorded
-                        && status == storage::store_error(&etcd::Error::TooLarge)
+                        && storage::is_too_large(&status)
                         && meta::of(object).remove("managedFields").is_some() => {}
                 written => return written,
             }

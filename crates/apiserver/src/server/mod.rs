@@ -81,8 +81,8 @@ pub struct Config {
     pub node_ports: (u16, u16),
     /// Where clients reach this server: what the `kubernetes` Service points at.
     pub advertise: Option<(IpAddr, u16)>,
-    /// For connections to kubelets: trusts their CA, presents the API server's certificate.
-    pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+    /// For connections to kubelets: whom it trusts, and what it shows them. By default anybody, and nothing.
+    pub kubelet_tls: Arc<rustls::ClientConfig>,
     /// Serve `metrics.k8s.io` from the kubelets' figures, unless an extension server does.
     pub metrics_api: bool,
     /// `--kubelet-preferred-address-types`. Upstream begins with the host name, which a cluster of one command
@@ -144,7 +144,7 @@ impl Config {
             service_cidrs: "10.96.0.0/12".parse().into_iter().collect(),
             node_ports: (30000, 32767),
             advertise: None,
-            kubelet_tls: None,
+            kubelet_tls: Arc::new(tls::trusting_anybody().with_no_client_auth()),
             metrics_api: false,
             kubelet_address_types: ["InternalIP", "InternalDNS", "Hostname", "ExternalIP", "ExternalDNS"]
                 .map(String::from)
@@ -186,7 +186,7 @@ pub struct ApiServer {
     pub admission: admission::Chain,
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
     pub allocators: Arc<Allocators>,
-    pub kubelets: Option<Backend>,
+    pub kubelets: Backend,
     /// Ends watches.
     pub shutdown: CancellationToken,
     /// Set once what must exist before the first request exists.
@@ -267,7 +267,7 @@ impl ApiServer {
             admission: config.admission,
             issuer: config.issuer,
             allocators,
-            kubelets: config.kubelet_tls.map(|tls| Backend::new(config.egress.cluster.clone(), tls)),
+            kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
             shutdown,
             ready: AtomicBool::new(false),
             terminating: AtomicBool::new(false),

@@ -113,7 +113,7 @@ impl ApiServer {
     ) -> Result<Response<Body>, Status> {
         let user = match self.act_as(sender?, info, &request) {
             Ok(user) => user,
-            Err(status) => return Ok(response::refusal(&status, output)),
+            Err(status) => return Ok(refusal(&status, output)),
         };
         let admitted = match self.flow.admit(self.storage.store(), &user, info, query).await {
             Ok(admitted) => admitted,
@@ -160,7 +160,7 @@ impl ApiServer {
             return Ok(response::text(500, &format!("Internal Server Error: {path}: {why}")));
         }
         if let Err(status) = self.check(user, &attributes, &decision) {
-            return Ok(response::refusal(&status, negotiation::for_error(request.headers(), query)));
+            return Ok(refusal(&status, negotiation::for_error(request.headers(), query)));
         }
         let store = self.storage.store();
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
@@ -298,7 +298,7 @@ impl ApiServer {
             .method(method)
             .uri(path)
             .header(header::CONTENT_TYPE, content_type)
-            .header(header::USER_AGENT, "kube-apiserver/v1.36")
+            .header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT)
             .body(super::body(bytes))
             .map_err(Status::internal)?;
         let response = self.handle(Peer::Identity(user.into()), request).await;
@@ -311,6 +311,14 @@ impl ApiServer {
         }
         Err(tree::from_value(value).unwrap_or_else(Status::internal))
     }
+}
+
+/// The authorizer's no. It quotes what was asked for, which a browser must not take for a page.
+fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
+    let mut answer = response::status(why, output);
+    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    answer.extensions_mut().insert(metrics::NotLetIn);
+    answer
 }
 
 fn terminated(mut answer: Response<Body>) -> Response<Body> {

@@ -4,8 +4,12 @@
 use std::sync::Arc;
 
 use rustls::{
-    CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    CipherSuite, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme,
+    client::{
+        WantsClientCert,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
     crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
@@ -111,6 +115,12 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Takes any server for who it says it is: what upstream does with kubelets when no CA of theirs is given.
 pub fn any_server() -> Arc<dyn ServerCertVerifier> {
     Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
+}
+
+/// A client that takes [`any_server`]; what it shows of itself is still to be said.
+pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
 }
 
 #[derive(Debug)]

@@ -366,3 +366,8 @@ pub fn store_error(error: &etcd::Error) -> Status {
         _ => Status::failure(500, "", error.to_string()),
     }
 }
+
+/// Whether [`store_error`] made this of a value that the store does not take for its size.
+pub fn is_too_large(status: &Status) -> bool {
+    *status == store_error(&etcd::Error::TooLarge)
+}

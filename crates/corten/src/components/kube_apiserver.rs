@@ -468,7 +468,7 @@ impl Shown {
 
 fn kubelets(flags: &KubeletFlags, shown: &Shown) -> Result<api_server::Kubelets> {
     let authority = flags.kubelet_certificate_authority.as_deref().map(read).transpose()?;
-    if authority.is_none() && shown.kubelets.is_some() {
+    if authority.is_none() {
         tracing::warn!("without --kubelet-certificate-authority, kubelets are not asked who they are");
     }
     let identity = shown.kubelets.as_ref().map(|(_, identity)| identity.clone() as _);

@@ -86,6 +86,15 @@ impl Deliveries {
 }
 
 impl AuditFlags {
+    fn rotation(&self) -> Rotation {
+        Rotation {
+            bytes: self.audit_log_maxsize.saturating_mul(1 << 20),
+            files: self.audit_log_maxbackup,
+            days: self.audit_log_maxage,
+            compress: self.audit_log_compress,
+        }
+    }
+
     /// The auditor, if there is a policy and somewhere for its events to go; and what to wait for at the end.
     pub fn start(&self) -> Result<(Option<Arc<Auditor>>, Deliveries)> {
         let Some(file) = &self.audit_policy_file else {
@@ -98,13 +107,7 @@ impl AuditFlags {
         let policy = policy.with_context(|| format!("--audit-policy-file {}", file.display()))?;
         let mut sinks = Vec::new();
         if let Some(path) = &self.audit_log_path {
-            let rotation = Rotation {
-                bytes: self.audit_log_maxsize << 20,
-                files: self.audit_log_maxbackup,
-                days: self.audit_log_maxage,
-                compress: self.audit_log_compress,
-            };
-            let log = AuditLog::open(path, rotation)?;
+            let log = AuditLog::open(path, self.rotation())?;
             let (sink, entries) = Sink::new("log", self.audit_log_mode, self.audit_log_batch_buffer_size);
             std::thread::spawn(move || log.run(entries));
             sinks.push(sink);
@@ -123,5 +126,26 @@ impl AuditFlags {
         }
         let auditor = (!sinks.is_empty()).then(|| Auditor::new(policy, sinks.clone()));
         Ok((auditor, Deliveries(sinks)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn the_log_rotates_unless_told_otherwise() {
+        let rotation = |words: &[&str]| {
+            let command = AuditFlags::augment_args(Command::new("x")).no_binary_name(true);
+            let flags = AuditFlags::from_arg_matches(&command.get_matches_from(words)).unwrap();
+            let Rotation { bytes, files, days, compress } = flags.rotation();
+            (bytes, files, days, compress)
+        };
+        assert_eq!(rotation(&[]), (100 << 20, 100, 366, false));
+        assert_eq!(rotation(&["--audit-log-maxsize=0", "--audit-log-compress"]), (0, 100, 366, true));
+        // 2^44 + 1 megabytes are not one.
+        assert_eq!(rotation(&["--audit-log-maxsize=17592186044417"]).0, u64::MAX);
     }
 }

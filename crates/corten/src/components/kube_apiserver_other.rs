@@ -1,6 +1,7 @@
 //! Flags of upstream's kube-apiserver that have nothing to set here: refused with the reason, taken where the
 //! value asks for what is done anyway, or taken with a note in the log where they only tune upstream's insides.
 
+use apimachinery::version;
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 enum Rule {
@@ -10,17 +11,24 @@ enum Rule {
     Only(&'static [&'static str], &'static str),
     /// Says nothing about what the server does: this is why.
     Idle(&'static str),
+    /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
+    Version(&'static str),
 }
 
-use Rule::{Idle, Only, Refused};
+use Rule::{Idle, Only, Refused, Version};
 
 const STORE: &str = "all resources are in one store (--etcd-servers)";
 const BATCHES: &str = "events are delivered as they come";
 const TRUNCATION: &str = "events are not cut";
+const EMULATION: &str = "no older version is emulated";
 const CACHE: &str = "the store itself is the watch cache, and holds every object once";
 
 /// Sorted by name. A flag that takes no value upstream may come without one.
 const TABLE: &[(&str, Rule)] = &[
+    (
+        "admission-control",
+        Refused("--enable-admission-plugins and --disable-admission-plugins choose plugins"),
+    ),
     ("allow-metric-labels", Refused("labels of metrics cannot be limited")),
     ("allow-metric-labels-manifest", Refused("labels of metrics cannot be limited")),
     ("audit-log-batch-max-size", Idle(BATCHES)),
@@ -47,7 +55,8 @@ const TABLE: &[(&str, Rule)] = &[
     ("delete-collection-workers", Idle("the store commits the deletions of a collection together")),
     ("disable-http2-serving", Only(&["false"], "HTTP/2 is always offered")),
     ("disabled-metrics", Refused("metrics cannot be turned off one by one")),
-    ("emulated-version", Refused("v1.36 is the only version served")),
+    ("emulated-version", Version(version::RELEASE)),
+    ("emulation-forward-compatible", Only(&["false"], EMULATION)),
     ("enable-garbage-collector", Only(&["true"], "garbage collection is always on")),
     ("enable-logs-handler", Only(&["false"], "the host's logs are not served")),
     ("encryption-provider-config", Refused("encryption at rest is not built")),
@@ -73,12 +82,14 @@ const TABLE: &[(&str, Rule)] = &[
     ("log-text-split-stream", Refused("all logs go to one stream")),
     ("logging-format", Only(&["text"], "logs are text")),
     ("max-connection-bytes-per-sec", Only(&["0"], "connections are not slowed down")),
+    ("min-compatibility-version", Version(version::MIN_COMPATIBILITY)),
     ("peer-advertise-ip", Refused("requests are not passed on between API servers")),
     ("peer-advertise-port", Refused("requests are not passed on between API servers")),
     ("peer-ca-file", Refused("requests are not passed on between API servers")),
     ("permit-address-sharing", Only(&["false"], "an address is not shared")),
     ("permit-port-sharing", Only(&["false"], "a port is not shared")),
     ("profiling", Only(&["false"], "profiling is not built, and off")),
+    ("runtime-config-emulation-forward-compatible", Only(&["false"], EMULATION)),
     (
         "service-account-signing-endpoint",
         Refused("tokens are signed with --service-account-signing-key-file"),
@@ -119,9 +130,11 @@ impl clap::FromArgMatches for Other {
             let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
             let (false, Some(last)) = (given.is_empty(), given.last()) else { continue };
             let why = match rule {
-                Refused(why) => why,
+                Refused(why) => *why,
                 Only(values, _) if values.contains(&last.as_str()) => continue,
                 Only(_, why) => why,
+                Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
+                Version(own) => &format!("{EMULATION}; it can only be {own}"),
                 Idle(why) => {
                     idle.push((*flag, *why));
                     continue;
@@ -136,6 +149,14 @@ impl clap::FromArgMatches for Other {
         *self = Self::from_arg_matches(matches)?;
         Ok(())
     }
+}
+
+/// Whether a list such as `1.36` or `kube=v1.36` has nothing but this version.
+fn names_only(list: &str, own: &str) -> bool {
+    list.split(',').filter(|entry| !entry.is_empty()).all(|entry| {
+        let version = entry.strip_prefix("kube=").unwrap_or(entry);
+        version.strip_prefix('v').unwrap_or(version) == own
+    })
 }
 
 impl clap::Args for Other {
@@ -166,7 +187,7 @@ mod tests {
     #[test]
     fn nothing_is_ignored_in_silence() {
         assert!(TABLE.is_sorted_by_key(|(flag, _)| *flag));
-        let table: [(&[&str], Result<usize, &str>); 7] = [
+        let table: [(&[&str], Result<usize, &str>); 11] = [
             (&[], Ok(0)),
             (&["--profiling=false", "--storage-backend", "etcd3", "--watch-cache"], Ok(0)),
             (&["--watch-cache-sizes=pods#100", "--kubelet-timeout", "5s"], Ok(2)),
@@ -176,6 +197,10 @@ mod tests {
                 Err("--etcd-servers-overrides: all resources are in one store"),
             ),
             (&["--audit-log-truncate-enabled"], Err("--audit-log-truncate-enabled: events are not cut")),
+            (&["--emulated-version=kube=1.36", "--min-compatibility-version", "v1.35"], Ok(0)),
+            (&["--emulated-version=1.35"], Err("no older version is emulated; it can only be 1.36")),
+            (&["--emulated-version=wardle=1.2", "--emulated-version=1.36"], Err("it can only be 1.36")),
+            (&["--admission-control=NodeRestriction"], Err("--enable-admission-plugins")),
             (&["--nonsense"], Err("unexpected argument '--nonsense' found")),
         ];
         for (arguments, expect) in table {

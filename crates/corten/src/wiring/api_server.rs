@@ -105,23 +105,22 @@ pub fn build_with(
         config.kubelet_address_types = options.kubelet_address_types;
     }
     config.metrics_api = options.kubelets.identity.is_some();
-    config.kubelet_tls = Some(kubelet_tls(options.kubelets)?);
+    config.kubelet_tls = kubelet_tls(options.kubelets)?;
     tune(&mut config)?;
     Ok(ApiServer::build(config, store, world.clock.clone(), world.entropy.clone()))
 }
 
 fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
-    let builder =
-        rustls::ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions()?;
     let builder = match kubelets.authority {
         Some(authority) => {
             let mut roots = rustls::RootCertStore::empty();
             for certificate in certificates(&authority)? {
                 roots.add(certificate).context("reading the CA of the kubelets")?;
             }
-            builder.with_root_certificates(roots)
+            let builder = rustls::ClientConfig::builder_with_provider(tls::provider());
+            builder.with_safe_default_protocol_versions()?.with_root_certificates(roots)
         }
-        None => builder.dangerous().with_custom_certificate_verifier(tls::any_server()),
+        None => tls::trusting_anybody(),
     };
     Ok(Arc::new(match kubelets.identity {
         Some(identity) => builder.with_client_cert_resolver(identity),

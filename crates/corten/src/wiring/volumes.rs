@@ -127,7 +127,42 @@ pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use client::{Body, Transport, TransportError, full_body};
+    use futures::future::BoxFuture;
+
     use super::*;
+
+    /// A server that has no class, and answers a creation with this code.
+    struct Empty(u16);
+
+    impl Transport for Empty {
+        fn send(
+            &self,
+            request: http::Request<Bytes>,
+        ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+            let code = if request.method() == "GET" { 404 } else { self.0 };
+            let body = match code {
+                201 => serde_json::to_string(&class()).unwrap(),
+                404 => r#"{"kind":"Status","code":404,"reason":"NotFound"}"#.to_owned(),
+                _ => format!(r#"{{"kind":"Status","code":{code}}}"#),
+            };
+            let answer = http::Response::builder().status(code).body(full_body(body)).unwrap();
+            Box::pin(async { Ok(answer) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_class_that_is_refused_is_made_by_a_later_start() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::new(root.path()).unwrap();
+        for (code, made) in [(403, false), (201, true)] {
+            ensure_class(&directory, &Client::new(Arc::new(Empty(code)), "test")).await.unwrap();
+            assert_eq!(directory.storage_class().exists(), made, "{code}");
+        }
+    }
 
     #[test]
     fn the_default_class_is_the_users() {

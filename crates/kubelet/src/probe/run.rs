@@ -137,7 +137,7 @@ async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
         let request = http::Request::post(format!("http://{host}:{port}/grpc.health.v1.Health/Check"))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
-            .header("user-agent", "kube-probe/1.36")
+            .header("user-agent", apimachinery::version::PROBE_AGENT)
             .body(Full::new(Bytes::from(frame)))
             .map_err(|e| e.to_string())?;
         let response = sender.send_request(request).await.map_err(|e| e.to_string())?;

@@ -73,8 +73,7 @@ fn resources(seen: &Snapshot) -> String {
     let at = seen.at.as_millisecond();
     let mut out = String::new();
     for (name, help, values) in families.into_iter().filter(|(.., values)| !values.is_empty()) {
-        let begin = if name.ends_with("_total") { Samples::counter } else { Samples::gauge };
-        let mut family = begin(&mut out, name, help);
+        let mut family = Samples::by_name(&mut out, name, help);
         values.iter().for_each(|(of, value)| family.series(of, format_args!("{value} {at}")));
     }
     // Of this one upstream says no time.

@@ -106,8 +106,7 @@ impl Handle {
             ("endpoints", "Endpoints known", &s.endpoints),
         ] {
             let name = format!("kubeproxy_sync_proxy_rules_{name}");
-            let family = if name.ends_with("_total") { Samples::counter } else { Samples::gauge };
-            family(&mut out, &name, help).sample(&[], value.load(Ordering::Relaxed));
+            Samples::by_name(&mut out, &name, help).sample(&[], value.load(Ordering::Relaxed));
         }
         out
     }

@@ -247,7 +247,7 @@ pub(crate) fn node(name: &str, number: u8, now: Timestamp) -> Value {
             ],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
             "nodeInfo": {
-                "architecture": "amd64", "operatingSystem": "linux", "kubeletVersion": "v1.36.2",
+                "architecture": "amd64", "operatingSystem": "linux", "kubeletVersion": apimachinery::version::UPSTREAM,
                 "kubeProxyVersion": "", "containerRuntimeVersion": "hollow://1", "osImage": "hollow",
                 "kernelVersion": "6.1.0", "machineID": name, "systemUUID": name, "bootID": name,
             },

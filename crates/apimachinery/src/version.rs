@@ -1,0 +1,35 @@
+//! The release of Kubernetes that Corten is, in the forms in which it is told. The minor version decides what clients
+//! believe we can do.
+
+macro_rules! minor {
+    () => {
+        "36"
+    };
+}
+
+macro_rules! minor_before {
+    () => {
+        "35"
+    };
+}
+
+macro_rules! upstream {
+    () => {
+        concat!("v1.", minor!(), ".2")
+    };
+}
+
+pub const MINOR: &str = minor!();
+/// The oldest release that a control plane beside this one may be of (KEP-4330).
+pub const MIN_COMPATIBILITY: &str = concat!("1.", minor_before!());
+pub const MIN_COMPATIBILITY_MINOR: &str = minor_before!();
+/// Major and minor: upstream's emulated version.
+pub const RELEASE: &str = concat!("1.", minor!());
+/// Upstream's release whose behaviour is followed.
+pub const UPSTREAM: &str = upstream!();
+/// What `/version` and `--version` say.
+pub const GIT_VERSION: &str = concat!(upstream!(), "+corten", env!("CARGO_PKG_VERSION"));
+/// The `User-Agent` of the API server's own requests.
+pub const API_SERVER_AGENT: &str = concat!("kube-apiserver/v1.", minor!());
+/// The `User-Agent` of probes.
+pub const PROBE_AGENT: &str = concat!("kube-probe/1.", minor!());
