@@ -1,7 +1,7 @@
 //! Container logs as the runtime writes them (`TIME STREAM TAG TEXT`): reading, selecting, following.
 
 use std::fs;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -89,7 +89,7 @@ impl Formatter {
             return;
         }
         if self.options.timestamps && self.begin {
-            out.extend_from_slice(line.time.as_bytes());
+            write_time(line.time, out);
             out.push(b' ');
         }
         out.extend_from_slice(line.text);
@@ -100,9 +100,31 @@ impl Formatter {
     }
 }
 
-/// Where in a file its last `lines` whole lines begin. A line in several parts counts once.
-pub fn tail_offset(file: &mut fs::File, lines: usize) -> io::Result<u64> {
+/// A time of RFC 3339 with all nine digits, as upstream shows it: runtimes leave zeros at the end out, and people cut and
+/// sort these lines by columns.
+fn write_time(time: &str, out: &mut Vec<u8>) {
+    let (seconds, rest) = time.split_at_checked("2006-01-02T15:04:05".len()).unwrap_or((time, ""));
+    let rest = rest.strip_prefix('.').unwrap_or(rest);
+    let (fraction, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+    let zone = if zone == "+00:00" { "Z" } else { zone };
+    // A vector takes everything.
+    let _ = write!(out, "{seconds}.{fraction:0<9.9}{zone}");
+}
+
+/// A log from its last `tail` lines on, or all of it. Unless it is followed, it ends where the file ends now: a container
+/// that goes on writing adds nothing to what was asked for.
+///
+/// # Errors
+/// The file does not read.
+pub fn part(mut file: fs::File, options: &Options) -> io::Result<io::Take<fs::File>> {
     let length = file.metadata()?.len();
+    let from = options.tail.map_or(Ok(0), |lines| tail_offset(&mut file, length, lines))?;
+    file.seek(SeekFrom::Start(from))?;
+    Ok(file.take(if options.follow { u64::MAX } else { length - from }))
+}
+
+/// Where the last `lines` whole lines of a file's first `length` bytes begin. A line in several parts counts once.
+fn tail_offset(file: &mut fs::File, length: u64, lines: usize) -> io::Result<u64> {
     if lines == 0 {
         return Ok(length);
     }
@@ -131,12 +153,12 @@ fn full_line_starts(bytes: &[u8], from_start: bool) -> Vec<usize> {
     let mut usable = from_start;
     let mut begin = true;
     for line in bytes.split_inclusive(|b| *b == b'\n') {
-        if usable {
+        // The last one may be half written.
+        if usable && let Some(whole) = line.strip_suffix(b"\n") {
             if begin {
                 out.push(at);
             }
-            let partial = parse(line.strip_suffix(b"\n").unwrap_or(line)).is_some_and(|l| l.partial);
-            begin = !partial;
+            begin = !parse(whole).is_some_and(|l| l.partial);
         }
         usable = true;
         at += line.len();
@@ -147,12 +169,10 @@ fn full_line_starts(bytes: &[u8], from_start: bool) -> Vec<usize> {
 /// The text of a log's last lines, of at most so many bytes.
 pub fn tail_text(path: &Path, lines: usize, bytes: usize) -> String {
     let read = || -> io::Result<Vec<u8>> {
-        let mut file = fs::File::open(path)?;
-        let from = tail_offset(&mut file, lines)?;
-        file.seek(SeekFrom::Start(from))?;
+        let options = Options { tail: Some(lines), ..Options::default() };
         let mut content = Vec::new();
-        file.read_to_end(&mut content)?;
-        Ok(Formatter::new(Options::default()).push(&content))
+        part(fs::File::open(path)?, &options)?.read_to_end(&mut content)?;
+        Ok(Formatter::new(options).push(&content))
     };
     let text = read().unwrap_or_default();
     String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
@@ -182,10 +202,38 @@ mod tests {
             (Options { limit_bytes: Some(5), ..Options::default() }, "one\nt"),
             (
                 Options { timestamps: true, ..Options::default() },
-                "2024-01-01T00:00:01.5Z one\n2024-01-01T00:00:02Z two\n2024-01-01T00:00:03Z three\n",
+                "2024-01-01T00:00:01.500000000Z one\n2024-01-01T00:00:02.000000000Z two\n\
+                 2024-01-01T00:00:03.000000000Z three\n",
             ),
         ] {
             assert_eq!(text(options.clone()), expect, "{options:?}");
+        }
+    }
+
+    #[test]
+    fn times_have_one_width() {
+        for (time, expect) in [
+            ("2024-01-01T00:00:01.0714693Z", "2024-01-01T00:00:01.071469300Z"),
+            ("2024-01-01T00:00:01.123456789+00:00", "2024-01-01T00:00:01.123456789Z"),
+            ("2024-01-01T00:00:01-07:00", "2024-01-01T00:00:01.000000000-07:00"),
+        ] {
+            let mut out = Vec::new();
+            write_time(time, &mut out);
+            assert_eq!(String::from_utf8_lossy(&out), expect);
+        }
+    }
+
+    #[test]
+    fn a_log_that_is_being_written() {
+        for (follow, expect) in [(false, "three\n"), (true, "three\nfour\nfive\n")] {
+            let mut log = tempfile::NamedTempFile::new().expect("a file");
+            write!(log, "{LOG}2024-01-01T00:00:04Z stdout F fo").expect("write");
+            let options = Options { tail: Some(1), follow, ..Options::default() };
+            let mut part = part(log.reopen().expect("open"), &options).expect("a part");
+            write!(log, "ur\n2024-01-01T00:00:05Z stdout F five\n").expect("write");
+            let mut content = Vec::new();
+            part.read_to_end(&mut content).expect("read");
+            assert_eq!(String::from_utf8_lossy(&Formatter::new(options).push(&content)), expect);
         }
     }
 

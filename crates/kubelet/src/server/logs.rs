@@ -1,6 +1,6 @@
 //! `/containerLogs/NAMESPACE/POD/CONTAINER`.
 
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Take};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use hyper::body::{Frame, Incoming};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Body, Shared, query, text};
-use crate::logs::{Formatter, Options, tail_offset};
+use crate::logs::{Formatter, Options, part};
 use crate::pod::observed::{State, state};
 use crate::pod::spec;
 
@@ -56,16 +56,16 @@ pub async fn answer(
             );
         }
     };
-    let mut file = match std::fs::File::open(&path) {
+    let file = match std::fs::File::open(&path) {
         Ok(file) => file,
         Err(error) => {
             return text(StatusCode::BAD_REQUEST, format!("failed to open log file {path:?}: {error}"));
         }
     };
-    let from = options.tail.map_or(Ok(0), |lines| tail_offset(&mut file, lines));
-    if let Err(error) = from.and_then(|from| file.seek(SeekFrom::Start(from))) {
-        return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
-    }
+    let file = match part(file, &options) {
+        Ok(file) => file,
+        Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    };
     let reader = Reader {
         file,
         path,
@@ -87,7 +87,7 @@ pub async fn answer(
 
 /// Reads a log file piece by piece.
 struct Reader {
-    file: std::fs::File,
+    file: Take<std::fs::File>,
     path: PathBuf,
     id: String,
     client: cri::Client,
@@ -135,12 +135,12 @@ impl Reader {
     fn rotated(&mut self) -> bool {
         use std::os::unix::fs::MetadataExt;
         let inode = |m: std::io::Result<std::fs::Metadata>| m.ok().map(|m| m.ino());
-        if inode(std::fs::metadata(&self.path)) == inode(self.file.metadata()) {
+        if inode(std::fs::metadata(&self.path)) == inode(self.file.get_ref().metadata()) {
             return false;
         }
         match std::fs::File::open(&self.path) {
             Ok(file) => {
-                self.file = file;
+                *self.file.get_mut() = file;
                 true
             }
             Err(_) => false,
