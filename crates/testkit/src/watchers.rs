@@ -76,7 +76,7 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
         tokio::time::timeout(LIMIT, all).await.context("not every watcher saw every event")??;
     let used = processor(pid)?.saturating_sub(before);
     let elapsed = begin.elapsed();
-    let made = encodings(&mut writer).await? - made;
+    let made = encodings(&mut writer).await?.zip(made).map(|(now, before)| now - before);
     delays.sort_unstable();
     last.sort_unstable();
     Ok(json!({
@@ -89,16 +89,16 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
         "p99Micros": quantile(&delays, 0.99),
         "lastP50Micros": quantile(&last, 0.5),
         "lastP99Micros": quantile(&last, 0.99),
-        "encodingsPerEvent": made / plan.events.max(1) as f64,
+        "encodingsPerEvent": made.map(|made| made / plan.events.max(1) as f64),
     }))
 }
 
-/// How often the server has made an encoding of an object so far, by its own counter.
-async fn encodings(connection: &mut Connection) -> Result<f64> {
+/// How often the server has made an encoding of an object so far, by its own counter. Upstream's has none.
+async fn encodings(connection: &mut Connection) -> Result<Option<f64>> {
     const NAME: &str = "corten_object_encodings_total ";
     let text = connection.text(Ask { accept: "text/plain", ..Ask::get("/metrics") }).await?;
     let line = text.lines().find_map(|line| line.strip_prefix(NAME));
-    line.with_context(|| format!("the server's metrics have no {NAME}"))?.trim().parse().context("a count")
+    line.map(|count| count.trim().parse().context("a count")).transpose()
 }
 
 /// Reads a watch until it has had `events` lines.
