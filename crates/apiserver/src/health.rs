@@ -28,9 +28,15 @@ pub async fn etcd(server: &ApiServer) -> Result<(), String> {
         .map_err(|e| e.to_string())
 }
 
-/// What is kept in memory is level with the store: there is no other cache.
+/// What is kept in memory is level with the store: there is no other cache. Upstream's informers do not get past an object that
+/// cannot be decrypted.
 fn informers(server: &ApiServer) -> Result<(), String> {
+    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.reads_everything())?;
     if server.ready.load(Ordering::Acquire) { Ok(()) } else { Err("not finished".into()) }
+}
+
+fn kms(server: &ApiServer) -> Result<(), String> {
+    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.plugins_are_well())
 }
 
 fn shutdown(server: &ApiServer) -> Result<(), String> {
@@ -41,13 +47,18 @@ fn shutdown(server: &ApiServer) -> Result<(), String> {
 const FIRST: [(&str, Check); 3] = [("ping", good), ("log", good), ("etcd", good)];
 const READY: [(&str, Check); 3] =
     [("etcd-readiness", good), ("informer-sync", informers), ("shutdown", shutdown)];
+/// Not for `livez`: a restart does not help.
+const KMS: (&str, Check) = ("kms-providers", kms);
 const REGISTERED: &str = "autoregister-completion";
 const HOOK: &str = "poststarthook/";
 
 /// The checks of `healthz`, `livez` or `readyz`, in upstream's order.
-fn names(root: &str) -> Vec<String> {
+fn names(server: &ApiServer, root: &str) -> Vec<String> {
     let ready = |from: usize, to: usize| READY[from..to].iter().filter(|_| root == "readyz");
-    let first = FIRST.iter().chain(ready(0, 2)).map(|(name, _)| name.to_string());
+    let has_plugins = server.storage.encryption.as_ref().is_some_and(|encryption| encryption.has_plugins());
+    let kms = (has_plugins && root != "livez").then_some(&KMS);
+    let (store, informers) = (ready(0, 1), ready(1, 2));
+    let first = FIRST.iter().chain(store).chain(kms).chain(informers).map(|(name, _)| name.to_string());
     let hooks = bootstrap::hooks().map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
     first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
 }
@@ -61,7 +72,7 @@ fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) 
         Some(hook) if server.hook_is_finished(hook) => Ok(()),
         Some(_) => Err("not finished".into()),
         None => {
-            let found = FIRST.iter().chain(&READY).find(|(known, _)| *known == name);
+            let found = FIRST.iter().chain(&READY).chain([&KMS]).find(|(known, _)| *known == name);
             found.map_or_else(|| Err("no such check".into()), |(_, check)| check(server))
         }
     };
@@ -70,9 +81,9 @@ fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) 
 }
 
 /// Every path that [`handle`] answers.
-pub fn paths() -> Vec<String> {
+pub fn paths(server: &ApiServer) -> Vec<String> {
     let of = |root: &'static str| {
-        let below = names(root).into_iter().map(move |name| format!("/{root}/{name}"));
+        let below = names(server, root).into_iter().map(move |name| format!("/{root}/{name}"));
         [format!("/{root}")].into_iter().chain(below)
     };
     ["healthz", "livez", "readyz"].into_iter().flat_map(of).collect()
@@ -85,7 +96,7 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
     if !matches!(root, "healthz" | "livez" | "readyz") {
         return None;
     }
-    let names = names(root);
+    let names = names(server, root);
     if !name.is_empty() && !names.iter().any(|known| known == name) {
         return None;
     }

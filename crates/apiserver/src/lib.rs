@@ -33,6 +33,7 @@ pub mod connection;
 pub mod conversion;
 pub mod custom;
 pub mod discovery;
+pub mod encryption;
 mod handlers;
 pub mod health;
 pub mod metrics;

@@ -45,6 +45,7 @@ pub struct Endpoint {
     transport: HttpTransport,
     url: String,
     path: Uri,
+    first_wait: Duration,
 }
 
 impl Endpoint {
@@ -82,7 +83,12 @@ impl Endpoint {
         let path = parsed.path_and_query().map_or("/", |path| path.as_str());
         let path = path.parse().map_err(|e| wrong(&e))?;
         let transport = HttpTransport::new(access).map_err(|e| Error::Configuration(with_causes(&e)))?;
-        Ok(Self { transport, url, path })
+        Ok(Self { transport, url, path, first_wait: FIRST_WAIT })
+    }
+
+    /// Waits so long before it tries a second time.
+    pub fn retrying_after(self, first_wait: Duration) -> Self {
+        Self { first_wait, ..self }
     }
 
     pub fn url(&self) -> &str {
@@ -118,7 +124,7 @@ impl Endpoint {
     /// The last failure.
     pub async fn deliver(&self, body: &Value, patience: Duration) -> Result<Bytes, Error> {
         let bytes = Bytes::from(body.to_string());
-        let mut wait = FIRST_WAIT;
+        let mut wait = self.first_wait;
         for left in (0..TRIES).rev() {
             let request = Request::post(self.path.clone())
                 .header(header::CONTENT_TYPE, "application/json")

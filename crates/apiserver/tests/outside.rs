@@ -30,14 +30,14 @@ struct Said {
     claims: String,
 }
 
-struct Outside {
-    url: String,
-    pem: String,
+pub struct Outside {
+    pub url: String,
+    pub pem: String,
     said: Arc<Mutex<Said>>,
 }
 
 impl Outside {
-    async fn new() -> Self {
+    pub async fn new() -> Self {
         let authority = Authority::new();
         let (chain, key) = authority.certificate();
         let config = rustls::ServerConfig::builder_with_provider(tls::provider())
@@ -69,7 +69,7 @@ impl Outside {
         Endpoint::of(&format!("{}/{path}", self.url), Some(&self.pem)).unwrap()
     }
 
-    fn asked(&self) -> Vec<(String, Value)> {
+    pub fn asked(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut self.said.lock().unwrap().asked)
     }
 }
@@ -102,6 +102,11 @@ async fn answer(
             }
             Some("other") => (200, json!({"status": {"authenticated": true, "audiences": ["elsewhere"]}})),
             _ => (200, json!({"status": {"authenticated": false, "error": "nobody"}})),
+        },
+        "/images" => match spec["containers"].to_string() {
+            images if images.contains("ill") => (400, json!({})),
+            images if images.contains("bad") => (200, json!({"status": {"reason": "it is bad"}})),
+            _ => (200, json!({"status": {"allowed": true}})),
         },
         "/access" => match spec["user"].as_str() {
             Some("yes") => (200, json!({"status": {"allowed": true, "reason": "so it is"}})),

@@ -55,6 +55,9 @@ pub enum Error {
     /// What a store elsewhere has answered, in its words.
     #[error("{0}")]
     Remote(Arc<str>),
+    /// What a [`crate::Transformer`] has against a write, in its words.
+    #[error("{0}")]
+    Transformation(Arc<str>),
     /// As [`Error::Timeout`]: the leader that had it leads no more.
     #[error("etcdserver: leader changed")]
     LeaderChanged,

@@ -37,6 +37,7 @@ pub mod settings;
 mod snapshot;
 mod store;
 mod sync;
+mod transform;
 mod txn;
 mod upkeep;
 pub mod utl;
@@ -52,6 +53,7 @@ pub use log::aside::{DAMAGED, put_aside};
 pub use member::{Member, MemberChange, Status};
 pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};
+pub use transform::Transformer;
 pub use txn::{
     Compare, DeleteResponse, Keep, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Target,
     Txn, TxnResponse,

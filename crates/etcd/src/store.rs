@@ -1,7 +1,7 @@
 //! The handle: everything that can be asked of a store.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use crate::mvcc::{Effect, View, range};
 use crate::queue::Queue;
 use crate::settings::SettingsChange;
 use crate::sync::Mutex;
+use crate::transform::Transformer;
 use crate::txn::Compare;
 use crate::txn::{
     DeleteResponse, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Target, Txn,
@@ -85,6 +86,7 @@ pub struct Hash {
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
+    transformer: Option<Arc<dyn Transformer>>,
 }
 
 pub(crate) struct Shared {
@@ -105,6 +107,8 @@ pub(crate) struct Shared {
     pub config: Config,
     /// How it stands in its cluster; none for a lone store.
     pub status: Option<Mutex<Status>>,
+    /// The first that a handle was given. A mirror lets it prepare for what others write.
+    pub transformer: OnceLock<Arc<dyn Transformer>>,
 }
 
 /// How far upkeep has come.
@@ -124,7 +128,20 @@ impl Store {
     }
 
     pub(crate) fn from_shared(shared: Arc<Shared>) -> Self {
-        Store { shared }
+        Store { shared, transformer: None }
+    }
+
+    /// A handle to the same store whose values go through a transformer: on their way in by [`Store::txn`], and out by that,
+    /// [`Store::get`], [`Store::range`] and [`Store::watch`]. Comparisons of values, hashes and backups are of what is stored.
+    pub fn transformed(&self, transformer: Arc<dyn Transformer>) -> Store {
+        self.shared.transformer.get_or_init(|| Arc::clone(&transformer));
+        Store { shared: Arc::clone(&self.shared), transformer: Some(transformer) }
+    }
+
+    /// Changes when versions that were read before may read otherwise now: who keeps what they have said reads all anew. Only a
+    /// transformer brings that about.
+    pub fn rereadings(&self) -> u64 {
+        self.transformer.as_ref().map_or(0, |transformer| transformer.rereadings())
     }
 
     /// What can be read now.
@@ -148,7 +165,9 @@ impl Store {
 
     /// The newest version of one key. The cheapest way to read.
     pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
-        self.shared.view.load().keys.get(key).cloned()
+        let view = self.shared.view.load();
+        let kv = view.keys.get(key)?;
+        Some(self.transformer.as_ref().map_or_else(|| Arc::clone(kv), |transformer| transformer.read(kv)))
     }
 
     /// Whether there is a key that begins with `prefix`.
@@ -173,7 +192,13 @@ impl Store {
                 Err(Error::Compacted { .. }) if request.revision >= self.compact_revision() && tries < 3 => {
                     tries += 1;
                 }
-                read => return read,
+                Ok(mut found) => {
+                    if let (Some(transformer), false) = (&self.transformer, request.keys_only) {
+                        transformer.read_all(&mut found.kvs);
+                    }
+                    return Ok(found);
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -183,18 +208,26 @@ impl Store {
     /// # Errors
     /// [`Error::DuplicateKey`], [`Error::EmptyKey`], [`Error::TooManyOps`], [`Error::TooLarge`],
     /// [`Error::TooManyRequests`], [`Error::LeaseNotFound`], [`Error::Compacted`],
-    /// [`Error::FutureRevision`]: nothing was changed. [`Error::NoSpace`]: nothing was changed, and a later
+    /// [`Error::FutureRevision`], [`Error::Transformation`]: nothing was changed. [`Error::NoSpace`]: nothing was changed, and a later
     /// write may succeed. [`Error::Broken`], [`Error::Stopped`]: whether it was changed shows after a restart.
-    pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
+    pub async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, Error> {
+        if let Some(transformer) = &self.transformer {
+            transformer.write_txn(&mut txn)?;
+        }
         txn.validate(self.shared.config.max_txn_ops, self.shared.config.max_txn_bytes)?;
-        if txn.is_read_only() {
+        let mut response = if txn.is_read_only() {
             let view = self.shared.view.load_full();
-            return Core::read_only(&view, &txn, &|revision, key| self.shared.version(revision, key));
+            Core::read_only(&view, &txn, &|revision, key| self.shared.version(revision, key))?
+        } else {
+            match self.ask(Request::Txn(txn)).await? {
+                Reply::Txn(response) => response,
+                other => unreachable!("a transaction was answered with {other:?}"),
+            }
+        };
+        if let Some(transformer) = &self.transformer {
+            transformer.read_txn(&mut response);
         }
-        match self.ask(Request::Txn(txn)).await? {
-            Reply::Txn(response) => Ok(response),
-            other => unreachable!("a transaction was answered with {other:?}"),
-        }
+        Ok(response)
     }
 
     /// Has a request sequenced, which must have been checked.
@@ -264,7 +297,7 @@ impl Store {
 
     /// Starts watching. Nothing is missed between this call and the first poll.
     pub fn watch(&self, watch: Watch) -> WatchStream {
-        WatchStream::new(Arc::clone(&self.shared), &watch)
+        WatchStream::new(Arc::clone(&self.shared), self.transformer.clone(), &watch)
     }
 
     /// Waits until everything through `revision` can be read.
@@ -536,6 +569,7 @@ impl Shared {
             cluster_id: recovered.cluster_id,
             config,
             status: status.map(Mutex::new),
+            transformer: OnceLock::new(),
         }
     }
 

@@ -3,12 +3,16 @@
 //! `apiserver/pkg/admission/config.go`), and a few flags.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use kinds::quota::Limited;
 use serde::Deserialize;
 use tree::Value;
 
-use super::{names, pod_security, resource_quota, webhook};
+use super::{
+    event_rate_limit, image_policy_webhook, names, pod_node_selector, pod_security,
+    pod_toleration_restriction, resource_quota, webhook,
+};
 use crate::webhook::credentials::Credentials;
 
 /// How the plugins are set.
@@ -17,6 +21,10 @@ pub struct Configuration {
     pub pod_security: pod_security::Configuration,
     /// What may only be used where a quota covers it.
     pub limited_resources: Vec<Limited>,
+    pub node_selectors: pod_node_selector::Configuration,
+    pub tolerations: pod_toleration_restriction::Configuration,
+    pub event_limits: Arc<[event_rate_limit::Limit]>,
+    pub image_policy: Option<Arc<image_policy_webhook::Backend>>,
     /// Who this server is to webhooks that change objects, and to those that look at them.
     pub mutating_credentials: Credentials,
     pub validating_credentials: Credentials,
@@ -31,6 +39,10 @@ impl Default for Configuration {
         Self {
             pod_security: pod_security::Configuration::default(),
             limited_resources: Vec::new(),
+            node_selectors: pod_node_selector::Configuration::default(),
+            tolerations: pod_toleration_restriction::Configuration::default(),
+            event_limits: Arc::default(),
+            image_policy: None,
             mutating_credentials: Credentials::default(),
             validating_credentials: Credentials::default(),
             not_ready_seconds: 300,
@@ -83,13 +95,32 @@ impl Configuration {
         if mutating { &self.mutating_credentials } else { &self.validating_credentials }
     }
 
+    /// Whether a plugin cannot work as it is set.
+    pub fn lacks(&self, plugin: &str) -> bool {
+        match plugin {
+            event_rate_limit::NAME => self.event_limits.is_empty(),
+            image_policy_webhook::NAME => self.image_policy.is_none(),
+            _ => false,
+        }
+    }
+
     /// Reads an `AdmissionConfiguration`, in YAML or JSON. `open` reads the files that it names, relative to itself.
     ///
     /// # Errors
     /// The first thing that is wrong, with the plugin's name.
     pub fn read(&mut self, text: &str, open: impl Fn(&str) -> Result<String, String>) -> Result<(), Error> {
         let value = parse(text).map_err(Error::Syntax)?;
-        let document = Document::deserialize(value).map_err(|e| Error::Syntax(e.to_string()))?;
+        // Before there was such a kind, the file was that of these two plugins.
+        let sections = [
+            (image_policy_webhook::NAME, image_policy_webhook::SECTION),
+            (pod_node_selector::NAME, pod_node_selector::SECTION),
+        ];
+        let mut sections =
+            sections.into_iter().filter(|(_, section)| value.get(*section).is_some()).peekable();
+        if value.get("kind").is_none() && sections.peek().is_some() {
+            return sections.try_for_each(|(plugin, _)| self.of_plugin(plugin, &value, &open));
+        }
+        let document = Document::deserialize(&value).map_err(|e| Error::Syntax(e.to_string()))?;
         let known =
             matches!(&*document.api_version, "apiserver.config.k8s.io/v1" | "apiserver.k8s.io/v1alpha1");
         if !known || document.kind != "AdmissionConfiguration" {
@@ -140,6 +171,22 @@ impl Configuration {
                     Some(list) => Vec::deserialize(list).map_err(|e| broken(e.to_string()))?,
                     None => Vec::new(),
                 };
+            }
+            pod_node_selector::NAME => {
+                self.node_selectors = pod_node_selector::Configuration::read(given).map_err(broken)?;
+            }
+            pod_toleration_restriction::NAME => {
+                check(given, "podtolerationrestriction.admission.k8s.io", &["v1alpha1"], "Configuration")
+                    .map_err(broken)?;
+                self.tolerations = pod_toleration_restriction::Configuration::read(given).map_err(broken)?;
+            }
+            event_rate_limit::NAME => {
+                check(given, "eventratelimit.admission.k8s.io", &["v1alpha1"], "Configuration")
+                    .map_err(broken)?;
+                self.event_limits = event_rate_limit::read(given).map_err(broken)?.into();
+            }
+            image_policy_webhook::NAME => {
+                self.image_policy = Some(image_policy_webhook::Backend::read(given).map_err(broken)?.into());
             }
             webhook::MUTATING => self.mutating_credentials = credentials(given, open).map_err(broken)?,
             webhook::VALIDATING => self.validating_credentials = credentials(given, open).map_err(broken)?,

@@ -13,18 +13,23 @@ pub mod default_ingress_class;
 pub mod default_storage_class;
 pub mod default_toleration_seconds;
 pub mod deny_service_external_ips;
+pub mod event_rate_limit;
 pub mod expression;
 pub mod extended_resource_toleration;
+pub mod image_policy_webhook;
 pub mod limit_pod_hard_anti_affinity_topology;
 pub mod limit_ranger;
 pub mod matching;
+pub mod namespace_auto_provision;
 pub mod namespace_lifecycle;
 pub mod node_declared_feature_validator;
 pub mod node_restriction;
 pub mod owner_references_permission_enforcement;
 pub mod persistent_volume_claim_resize;
+pub mod pod_node_selector;
 pub mod pod_resize_validator;
 pub mod pod_security;
+pub mod pod_toleration_restriction;
 pub mod pod_topology_labels;
 pub mod policy;
 pub mod priority;
@@ -35,10 +40,12 @@ pub mod service_account;
 pub mod storage_object_in_use_protection;
 pub mod taint_nodes_by_condition;
 mod times;
+mod tolerations;
 pub mod version;
 pub mod webhook;
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use apimachinery::clock::Entropy;
@@ -106,6 +113,8 @@ const fn off(name: &'static str, mutate: Option<Mutate>, validate: Option<Valida
 /// In order. NodeRestriction, which upstream's installers turn on, is on here.
 const PLUGINS: &[Plugin] = &[
     off("AlwaysAdmit", None, None),
+    // Writes: see `namespace_auto_provision::provide`.
+    off(namespace_auto_provision::NAME, None, None),
     on("NamespaceLifecycle", Some(namespace_lifecycle::mutate), None),
     off("NamespaceExists", None, Some(namespace_lifecycle::exists)),
     off("LimitPodHardAntiAffinityTopology", None, Some(limit_pod_hard_anti_affinity_topology::validate)),
@@ -114,9 +123,18 @@ const PLUGINS: &[Plugin] = &[
     on("NodeRestriction", Some(node_restriction::mutate), None),
     on("TaintNodesByCondition", Some(taint_nodes_by_condition::mutate), None),
     off("AlwaysPullImages", Some(always_pull_images::mutate), Some(always_pull_images::validate)),
+    // Waits: see `image_policy_webhook::validate`.
+    off(image_policy_webhook::NAME, None, None),
     on("PodSecurity", None, Some(pod_security::validate)),
+    off(pod_node_selector::NAME, Some(pod_node_selector::mutate), Some(pod_node_selector::validate)),
     on("Priority", Some(priority::mutate), Some(priority::validate)),
     on("DefaultTolerationSeconds", Some(default_toleration_seconds::mutate), None),
+    off(
+        pod_toleration_restriction::NAME,
+        Some(pod_toleration_restriction::mutate),
+        Some(pod_toleration_restriction::validate),
+    ),
+    off(event_rate_limit::NAME, None, Some(event_rate_limit::validate)),
     off("ExtendedResourceToleration", Some(extended_resource_toleration::mutate), None),
     on("DefaultStorageClass", Some(default_storage_class::mutate), None),
     on("StorageObjectInUseProtection", Some(storage_object_in_use_protection::mutate), None),
@@ -202,19 +220,25 @@ impl Chain {
 
     /// Whether a plugin is on.
     pub fn has(&self, name: &str) -> bool {
-        self.plugins.iter().any(|plugin| plugin.name == name)
+        self.place(name).is_some()
     }
 
-    /// Asks every plugin.
+    /// Which of those that are on a plugin is.
+    pub fn place(&self, name: &str) -> Option<usize> {
+        self.plugins.iter().position(|plugin| plugin.name == name)
+    }
+
+    /// Asks the plugins at some places.
     pub fn validate_with(
         &self,
+        places: impl RangeBounds<usize>,
         view: &View<'_>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
         watch: &mut Stopwatch<'_>,
     ) -> Result<(), Status> {
-        let mut steps =
-            self.plugins.iter().enumerate().filter_map(|(at, plugin)| Some((at, plugin.validate?)));
+        let asked = self.plugins.iter().enumerate().filter(|(at, _)| places.contains(at));
+        let mut steps = asked.filter_map(|(at, plugin)| Some((at, plugin.validate?)));
         steps.try_for_each(|(at, validate)| watch.lap_at(at, validate(view, a, object)))
     }
 
@@ -296,6 +320,17 @@ fn map_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Map> {
         *slot = Value::Object(Map::new());
     }
     slot.as_object_mut()
+}
+
+/// An annotation of the request's namespace.
+fn namespace_annotation(
+    view: &View<'_>,
+    a: &AdmissionAttributes<'_>,
+    key: &str,
+) -> Result<Option<String>, Status> {
+    let namespace = (view.kept)("", "namespaces", "", a.namespace);
+    let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", a.namespace))?;
+    Ok(namespace["metadata"]["annotations"][key].as_str().map(str::to_owned))
 }
 
 fn has_annotation(object: &Value, key: &str) -> bool {

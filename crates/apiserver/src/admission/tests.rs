@@ -125,7 +125,7 @@ fn run_in(
     let mut warnings = Vec::new();
     let done = with_view(&mut warnings, chain.configuration(), |view| {
         chain.mutate_with(view, &a, object, &mut chain.begin(super::Step::Admit, a.operation))?;
-        chain.validate_with(view, &a, object, &mut chain.begin(super::Step::Validate, a.operation))
+        chain.validate_with(.., view, &a, object, &mut chain.begin(super::Step::Validate, a.operation))
     });
     (done, warnings)
 }

@@ -379,8 +379,8 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
     String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok().filter(|t| !t.is_empty())
 }
 
-/// What was found out about tokens a moment ago, by their hash. Full, it forgets all.
-struct Cache<T>(Mutex<HashMap<[u8; 32], (Timestamp, T)>>);
+/// What was found out about tokens, or other texts, a moment ago, by their hash. Full, it forgets all.
+pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], (Timestamp, T)>>);
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {
@@ -389,13 +389,13 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    fn get(&self, token: &str, now: Timestamp) -> Option<T> {
+    pub(crate) fn get(&self, token: &str, now: Timestamp) -> Option<T> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (until, found) = entries.get(&hash(token))?;
         (now < *until).then(|| found.clone())
     }
 
-    fn put(&self, token: &str, now: Timestamp, until: Timestamp, found: T) {
+    pub(crate) fn put(&self, token: &str, now: Timestamp, until: Timestamp, found: T) {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.len() >= TOKEN_CACHE_ENTRIES {
             entries.retain(|_, (until, _)| now < *until);

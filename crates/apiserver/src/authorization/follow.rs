@@ -1,7 +1,6 @@
 //! Keeps what authorizers know level with the store, by watch. Nothing runs on its own: a decision first takes
 //! in what has been written since the last one.
 
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
@@ -9,7 +8,7 @@ use etcd::{EventKind, KeyRange, Range, Store, Watch, WatchStream};
 use tree::Value;
 
 use super::{Authorizer, Mode};
-use crate::storage;
+use crate::storage::{self, Seen};
 
 const RBAC: [&str; 4] = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
 const NODE: [(&str, &str, &str); 4] = [
@@ -62,15 +61,14 @@ impl Followed {
 /// Resources that are known together: all of them level with the store, or none.
 pub(crate) struct Set {
     resources: Vec<&'static Resource>,
-    /// Everything through this revision has been taken in.
-    seen: AtomicI64,
+    seen: Seen,
     /// One for each resource; none before the first load and after one broke.
     streams: Mutex<Vec<WatchStream>>,
 }
 
 impl Set {
     pub(crate) fn new(resources: Vec<&'static Resource>) -> Self {
-        Self { resources, seen: AtomicI64::new(0), streams: Mutex::default() }
+        Self { resources, seen: Seen::default(), streams: Mutex::default() }
     }
 
     pub(crate) fn catch_up(
@@ -79,12 +77,10 @@ impl Set {
         clear: impl Fn(),
         observe: impl Fn(&Resource, &str, &str, Option<&Value>),
     ) {
-        let revision = store.published();
-        if self.seen.load(Ordering::Acquire) >= revision || self.resources.is_empty() {
-            return;
-        }
+        let Some(now) = self.seen.behind(store).filter(|_| !self.resources.is_empty()) else { return };
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        let level = self.resources.len() == streams.len()
+        let level = self.seen.leads_to(now)
+            && self.resources.len() == streams.len()
             && self.resources.iter().zip(streams.iter_mut()).all(|(r, stream)| drain(r, stream, &observe));
         if !level {
             // The first time, or a stream fell behind the compaction: from the beginning.
@@ -98,7 +94,7 @@ impl Set {
                 }
             }
         }
-        self.seen.fetch_max(revision, Ordering::AcqRel);
+        self.seen.reach(now);
     }
 }
 
@@ -157,7 +153,7 @@ fn tell(
 mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
-    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
     use etcd::{Put, disk::SimDisk};

@@ -11,18 +11,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::stream::unfold;
 use http::uri::PathAndQuery;
-use hyper_util::rt::TokioIo;
 use prost::{Message, Oneof};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
-use tokio::net::UnixStream;
 use tokio::sync::mpsc;
-use tonic::client::Grpc;
-use tonic::transport::Endpoint;
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
-use tower::service_fn;
 
-use super::why;
 use super::wire::{Address, Stream};
 
 /// Packets that wait for the connection, and bytes in one.
@@ -125,16 +119,7 @@ impl From<Payload> for Packet {
 /// # Errors
 /// What keeps us from the server, or it from the address.
 pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, String> {
-    let stream = UnixStream::connect(socket).await;
-    let stream = stream.map_err(|e| format!("dial unix {}: connect: {e}", socket.display()))?;
-    let mut stream = Some(TokioIo::new(stream));
-    let connector = service_fn(move |_| {
-        let stream = stream.take().ok_or_else(|| std::io::Error::other("the stream is over"));
-        async move { stream }
-    });
-    let channel = Endpoint::from_static("http://konnectivity").connect_with_connector(connector).await;
-    let mut server = Grpc::new(channel.map_err(|e| why(&e))?);
-    server.ready().await.map_err(|e| why(&e))?;
+    let mut server = super::grpc(socket).await?;
 
     let (packets, waiting) = mpsc::channel::<Packet>(WAITING);
     let waiting = unfold(waiting, |mut waiting| async move { Some((waiting.recv().await?, waiting)) });

@@ -6,6 +6,7 @@
 
 pub mod egress;
 mod konnectivity;
+mod socket;
 pub mod trust;
 pub mod wire;
 
@@ -25,6 +26,7 @@ use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 use tokio::time::Instant;
 
+pub(crate) use self::socket::grpc;
 use self::trust::Trust;
 pub use self::wire::{Address, Way};
 use crate::server::{Body, BoxError};

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
 };
 
@@ -32,8 +32,7 @@ pub struct Catalog {
     crds: Option<&'static Resource>,
     /// Ends with the server.
     shutdown: CancellationToken,
-    /// Everything through this revision has been taken in.
-    seen: AtomicI64,
+    seen: storage::Seen,
     /// Counts changes: whoever keeps something made of all definitions makes it anew.
     generation: AtomicU64,
     stream: Mutex<Option<WatchStream>>,
@@ -47,7 +46,7 @@ impl Catalog {
             shutdown,
             store: store.clone(),
             crds: api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
-            seen: AtomicI64::new(0),
+            seen: storage::Seen::default(),
             generation: AtomicU64::new(1),
             stream: Mutex::default(),
             known: RwLock::default(),
@@ -102,16 +101,13 @@ impl Catalog {
 
     /// Takes in what has been written since the last look; the first time, every definition.
     pub(crate) fn catch_up(&self) {
-        let revision = self.store.published();
-        if self.seen.load(Ordering::Acquire) >= revision {
-            return;
-        }
+        let Some(now) = self.seen.behind(&self.store) else { return };
         let mut stream = lock(&self.stream);
-        if !stream.as_mut().is_some_and(|stream| self.drain(stream)) {
+        if !stream.as_mut().is_some_and(|stream| self.seen.leads_to(now) && self.drain(stream)) {
             // The first time, or the stream fell behind the compaction: from the beginning.
             *stream = self.load();
         }
-        self.seen.fetch_max(revision, Ordering::AcqRel);
+        self.seen.reach(now);
     }
 
     /// Takes in what has come; false when the stream has broken.

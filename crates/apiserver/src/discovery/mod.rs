@@ -180,7 +180,7 @@ fn paths(server: &ApiServer) -> Vec<String> {
     ]
     .map(String::from)
     .into();
-    all.extend(health::paths());
+    all.extend(health::paths(server));
     all.extend(crate::zpages::paths(server).map(String::from));
     for resource in server.resources().iter().filter(|r| !r.group.is_empty()) {
         all.push(format!("/apis/{}", resource.group));

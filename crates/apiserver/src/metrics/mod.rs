@@ -273,6 +273,9 @@ pub fn handle(
     if let Some(auditor) = &server.auditor {
         auditor.write_metrics(&mut out);
     }
+    if let Some(encryption) = &server.storage.encryption {
+        encryption.write_metrics(&mut out);
+    }
     stored(server, &mut out);
     let help = "Encodings made of stored objects; readers share those that are kept.";
     Samples::counter(&mut out, "corten_object_encodings_total", help)

@@ -24,7 +24,8 @@ use tree::Value;
 use super::{hooks, meta, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
-    audit, conversion, custom,
+    admission::{image_policy_webhook, namespace_auto_provision},
+    apart, audit, conversion, custom,
     handlers::options::WriteOptions,
     request::{AdmissionAttributes, Operation, Options, UserInfo},
     server::ApiServer,
@@ -166,12 +167,15 @@ impl Scope<'_> {
         options: Options<'_>,
     ) -> Result<(), Status> {
         let attributes = self.attributes(operation, old, options);
-        if self.is_early(&attributes, object) && self.server.admission.has(admission::service_account::NAME) {
+        let chain = &self.server.admission;
+        if chain.has(namespace_auto_provision::NAME) {
+            apart(|| namespace_auto_provision::provide(self, &attributes, object)).await?;
+        }
+        if self.is_early(&attributes, object) && chain.has(admission::service_account::NAME) {
             let _ = tokio::time::timeout(ACCOUNT_WAIT, self.account(&attributes, object)).await;
         }
         let owners = object["metadata"]["managedFields"].clone();
         let mut rounds = admission::reinvocation::Rounds::default();
-        let chain = &self.server.admission;
         let mut watch = chain.begin(admission::Step::Admit, operation);
         loop {
             self.view(&Conversions::default(), |view| {
@@ -220,12 +224,22 @@ impl Scope<'_> {
         let conversions = admission::policy::conversions::foreseen(self, &attributes, object).await;
         let chain = &self.server.admission;
         let mut watch = chain.begin(admission::Step::Validate, operation);
-        self.view(&conversions, |view| chain.validate_with(view, &attributes, object, &mut watch))?;
+        let images = chain.place(image_policy_webhook::NAME);
+        if let Some(at) = images {
+            self.view(&conversions, |view| chain.validate_with(..at, view, &attributes, object, &mut watch))?;
+            let answer = apart(|| image_policy_webhook::validate(self, &attributes, object)).await;
+            watch.lap(image_policy_webhook::NAME, answer)?;
+        }
+        let rest = images.unwrap_or(0)..;
+        self.view(&conversions, |view| chain.validate_with(rest, view, &attributes, object, &mut watch))?;
         watch.lap(
             admission::webhook::VALIDATING,
             admission::webhook::validate(self, &attributes, object).await,
         )?;
-        watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)
+        let charged =
+            watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)?;
+        // Last, since any of the above may have been the first to meet something unreadable.
+        self.server.storage.knows_the_rules().map(|()| charged)
     }
 
     /// The other versions, and the other groups' names, of what the request is about.
@@ -624,7 +638,7 @@ impl Scope<'_> {
             };
         }
         let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
-        if value == kv.value {
+        if value == kv.value && !self.server.storage.is_stale(kv) {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {
                 reservation.commit();

@@ -42,7 +42,8 @@ impl Scope<'_> {
             return None;
         }
         let storage = &self.server.storage;
-        let object = storage.get(self.resource, self.namespace, self.name).ok()??;
+        let object =
+            storage.get(self.resource, self.namespace, self.name).ok()?.filter(|kv| !storage.is_stale(kv))?;
         let mut around = Vec::new();
         if !self.namespace.is_empty() {
             let namespace =

@@ -57,6 +57,7 @@ async fn accept(
 ) {
     let connections = TaskTracker::new();
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
+    connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
     loop {
         let accepted = tokio::select! {
             biased;

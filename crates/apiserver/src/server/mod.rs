@@ -40,6 +40,7 @@ pub(crate) use self::upgrade::{Connection, Upgrade};
 use crate::{
     admission, audit, authentication, authorization,
     connection::egress::Egress,
+    encryption::Encryption,
     proxy::Backend,
     registry::core::service::{Allocators, Cidr},
     request::UserInfo,
@@ -130,6 +131,8 @@ pub struct Config {
     pub whole: bool,
     /// `--audit-policy-file` and where events go.
     pub auditor: Option<Arc<audit::Auditor>>,
+    /// `--encryption-provider-config`, started over the store that the server is built over.
+    pub encryption: Option<Arc<Encryption>>,
     /// The command line by name, for `/flagz`.
     pub flags: BTreeMap<String, String>,
 }
@@ -170,6 +173,7 @@ impl Config {
             egress: Egress::default(),
             whole: false,
             auditor: None,
+            encryption: None,
             flags: BTreeMap::new(),
         }
     }
@@ -249,7 +253,7 @@ impl ApiServer {
         let rbac = Arc::<authorization::rbac::Rbac>::default();
         let node = Arc::new(authorization::node::Node::new(crate::bootstrap::policy::node_rules()));
         let metrics = crate::metrics::Metrics::default();
-        let mut storage = Storage::new(store, config.encoding_bytes, config.event_ttl);
+        let mut storage = Storage::new(store, config.encryption, config.encoding_bytes, config.event_ttl);
         storage.times = metrics.store_times();
         let shutdown = CancellationToken::new();
         let has_metrics = config.metrics_api;

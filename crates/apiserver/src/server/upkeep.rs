@@ -28,3 +28,10 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
         known = store.revision();
     }
 }
+
+/// Follows the plugins and the configuration of encryption. Until `shutdown`.
+pub(super) async fn encryption(server: Arc<ApiServer>, shutdown: CancellationToken) {
+    if let Some(encryption) = &server.storage.encryption {
+        shutdown.run_until_cancelled(encryption.keep()).await;
+    }
+}

@@ -13,6 +13,7 @@ mod keys;
 mod leases;
 pub mod list;
 pub mod scan;
+mod seen;
 mod selection;
 pub mod splice;
 mod writes;
@@ -32,6 +33,7 @@ use tree::{List, Value};
 use self::{encoding::Encodings, keys::prefix_string};
 use crate::{
     conversion, custom,
+    encryption::{self, Encryption},
     metrics::StoreTimes,
     registry::{meta, strategy},
 };
@@ -39,6 +41,7 @@ use crate::{
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     keys::{ROOT, key, name_in, prefix, range},
+    seen::Seen,
     selection::Selection,
     writes::Beside,
 };
@@ -47,6 +50,8 @@ pub use self::{
 #[derive(Clone)]
 pub struct Storage {
     store: Store,
+    /// What `store` is seen through.
+    pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
     leases: Arc<leases::Leases>,
     /// Seconds that Events stay.
@@ -57,15 +62,41 @@ pub struct Storage {
 
 impl Storage {
     /// `encoding_bytes`: JSON kept in memory at most; `event_ttl`: how long objects that expire stay.
-    pub fn new(store: Store, encoding_bytes: usize, event_ttl: Duration) -> Self {
+    pub fn new(
+        store: Store,
+        encryption: Option<Arc<Encryption>>,
+        encoding_bytes: usize,
+        event_ttl: Duration,
+    ) -> Self {
         let event_ttl = i64::try_from(event_ttl.as_secs()).unwrap_or(i64::MAX);
         let times = StoreTimes::default();
-        Self { store, encodings: Encodings::new(encoding_bytes), leases: Arc::default(), event_ttl, times }
+        let store = encryption.as_ref().map_or(store, |encryption| encryption.store());
+        Self {
+            store,
+            encryption,
+            encodings: Encodings::new(encoding_bytes),
+            leases: Arc::default(),
+            event_ttl,
+            times,
+        }
     }
 
     /// The store itself, for those who follow it by watch or read keys of their own.
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Whether an object is encrypted as it would not be now. Then any write stores it anew: that is how keys are changed.
+    pub fn is_stale(&self, kv: &KeyValue) -> bool {
+        self.encryption.as_ref().is_some_and(|encryption| encryption.is_stale(&kv.key))
+    }
+
+    /// See [`Encryption::knows_the_rules`].
+    ///
+    /// # Errors
+    /// 503.
+    pub fn knows_the_rules(&self) -> Result<(), Status> {
+        self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.knows_the_rules())
     }
 
     /// Bytes of JSON kept now.
@@ -273,10 +304,13 @@ fn pick(resource: &Resource, value: &[u8]) -> Option<Value> {
 
 /// Stored bytes as a value in the resource's version, without a resourceVersion.
 pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
+    let broken = |why: String| Status::internal(format_args!("unable to decode a stored object: {why}"));
+    if let Some(why) = encryption::why_unreadable(value) {
+        return Err(broken(why));
+    }
     if let Some(custom) = custom::of(resource) {
         return custom.decode(value);
     }
-    let broken = |why: String| Status::internal(format_args!("unable to decode a stored object: {why}"));
     let at = resource.storage.as_ref().ok_or_else(|| broken("nothing of this resource is stored".into()))?;
     if json::is_json(value) {
         let mut object = json::decode(at.object, value).map_err(broken)?;
@@ -350,6 +384,7 @@ pub fn encode_after(
 
 fn unreadable(kv: &KeyValue, error: &encoding::Error) -> Status {
     let key = String::from_utf8_lossy(&kv.key);
+    let error = encryption::why_unreadable(&kv.value).unwrap_or_else(|| error.to_string());
     tracing::error!(%key, %error, "a stored object is unreadable");
     Status::internal(format_args!("unable to transform key {}: {error}", field::quote(&key)))
 }

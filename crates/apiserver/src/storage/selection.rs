@@ -42,7 +42,12 @@ impl Selection {
     }
 
     /// Whether an object is selected; `resource` is the one that this was made for.
+    /// One that cannot be decrypted may be, so that who asks gets an error in place of half an answer.
     pub fn has(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
+        self.matches(storage, resource, kv) || crate::encryption::is_unreadable(&kv.value)
+    }
+
+    fn matches(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
         if !self.labels.is_everything() && !self.labels.matches(|key| scan::label(&kv.value, key)) {
             return false;
         }

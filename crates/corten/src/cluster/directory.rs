@@ -57,6 +57,8 @@ pub struct Settings {
     /// The etcd that has the data in place of the built-in store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdFlags>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption_provider_config: Option<PathBuf>,
 }
 
 /// The DNS domain of a cluster that was given none.

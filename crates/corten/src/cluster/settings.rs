@@ -67,6 +67,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         snapshot_retention: flags.snapshot_retention,
         snapshot_dir: snapshot_dir(flags)?,
         etcd: etcd(flags, None)?,
+        encryption_provider_config: encryption(flags, None)?,
     })
 }
 
@@ -84,6 +85,20 @@ fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
 fn etcd(flags: &Flags, kept: Option<EtcdFlags>) -> Result<Option<EtcdFlags>> {
     let given = flags.etcd.kept()?;
     Ok(given.or(kept).filter(|etcd| etcd.mirror().is_some()))
+}
+
+/// The configuration of encryption. It is read here already, so that a wrong one is not kept.
+fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
+    let Some(given) = &flags.encryption_provider_config else { return Ok(kept) };
+    let check = || {
+        let file = std::path::absolute(given)?;
+        let text = crate::components::read(&file)?;
+        apiserver::encryption::configuration::read(&text).map(|_| file).map_err(anyhow::Error::msg)
+    };
+    (!given.is_empty())
+        .then(check)
+        .transpose()
+        .with_context(|| format!("--encryption-provider-config {given}"))
 }
 
 /// The mirrors that flags give; `None` when they say nothing. An empty one is none.
@@ -139,6 +154,7 @@ fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
     settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
     settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
     settings.etcd = etcd(flags, kept.etcd.clone())?;
+    settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;
     if let Some(mirrors) = mirrors(flags)? {
         settings.registry_mirrors = mirrors;
     }

@@ -63,6 +63,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         snapshot_schedule: None,
         snapshot_retention: None,
         snapshot_dir: None,
+        encryption_provider_config: None,
         etcd: Default::default(),
     };
     directory.create()?;

@@ -79,6 +79,10 @@ pub struct Flags {
     pub snapshot_dir: Option<PathBuf>,
     #[command(flatten)]
     pub etcd: EtcdFlags,
+    /// An EncryptionConfiguration: which resources are stored encrypted, and by what. Changes of the file are taken up while
+    /// running; empty for none [kept once given]
+    #[arg(long, value_name = "FILE")]
+    pub encryption_provider_config: Option<String>,
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,

@@ -40,6 +40,12 @@ pub struct Flags {
     data_dir: PathBuf,
     #[command(flatten)]
     etcd: EtcdFlags,
+    /// An EncryptionConfiguration: which resources are stored encrypted, and by what
+    #[arg(long, value_name = "FILE")]
+    encryption_provider_config: Option<String>,
+    /// Take up changes of that file while running
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    encryption_provider_config_automatic_reload: bool,
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
     #[arg(long, value_name = "P", default_value_t = 6443)]
@@ -249,7 +255,14 @@ async fn serve(
     shutdown: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
     let (auditor, deliveries) = flags.audit.start()?;
+    let file = flags.encryption_provider_config.as_deref().filter(|file| !file.is_empty()).map(Path::new);
+    let reloads = flags.encryption_provider_config_automatic_reload;
+    if reloads && file.is_none() {
+        bail!("--encryption-provider-config-automatic-reload needs --encryption-provider-config");
+    }
+    let encryption = api_server::encryption(file, reloads, Some(&flags.etcd), &opened.store, world).await?;
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
+        config.encryption = encryption;
         config.auditor = auditor;
         tune(flags, &shown, config)
     })?;

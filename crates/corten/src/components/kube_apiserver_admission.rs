@@ -10,21 +10,7 @@ use clap::builder::PossibleValuesParser;
 use super::read;
 
 /// Upstream's plugins that are not built: they cannot be turned on, and turning them off changes nothing.
-const ABSENT: [&str; 13] = [
-    "",
-    "EventRateLimit",
-    "ImagePolicyWebhook",
-    "JobValidation",
-    "MutatingAdmissionPolicy",
-    "MutatingAdmissionWebhook",
-    "NamespaceAutoProvision",
-    "PodGroupProtection",
-    "PodGroupWorkloadExists",
-    "PodNodeSelector",
-    "PodTolerationRestriction",
-    "ValidatingAdmissionPolicy",
-    "ValidatingAdmissionWebhook",
-];
+const ABSENT: [&str; 4] = ["", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 
 #[derive(Args)]
 pub struct AdmissionFlags {
@@ -34,7 +20,7 @@ pub struct AdmissionFlags {
     /// Plugins that are off though they are on by default
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names().chain(ABSENT)))]
     disable_admission_plugins: Vec<String>,
-    /// An AdmissionConfiguration: how PodSecurity and ResourceQuota are set, and what webhooks are shown
+    /// An AdmissionConfiguration: how plugins are set, and what webhooks are shown
     #[arg(long, value_name = "FILE")]
     admission_control_config_file: Option<PathBuf>,
     /// How long pods that do not say stay on a node that is not ready
@@ -65,6 +51,9 @@ impl AdmissionFlags {
             configuration
                 .read(&read(path)?, open)
                 .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
+        }
+        if let Some(plugin) = enabled.iter().find(|name| configuration.lacks(name)) {
+            bail!("the admission plugin {plugin} has to be set in an --admission-control-config-file");
         }
         Ok(Chain::new(&enabled, &disabled, configuration))
     }
@@ -115,7 +104,9 @@ mod tests {
         assert_eq!(set.configuration().pod_security.exemptions.namespaces, ["free"]);
         for (line, expect) in [
             ("--enable-admission-plugins=None", "invalid value 'None'"),
-            ("--enable-admission-plugins=EventRateLimit", "invalid value 'EventRateLimit'"),
+            ("--enable-admission-plugins=EventRateLimit", "EventRateLimit has to be set"),
+            ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook has to be set"),
+            ("--enable-admission-plugins=JobValidation", "invalid value 'JobValidation'"),
             (
                 "--enable-admission-plugins=Priority --disable-admission-plugins=Priority",
                 "Priority in enable-admission-plugins and disable-admission-plugins overlapped",

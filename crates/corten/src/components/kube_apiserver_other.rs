@@ -59,8 +59,6 @@ const TABLE: &[(&str, Rule)] = &[
     ("emulation-forward-compatible", Only(&["false"], EMULATION)),
     ("enable-garbage-collector", Only(&["true"], "garbage collection is always on")),
     ("enable-logs-handler", Only(&["false"], "the host's logs are not served")),
-    ("encryption-provider-config", Refused("encryption at rest is not built")),
-    ("encryption-provider-config-automatic-reload", Only(&["false"], "encryption at rest is not built")),
     ("etcd-count-metric-poll-period", Idle("objects are counted when somebody asks")),
     ("etcd-db-metric-poll-interval", Idle("the store is measured when somebody asks")),
     ("etcd-healthcheck-timeout", Idle("a store elsewhere has two seconds for an answer")),

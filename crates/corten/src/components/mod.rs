@@ -198,7 +198,7 @@ where
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-fn read(path: &Path) -> Result<String> {
+pub(crate) fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
 }
 

@@ -1,10 +1,12 @@
 //! An API server from certificates and ranges: for `up`, and for `corten kube-apiserver`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
+use apiserver::encryption::{self, Encryption};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
@@ -16,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::World;
 use crate::certificates::tls::certificates;
+use crate::components::{kube_apiserver_etcd::EtcdFlags, read};
 
 /// Upstream's default issuer of service account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
@@ -108,6 +111,29 @@ pub fn build_with(
     config.kubelet_tls = kubelet_tls(options.kubelets)?;
     tune(&mut config)?;
     Ok(ApiServer::build(config, store, world.clock.clone(), world.entropy.clone()))
+}
+
+/// What `--encryption-provider-config` asks for, if it names a file. `etcd` says where the store's data lie.
+pub async fn encryption(
+    file: Option<&Path>,
+    reloads: bool,
+    etcd: Option<&EtcdFlags>,
+    store: &Store,
+    world: &World,
+) -> Result<Option<Arc<Encryption>>> {
+    let Some(file) = file else { return Ok(None) };
+    let again = file.to_owned();
+    let reread: encryption::Reread = Box::new(move || read(&again).map_err(|error| format!("{error:#}")));
+    let config = encryption::Config {
+        text: read(file).context("--encryption-provider-config")?,
+        reread: reloads.then_some(reread),
+        prefix: etcd
+            .and_then(EtcdFlags::mirror)
+            .map_or(apiserver::storage::ROOT.into(), |etcd| etcd.remote_prefix),
+    };
+    let started = Encryption::start(config, store, world.clock.clone(), world.entropy.clone()).await;
+    let flag = || format!("--encryption-provider-config {}", file.display());
+    started.map(Some).map_err(anyhow::Error::msg).with_context(flag)
 }
 
 fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {

@@ -117,7 +117,11 @@ async fn begin(
         ("service-account-issuer", format!("[{}]", options.issuers.join(","))),
         ("service-cluster-ip-range", options.service_cidrs.clone()),
     ];
+    let file = settings.encryption_provider_config.as_deref();
+    let encryption =
+        api_server::encryption(file, true, settings.etcd.as_ref(), &opened.store, &world).await?;
     let server = api_server::build_with(options, opened.store.clone(), &world, |config| {
+        config.encryption = encryption;
         config.whole = true;
         config.flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         config.admission = Chain::new(&[], &[], Configuration::default());

@@ -193,6 +193,16 @@ fn envelopes(c: &Cluster) {
     drop((store, writer));
 }
 
+const KEYS: &str = "
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources: [secrets]
+  providers:
+  - secretbox: {keys: [{name: one, secret: AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=}]}
+  - identity: {}
+";
+
 fn backups(c: &Cluster) {
     step("a damaged store says what helps, and a snapshot does");
     let file = c.home.join("backup.db");
@@ -203,7 +213,13 @@ fn backups(c: &Cluster) {
     std::fs::write(c.dir.join("store/log-0000000000000001"), b"damage").unwrap();
     c.up().fails().has(&["log-0000000000000001 is damaged", "corten snapshot restore FILE"]);
     c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).ok();
-    c.up_with(&["--snapshot-schedule=@every 2s", "--snapshot-retention=2"]).ok();
+    let keys = c.home.join("keys.yaml");
+    let encrypting = format!("--encryption-provider-config={}", keys.display());
+    std::fs::write(&keys, KEYS.replace("secretbox", "box")).unwrap();
+    c.up_with(&[&encrypting]).fails().has(&["keys.yaml", "unknown field"]);
+    std::fs::write(&keys, KEYS).unwrap();
+    c.up_with(&["--snapshot-schedule=@every 2s", "--snapshot-retention=2", &encrypting]).ok();
+    c.kubectl(&["create", "secret", "generic", "hidden", "--from-literal=word=swordfish"]).ok();
     c.kubectl(&["get", "configmap", "later"]).fails().has(&["NotFound"]);
     eventually("the Service answers", || ask(c));
 
@@ -218,6 +234,14 @@ fn backups(c: &Cluster) {
     eventually("two others have taken their place", || {
         if first.iter().any(|path| path.exists()) { Err(format!("{first:?}")) } else { kept() }
     });
+
+    step("a secret is encrypted in a snapshot, and read after a start without the flag");
+    c.corten(&["snapshot", "save"], &[c.home.join("encrypted.db").to_str().unwrap()]).ok();
+    let saved = String::from_utf8_lossy(&std::fs::read(c.home.join("encrypted.db")).unwrap()).into_owned();
+    assert!(saved.contains("k8s:enc:secretbox:v1:one:") && !saved.contains("swordfish"));
+    c.corten(&["down"], &[]).ok();
+    c.up().ok();
+    c.field("default", "secret/hidden", "{.data.word}").ok().has(&["c3dvcmRmaXNo"]);
 }
 
 fn versions(c: &Cluster) {

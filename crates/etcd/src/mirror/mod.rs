@@ -18,8 +18,8 @@ mod scope;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -164,6 +164,7 @@ impl Mirror {
             cluster_id: header.cluster_id,
             config: limits,
             status: Some(Mutex::new(status)),
+            transformer: OnceLock::new(),
         });
         let store = Store::from_shared(Arc::clone(&shared));
         let remote = Arc::new(Remote::new(client.clone(), Arc::clone(&names)));
@@ -188,7 +189,9 @@ impl Mirror {
             tokio::select! {
                 biased;
                 (watcher, response) = &mut next => {
-                    let watcher = match self.take(response.map_err(MirrorError::Refused)?)? {
+                    let response = response.map_err(MirrorError::Refused)?;
+                    prepare(&self.shared, &self.names, &response).await;
+                    let watcher = match self.take(response)? {
                         Taken::All => watcher,
                         Taken::Forgotten => {
                             self.reload().await?;
@@ -371,6 +374,17 @@ impl Drop for Mirror {
         self.shared.queue.close(Error::Stopped);
         self.shared.hub.stop();
         self.shared.visible.send_replace(i64::MAX);
+    }
+}
+
+/// Sees to it that values can be read by the time that they are visible.
+async fn prepare(shared: &Shared, names: &Names, response: &WatchResponse) {
+    let Some(transformer) = shared.transformer.get() else { return };
+    for event in &response.events {
+        let needed = event.kv.as_ref().and_then(|kv| transformer.prepare(&names.here(&kv.key)?, &kv.value));
+        if let Some(needed) = needed {
+            needed.await;
+        }
     }
 }
 

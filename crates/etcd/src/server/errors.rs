@@ -91,7 +91,7 @@ impl From<Error> for Status {
             Error::LeaseTtlTooLarge => LEASE_TTL_TOO_LARGE,
             Error::AuthOldRevision => AUTH_OLD_REVISION,
             Error::Stopped => STOPPED,
-            Error::Remote(_) => Status::with(Code::Unknown, error.to_string()),
+            Error::Remote(_) | Error::Transformation(_) => Status::with(Code::Unknown, error.to_string()),
             Error::Timeout => TIMEOUT,
             Error::LeaderChanged => LEADER_CHANGED,
             Error::MemberNotFound => MEMBER_NOT_FOUND,

@@ -11,6 +11,7 @@ use super::group::{Group, Ready};
 use super::{Batch, Watch};
 use crate::error::Error;
 use crate::store::Shared;
+use crate::transform::Transformer;
 
 /// So many batches are taken at once.
 const TAKE: usize = 64;
@@ -21,6 +22,7 @@ const TAKE: usize = 64;
 /// is very far behind, its next revision) has been compacted, [`Error::Stopped`] when the store stops.
 pub struct WatchStream {
     shared: Arc<Shared>,
+    transformer: Option<Arc<dyn Transformer>>,
     group: Arc<Group>,
     /// In the group.
     place: usize,
@@ -32,11 +34,12 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    pub(crate) fn new(shared: Arc<Shared>, watch: &Watch) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, transformer: Option<Arc<dyn Transformer>>, watch: &Watch) -> Self {
         let (place, group, revision) = shared.hub.join(&watch.keys);
         let next = if watch.start_revision > 0 { watch.start_revision } else { revision + 1 };
         WatchStream {
             shared,
+            transformer,
             group,
             place,
             prev_kv: watch.prev_kv,
@@ -123,7 +126,8 @@ impl Stream for WatchStream {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
-                return Poll::Ready(Some(Ok(batch)));
+                let read = self.transformer.as_ref().map(|transformer| transformer.read_batch(&batch));
+                return Poll::Ready(Some(Ok(read.unwrap_or(batch))));
             }
             if self.ended {
                 return Poll::Ready(None);

@@ -264,3 +264,46 @@ async fn the_past_has_a_limit() {
         }
     }
 }
+
+/// Stores values backwards, and reads only those that it has prepared for, which takes a while.
+#[derive(Default)]
+struct Backwards(std::sync::Arc<std::sync::Mutex<Vec<bytes::Bytes>>>);
+
+impl Transformer for Backwards {
+    fn read(&self, stored: &std::sync::Arc<KeyValue>) -> std::sync::Arc<KeyValue> {
+        assert!(self.0.lock().unwrap().contains(&stored.value), "{stored:?} came unprepared");
+        let value = stored.value.iter().rev().copied().collect();
+        KeyValue { key: stored.key.clone(), value, derived: Derived::default(), ..**stored }.into()
+    }
+
+    fn write(&self, _: &[u8], value: bytes::Bytes) -> Result<bytes::Bytes, String> {
+        if value.is_empty() { Err("it is empty".into()) } else { Ok(value.iter().rev().copied().collect()) }
+    }
+
+    fn prepare(&self, _: &[u8], stored: &bytes::Bytes) -> Option<futures::future::BoxFuture<'static, ()>> {
+        let (prepared, stored) = (self.0.clone(), stored.clone());
+        Some(Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            prepared.lock().unwrap().push(stored);
+        }))
+    }
+
+    fn rereadings(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test]
+async fn a_transformer_is_prepared_before_anybody_reads() {
+    let Some(etcd) = Etcd::start() else { return };
+    let (stored, _mirror) = etcd.mirror(1 << 20).await;
+    let store = stored.transformed(std::sync::Arc::new(Backwards::default()));
+    let mut watch = store.watch(Watch::new(KeyRange::prefix("/registry/")));
+    put(&etcd.client(), "/registry/a", "eno").await;
+    assert_eq!(next(&mut watch).await.unwrap().events[0].kv.value, "one");
+
+    let put = store.put(Put::new("/registry/a", "two")).await.unwrap();
+    assert_eq!((&put.kv.value[..], &put.prev.unwrap().value[..]), (&b"two"[..], &b"one"[..]));
+    assert_eq!([&store, &stored].map(|store| value(store, "/registry/a").unwrap()), ["two", "owt"]);
+    assert!(matches!(store.put(Put::new("/registry/a", "")).await, Err(Error::Transformation(_))));
+}

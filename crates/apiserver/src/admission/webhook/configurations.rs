@@ -110,7 +110,7 @@ struct Known {
 /// One configuration at one revision.
 struct Read {
     key: Bytes,
-    revision: i64,
+    version: Option<i64>,
     hooks: Vec<Arc<Hook>>,
 }
 
@@ -129,8 +129,7 @@ impl Configurations {
             return known.hooks.clone();
         }
         let stored = server.storage.all(resource, "");
-        let same =
-            |(read, kv): (&Read, &Arc<KeyValue>)| read.revision == kv.mod_revision && read.key == kv.key;
+        let same = |(read, kv): (&Read, &Arc<KeyValue>)| read.version == version(kv) && read.key == kv.key;
         if known.read.len() == stored.len() && known.read.iter().zip(&stored).all(same) {
             return known.hooks.clone();
         }
@@ -142,13 +141,18 @@ impl Configurations {
                     Some(before) => before.hooks.clone(),
                     None => read(server, resource, kv),
                 };
-                Read { key: kv.key.clone(), revision: kv.mod_revision, hooks }
+                Read { key: kv.key.clone(), version: version(kv), hooks }
             })
             .collect();
         let hooks: Arc<[Arc<Hook>]> = read.iter().flat_map(|read| read.hooks.iter().cloned()).collect();
         self.known.store(Arc::new(Known { read, hooks: hooks.clone() }));
         hooks
     }
+}
+
+/// The revision; none as long as it cannot be decrypted, which may change without a write.
+fn version(kv: &KeyValue) -> Option<i64> {
+    (!crate::encryption::is_unreadable(&kv.value)).then_some(kv.mod_revision)
 }
 
 fn read(server: &ApiServer, resource: &Resource, kv: &KeyValue) -> Vec<Arc<Hook>> {

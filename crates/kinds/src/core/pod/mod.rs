@@ -184,7 +184,7 @@ pub fn qos_class_of(pod: &Pod) -> &'static str {
 /// `Guaranteed` when every container limits cpu and memory and asks for just that, `BestEffort` when none asks
 /// for or limits anything, else `Burstable` (upstream's `qos.ComputePodQOS`). Pod-level resources decide alone
 /// where they are given.
-fn qos_class(spec: &Value) -> &'static str {
+pub fn qos_class(spec: &Value) -> &'static str {
     let level = &spec["resources"];
     if level.get("requests").is_some() || level.get("limits").is_some() {
         return class_of(std::iter::once(level));

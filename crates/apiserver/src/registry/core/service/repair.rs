@@ -125,6 +125,8 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     ranges.extend(
         storage.kept_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
     );
+    // What a Service holds that cannot be decrypted would look left over.
+    storage.knows_the_rules()?;
     let repairs = plan(&services, &stored, &ranges, server.clock.now());
     node_ports::repair(server, ports, &services).await?;
     let mut done = futures::stream::iter(repairs).map(|repair| mend(server, repair)).buffer_unordered(64);

@@ -1,0 +1,224 @@
+//! Encryption at rest, in upstream's formats: either server reads what the other has stored.
+//!
+//! [`Encryption`] stands between the store and all the rest of the server ([`etcd::Store::transformed`]), which sees
+//! values in the clear. The store, its log, its snapshots and its other clients have only what is encrypted. A version is
+//! decrypted once, and that is kept as long as the version.
+//!
+//! [`configuration`] reads the file, `providers` is one configuration at work, `cipher` and `kms` encrypt, `upkeep` does
+//! all that has to be waited for.
+//!
+//! **Invariant.** What cannot be decrypted is never taken for absent where that would let something through: it is shown as a value
+//! that says why ([`why_unreadable`]), requests for it fail, and while it is one of [`RULES`] nothing is admitted.
+
+mod cipher;
+pub mod configuration;
+mod kms;
+mod providers;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use apimachinery::clock::{Clock, Entropy};
+use apimachinery::status::Status;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use etcd::{KeyValue, Store, Transformer};
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+
+use self::providers::{Providers, resource_at};
+pub use self::upkeep::Reread;
+
+/// What every encrypted value begins with.
+const ENCRYPTED: &str = "k8s:enc:";
+/// What stands in place of a value that cannot be decrypted, before the reason. It is never stored.
+const UNREADABLE: &str = "k8s:enc:unreadable:";
+
+/// Resources and groups by which requests are refused, or addresses are held.
+const RULES: [&str; 7] = [
+    "namespaces",
+    "resourcequotas",
+    "limitranges",
+    "services",
+    "admissionregistration.k8s.io",
+    "networking.k8s.io",
+    "policy",
+];
+
+/// Whether a value, as the server sees it, could not be decrypted.
+pub fn is_unreadable(value: &[u8]) -> bool {
+    value.starts_with(ENCRYPTED.as_bytes())
+}
+
+/// Why [`is_unreadable`].
+pub fn why_unreadable(value: &[u8]) -> Option<String> {
+    is_unreadable(value).then(|| match value.strip_prefix(UNREADABLE.as_bytes()) {
+        Some(why) => String::from_utf8_lossy(why).into_owned(),
+        None => format!("it is encrypted by {}, and there is no --encryption-provider-config", label(value)),
+    })
+}
+
+/// The provider and the key that an encrypted value names: `k8s:enc:aesgcm:v1:key1:`.
+fn label(stored: &[u8]) -> String {
+    let parts = stored[..stored.len().min(128)].split_inclusive(|byte| *byte == b':');
+    parts.take(5).flat_map(<[u8]>::escape_ascii).map(char::from).collect()
+}
+
+fn is_rule(key: &[u8]) -> bool {
+    resource_at(key)
+        .is_some_and(|(group, plural)| RULES.contains(&if group.is_empty() { plural } else { group }))
+}
+
+/// What encryption is built from.
+pub struct Config {
+    /// Of the `EncryptionConfiguration`.
+    pub text: String,
+    /// `--encryption-provider-config-automatic-reload`.
+    pub reread: Option<Reread>,
+    /// `--etcd-prefix`.
+    pub prefix: String,
+}
+
+/// Encrypts what a server writes to its store, and decrypts what it reads.
+pub struct Encryption {
+    /// As it is, not through this.
+    store: Store,
+    clear: Store,
+    lens: Arc<Lens>,
+    upkeep: upkeep::Upkeep,
+}
+
+/// What the store holds on to.
+struct Lens {
+    current: ArcSwap<Providers>,
+    clock: Arc<dyn Clock>,
+    /// Counts what may make more readable: configurations, seeds.
+    changes: Arc<AtomicU64>,
+    /// `changes`, as of the last time that they may have mended a misreading.
+    rereadings: AtomicU64,
+    /// How often somebody was shown something unreadable.
+    misreadings: AtomicU64,
+    /// Wakes the upkeep for that.
+    alarm: Notify,
+    /// One of [`RULES`] is unreadable: which, and why.
+    obstacle: Mutex<Option<String>>,
+}
+
+/// Hangs on a stored version: a configuration, and what that has made of it.
+type Decrypted = Mutex<Option<(Weak<Providers>, Arc<KeyValue>)>>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Encryption {
+    /// Asks the plugins, and looks at all that is stored. Neither a plugin that is down nor an object that cannot be
+    /// decrypted keeps a server from starting: both are logged, and fail a health check.
+    ///
+    /// # Errors
+    /// What is wrong with the configuration.
+    pub async fn start(
+        config: Config,
+        store: &Store,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Arc<Self>, String> {
+        let root = format!("/{}", config.prefix.trim_matches('/'));
+        let rules = configuration::read(&config.text)?;
+        let providers = Providers::new(rules, &root, entropy.clone(), None);
+        let lens = Arc::new(Lens {
+            current: ArcSwap::from_pointee(providers),
+            clock,
+            changes: Arc::default(),
+            rereadings: AtomicU64::new(0),
+            misreadings: AtomicU64::new(0),
+            alarm: Notify::new(),
+            obstacle: Mutex::default(),
+        });
+        let upkeep = upkeep::Upkeep::new(config, root, entropy);
+        let encryption =
+            Arc::new(Self { store: store.clone(), clear: store.transformed(lens.clone()), lens, upkeep });
+        encryption.tend().await;
+        Ok(encryption)
+    }
+
+    /// The store, with its values in the clear.
+    pub fn store(&self) -> Store {
+        self.clear.clone()
+    }
+
+    /// Whether the newest version at a key would be stored otherwise now.
+    pub fn is_stale(&self, key: &[u8]) -> bool {
+        let providers = self.lens.current.load();
+        self.store
+            .get(key)
+            .is_some_and(|kv| providers.open(key, &kv.value).is_ok_and(|opened| opened.is_stale))
+    }
+
+    /// # Errors
+    /// 503 while something is unreadable that a request may have to be held against.
+    pub fn knows_the_rules(&self) -> Result<(), Status> {
+        let refuse = |why: &String| Status::service_unavailable(format!("nothing is admitted while {why}"));
+        lock(&self.lens.obstacle).as_ref().map(refuse).map_or(Ok(()), Err)
+    }
+}
+
+fn complaint(key: &[u8], why: &str) -> String {
+    format!("{} is unreadable: {why}", String::from_utf8_lossy(key))
+}
+
+impl Transformer for Lens {
+    fn read(&self, stored: &Arc<KeyValue>) -> Arc<KeyValue> {
+        let current = self.current.load();
+        // A version that is not encrypted is shown itself, and what hangs on it is its readers'.
+        let is_encrypted = stored.value.starts_with(ENCRYPTED.as_bytes());
+        let kept = is_encrypted.then(|| stored.derived.get_or_init(Decrypted::default));
+        let mut kept = kept.as_deref().map(lock);
+        if let Some(Some((by, plain))) = kept.as_deref()
+            && by.as_ptr() == Arc::as_ptr(&current)
+        {
+            return plain.clone();
+        }
+        let with = |value| {
+            Arc::new(KeyValue {
+                key: stored.key.clone(),
+                value,
+                derived: etcd::Derived::default(),
+                ..**stored
+            })
+        };
+        match (current.open(&stored.key, &stored.value), kept.as_deref_mut()) {
+            (Ok(opened), Some(kept)) => kept.insert((Arc::downgrade(&current), with(opened.plain))).1.clone(),
+            (Ok(_), None) => stored.clone(),
+            (Err(why), _) => {
+                if is_rule(&stored.key) {
+                    *lock(&self.obstacle) = Some(complaint(&stored.key, &why));
+                }
+                self.misreadings.fetch_add(1, Ordering::AcqRel);
+                self.alarm.notify_one();
+                with(format!("{UNREADABLE}{why}").into())
+            }
+        }
+    }
+
+    fn write(&self, key: &[u8], value: Bytes) -> Result<Bytes, String> {
+        self.current.load().seal(key, value, self.clock.now())
+    }
+
+    fn prepare(&self, key: &[u8], stored: &Bytes) -> Option<BoxFuture<'static, ()>> {
+        let current = self.current.load();
+        // Once only: the whole server waits for it.
+        let (kms, seed) = current.seed_of(key, stored).filter(|(kms, seed)| kms.has(seed).is_none())?;
+        let (kms, changes) = (kms.clone(), self.changes.clone());
+        Some(Box::pin(async move {
+            changes.fetch_add(kms.fetch(seed).await.into(), Ordering::AcqRel);
+        }))
+    }
+
+    fn rereadings(&self) -> u64 {
+        self.rereadings.load(Ordering::Acquire)
+    }
+}

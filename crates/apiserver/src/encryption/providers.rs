@@ -1,0 +1,173 @@
+//! One configuration at work: which provider writes a value, and which reads it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use apimachinery::clock::Entropy;
+use bytes::Bytes;
+use jiff::Timestamp;
+
+use super::cipher::Cipher;
+use super::configuration::{self, Pattern, Rule};
+use super::kms::{Envelope, Kms};
+use super::{ENCRYPTED, label};
+use crate::storage::ROOT;
+
+/// Group and plural of what is stored at a key; `None` for what is no resource's.
+pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {
+    static BUILT_IN: LazyLock<BTreeMap<&str, (&str, &str)>> = LazyLock::new(|| {
+        let stored = api::resources().iter().filter_map(|resource| {
+            let at = resource.storage.as_ref()?;
+            Some((&*at.prefix, (&*at.group, &*resource.plural)))
+        });
+        stored.collect()
+    });
+    let rest = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?.strip_prefix('/')?;
+    let mut parts = rest.split('/');
+    let (first, second) = (parts.next()?, parts.next()?);
+    let both = &rest[..first.len() + 1 + second.len()];
+    let built_in = BUILT_IN.get(first).or_else(|| BUILT_IN.get(both)).copied();
+    built_in.or_else(|| first.contains('.').then_some((first, second)))
+}
+
+struct Provider {
+    /// What its values begin with.
+    prefix: String,
+    means: Means,
+}
+
+enum Means {
+    Identity,
+    Key(Cipher, Vec<u8>),
+    Kms(Arc<Kms>),
+}
+
+/// A value as it was before it was stored.
+pub struct Opened {
+    pub plain: Bytes,
+    /// It would be stored otherwise now, so that even a write that changes nothing is done.
+    pub is_stale: bool,
+}
+
+pub struct Providers {
+    rules: Vec<(Vec<Pattern>, Vec<Provider>)>,
+    /// What keys begin with in etcd, where AES-GCM binds values to them.
+    root: String,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl Providers {
+    /// Plugins that are as `before` keep what they know.
+    pub fn new(rules: Vec<Rule>, root: &str, entropy: Arc<dyn Entropy>, before: Option<&Self>) -> Self {
+        let provider = |given| match given {
+            configuration::Provider::Identity => Provider { prefix: String::new(), means: Means::Identity },
+            configuration::Provider::Key { cipher, name, secret } => Provider {
+                prefix: format!("{ENCRYPTED}{}:v1:{name}:", cipher.name()),
+                means: Means::Key(cipher, secret),
+            },
+            configuration::Provider::Kms(plugin) => {
+                let prefix = format!("{ENCRYPTED}kms:v2:{}:", plugin.name);
+                let known =
+                    before.and_then(|before| before.plugins().find(|kms| kms.plugin == plugin).cloned());
+                Provider {
+                    prefix,
+                    means: Means::Kms(known.unwrap_or_else(|| Kms::new(plugin, entropy.clone()).into())),
+                }
+            }
+        };
+        let rules = rules
+            .into_iter()
+            .map(|rule| (rule.resources, rule.providers.into_iter().map(provider).collect()));
+        Self { rules: rules.collect(), root: root.to_owned(), entropy }
+    }
+
+    pub fn plugins(&self) -> impl Iterator<Item = &Arc<Kms>> {
+        self.rules.iter().flat_map(|(_, providers)| providers).filter_map(|provider| match &provider.means {
+            Means::Kms(kms) => Some(kms),
+            _ => None,
+        })
+    }
+
+    /// Those of a key: of the first rule that covers it, and of others that name its resource in the same way.
+    fn of(&self, key: &[u8]) -> impl Iterator<Item = &Provider> {
+        let mut patterns = self.rules.iter().flat_map(|(patterns, _)| patterns);
+        let first =
+            resource_at(key).and_then(|(group, plural)| patterns.find(|one| one.covers(group, plural)));
+        let rules = self
+            .rules
+            .iter()
+            .filter(move |(patterns, _)| first.is_some_and(|first| patterns.contains(first)));
+        rules.flat_map(|(_, providers)| providers)
+    }
+
+    fn place(&self, key: &[u8]) -> Vec<u8> {
+        [self.root.as_bytes(), key.get(ROOT.len()..).unwrap_or_default()].concat()
+    }
+
+    /// What is stored for a value.
+    ///
+    /// # Errors
+    /// What is wrong with a plugin.
+    pub fn seal(&self, key: &[u8], plain: Bytes, now: Timestamp) -> Result<Bytes, String> {
+        let Some(Provider { prefix, means }) = self.of(key).next() else { return Ok(plain) };
+        let encrypted = match means {
+            Means::Identity => return Ok(plain),
+            Means::Kms(kms) => kms.encrypt(&plain, &self.place(key), now)?,
+            Means::Key(cipher, secret) => cipher
+                .encrypt(secret, &plain, &self.place(key), &*self.entropy)
+                .ok_or("the key does not fit")?,
+        };
+        Ok([prefix.as_bytes(), &encrypted].concat().into())
+    }
+
+    /// # Errors
+    /// Why no provider reads it, for whoever has to mend that.
+    pub fn open(&self, key: &[u8], stored: &Bytes) -> Result<Opened, String> {
+        if !stored.starts_with(ENCRYPTED.as_bytes()) {
+            let mut providers = self.of(key).peekable();
+            let is_covered = providers.peek().is_some();
+            return match providers.position(|provider| matches!(provider.means, Means::Identity)) {
+                None if is_covered => {
+                    Err("it is not encrypted, and identity is not among its providers".into())
+                }
+                at => Ok(Opened { plain: stored.clone(), is_stale: at.is_some_and(|at| at > 0) }),
+            };
+        }
+        let mut failure = None;
+        // Several keys may have one name.
+        for (at, Provider { prefix, means }) in self.of(key).enumerate() {
+            let Some(data) = stored.strip_prefix(prefix.as_bytes()) else { continue };
+            let opened = match means {
+                Means::Identity => continue,
+                Means::Kms(kms) => kms.decrypt(stored.slice_ref(data), &self.place(key)),
+                Means::Key(cipher, secret) => {
+                    let plain = cipher.decrypt(secret, data, &self.place(key));
+                    // By a wrong key, CBC gives noise instead of nothing once in 256 times.
+                    let plain =
+                        plain.filter(|plain| plain.starts_with(b"k8s\0") || plain.starts_with(b"{\""));
+                    let wrong = || format!("it was not encrypted with the secret that {prefix} has now");
+                    plain.map(|plain| (plain, false)).ok_or_else(wrong)
+                }
+            };
+            match opened {
+                Ok((plain, is_stale)) => {
+                    return Ok(Opened { plain: plain.into(), is_stale: is_stale || at > 0 });
+                }
+                Err(why) => failure = Some(why),
+            }
+        }
+        Err(failure.unwrap_or_else(|| {
+            format!("it is encrypted by {}, which is not among its providers", label(stored))
+        }))
+    }
+
+    /// The seed that a value is encrypted by, and the plugin that can tell it.
+    pub fn seed_of(&self, key: &[u8], stored: &Bytes) -> Option<(&Arc<Kms>, Envelope)> {
+        stored.strip_prefix(ENCRYPTED.as_bytes())?;
+        self.of(key).find_map(|Provider { prefix, means }| {
+            let Means::Kms(kms) = means else { return None };
+            let data = stored.slice_ref(stored.strip_prefix(prefix.as_bytes())?);
+            Some((kms, Envelope::open(data).ok()?.0))
+        })
+    }
+}

@@ -1,0 +1,214 @@
+//! All of encryption that waits: asking plugins, taking a new configuration, and finding out what is unreadable.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use apimachinery::clock::Entropy;
+use client::exposition::Samples;
+use etcd::{KeyValue, Range};
+use sha2::{Digest as _, Sha256};
+
+use super::providers::Providers;
+use super::{Config, Encryption, complaint, configuration, is_rule, lock};
+use crate::storage::ROOT;
+
+/// Between two rounds, at most and at least.
+const ROUND: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Gives the text of the configuration as it is now.
+pub type Reread = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
+
+pub(super) struct Upkeep {
+    reread: Option<Reread>,
+    root: String,
+    entropy: Arc<dyn Entropy>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Of the configuration in use.
+    hash: String,
+    /// Why the one in the file is not.
+    refused: Option<String>,
+    /// Of configurations that were taken, and that were not: how many, and when the last, in seconds since 1970.
+    reloads: [(u64, i64); 2],
+    /// `None` when the store has to be looked at.
+    found: Option<Found>,
+    /// The misreadings as of the last look at the store, and as of the last call for rereading.
+    surveyed: u64,
+    mended: u64,
+}
+
+/// What is amiss with the newest versions in the store.
+#[derive(Clone, Default, PartialEq)]
+struct Found {
+    unreadable: usize,
+    example: Option<String>,
+}
+
+fn hash(text: &str) -> String {
+    format!("sha256:{:x}", Sha256::digest(text))
+}
+
+impl Upkeep {
+    pub(super) fn new(config: Config, root: String, entropy: Arc<dyn Entropy>) -> Self {
+        let state = Mutex::new(State { hash: hash(&config.text), ..State::default() });
+        Self { reread: config.reread, root, entropy, state }
+    }
+}
+
+impl Encryption {
+    /// [`Encryption::tend`] for ever, and soon after somebody has met something unreadable.
+    pub async fn keep(&self) {
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            let _ = tokio::time::timeout(ROUND - PAUSE, self.lens.alarm.notified()).await;
+            self.tend().await;
+        }
+    }
+
+    /// One round: the plugins, the file, and the store if there is a reason.
+    pub async fn tend(&self) {
+        self.probe(&self.lens.current.load_full()).await;
+        self.reload().await;
+        let (misreadings, state) = (self.lens.misreadings.load(Ordering::Acquire), &self.upkeep.state);
+        let is_news = std::mem::replace(&mut lock(state).surveyed, misreadings) != misreadings;
+        let before = lock(state).found.clone();
+        if is_news || before != Some(Found::default()) {
+            self.survey(before).await;
+        }
+    }
+
+    async fn probe(&self, providers: &Providers) {
+        let now = self.lens.clock.now();
+        futures::future::join_all(providers.plugins().map(|kms| kms.probe(now))).await;
+    }
+
+    async fn reload(&self) {
+        let Some(reread) = &self.upkeep.reread else { return };
+        let text = reread();
+        if text.as_ref().is_ok_and(|text| hash(text) == lock(&self.upkeep.state).hash) {
+            lock(&self.upkeep.state).refused = None;
+            return;
+        }
+        let taken = match text {
+            Ok(text) => self.take(&text).await.map(|()| hash(&text)),
+            Err(why) => Err(why),
+        };
+        let mut state = lock(&self.upkeep.state);
+        let (count, last) = &mut state.reloads[usize::from(taken.is_err())];
+        (*count, *last) = (*count + 1, self.lens.clock.now().as_second());
+        match taken {
+            Ok(hash) => {
+                tracing::info!("the encryption configuration was read again");
+                (state.hash, state.refused, state.found) = (hash, None, None);
+            }
+            Err(why) if state.refused.as_ref() == Some(&why) => {}
+            Err(why) => {
+                tracing::error!("the encryption configuration stays as it was: {why}");
+                state.refused = Some(why);
+            }
+        }
+    }
+
+    /// Puts a configuration to work, once its plugins are well and have told their seeds.
+    async fn take(&self, text: &str) -> Result<(), String> {
+        let (before, upkeep) = (self.lens.current.load_full(), &self.upkeep);
+        let rules = configuration::read(text)?;
+        let providers = Providers::new(rules, &upkeep.root, upkeep.entropy.clone(), Some(&before));
+        self.probe(&providers).await;
+        providers.plugins().try_for_each(|kms| kms.health())?;
+        self.fetch_seeds(&providers, &self.stored()).await;
+        self.lens.current.store(Arc::new(providers));
+        self.lens.changes.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn stored(&self) -> Vec<Arc<KeyValue>> {
+        self.store.range(&Range::prefix(format!("{ROOT}/"))).map(|found| found.kvs).unwrap_or_default()
+    }
+
+    async fn fetch_seeds(&self, providers: &Providers, stored: &[Arc<KeyValue>]) {
+        let mut asked = BTreeSet::new();
+        for (kms, seed) in stored.iter().filter_map(|kv| providers.seed_of(&kv.key, &kv.value)) {
+            let is_missing = kms.has(&seed) != Some(true) && kms.health().is_ok();
+            if is_missing && asked.insert((&kms.plugin.name, seed.clone())) && kms.fetch(seed).await {
+                self.lens.changes.fetch_add(1, Ordering::AcqRel);
+            }
+        }
+    }
+
+    /// Looks at every object, and says what is new about them.
+    async fn survey(&self, before: Option<Found>) {
+        let (current, stored) = (self.lens.current.load_full(), self.stored());
+        self.fetch_seeds(&current, &stored).await;
+        let (mut found, mut obstacle, mut stale) = (Found::default(), None, 0);
+        for kv in &stored {
+            match current.open(&kv.key, &kv.value) {
+                Ok(opened) => stale += usize::from(opened.is_stale),
+                Err(why) => {
+                    found.unreadable += 1;
+                    found.example.get_or_insert_with(|| complaint(&kv.key, &why));
+                    obstacle = obstacle.or_else(|| is_rule(&kv.key).then(|| complaint(&kv.key, &why)));
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        // Before anything is admitted again.
+        self.call_for_rereading();
+        *lock(&self.lens.obstacle) = obstacle;
+        if before.is_none() && stale > 0 {
+            tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");
+        }
+        if let (Some(example), true) = (&found.example, before.as_ref() != Some(&found)) {
+            tracing::error!(objects = found.unreadable, "not everything can be decrypted: {example}");
+        }
+        lock(&self.upkeep.state).found = Some(found);
+    }
+
+    /// If somebody was shown something unreadable, and more may be readable since the last call.
+    fn call_for_rereading(&self) {
+        let (lens, mut state) = (&self.lens, lock(&self.upkeep.state));
+        let (misreadings, changes) =
+            (lens.misreadings.load(Ordering::Acquire), lens.changes.load(Ordering::Acquire));
+        if misreadings != state.mended && lens.rereadings.swap(changes, Ordering::AcqRel) != changes {
+            state.mended = misreadings;
+        }
+    }
+
+    /// Whether there is a health check `kms-providers`: as upstream, also where a plugin may come later.
+    pub(crate) fn has_plugins(&self) -> bool {
+        self.upkeep.reread.is_some() || self.lens.current.load().plugins().next().is_some()
+    }
+
+    pub(crate) fn plugins_are_well(&self) -> Result<(), String> {
+        self.lens.current.load().plugins().try_for_each(|kms| kms.health())
+    }
+
+    /// # Errors
+    /// The first object that the last look has found unreadable.
+    pub(crate) fn reads_everything(&self) -> Result<(), String> {
+        lock(&self.upkeep.state).found.as_ref().and_then(|found| found.example.clone()).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn write_metrics(&self, out: &mut String) {
+        let state = lock(&self.upkeep.state);
+        let name = |end: &str| format!("apiserver_encryption_config_controller_{end}");
+        Samples::gauge(out, &name("last_config_info"), "The configuration in use, by its hash.")
+            .sample(&[("hash", &state.hash)], 1);
+        let reloads =
+            || ["success", "failure"].into_iter().zip(state.reloads).filter(|(_, (count, _))| *count > 0);
+        let (total, last) =
+            (name("automatic_reloads_total"), name("automatic_reload_last_timestamp_seconds"));
+        let mut family = Samples::counter(out, &total, "Tries to take a changed configuration.");
+        reloads().for_each(|(status, (count, _))| family.sample(&[("status", status)], count));
+        let mut family = Samples::gauge(out, &last, "When the last of these was.");
+        reloads().for_each(|(status, (_, at))| family.sample(&[("status", status)], at));
+        Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")
+            .sample(&[], state.found.as_ref().map_or(0, |found| found.unreadable));
+    }
+}

@@ -1,0 +1,350 @@
+//! Encryption at rest through the whole server: what is stored, the change of a key, a KMS plugin, and what cannot be read.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use apimachinery::clock::Entropy;
+use apiserver::authentication;
+use apiserver::encryption::{self, Encryption};
+use apiserver::server::Config;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use tokio::net::UnixListener;
+use tonic_prost::ProstCodec;
+use tree::{Value, json};
+
+use crate::world::World;
+
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const A: &str = "/api/v1/namespaces/default/secrets/a";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// No two servers of a test make the same seed.
+struct Counter;
+
+impl Entropy for Counter {
+    fn fill(&self, bytes: &mut [u8]) {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let next = NEXT.fetch_add(1, Ordering::Relaxed).to_le_bytes();
+        bytes.iter_mut().zip(next.into_iter().cycle()).for_each(|(byte, next)| *byte = next);
+    }
+}
+
+fn key(name: &str) -> Value {
+    json!({"aesgcm": {"keys": [{"name": name, "secret": STANDARD.encode(format!("{name:16}"))}]}})
+}
+
+fn text(resources: &str, providers: &[Value]) -> String {
+    let rule = json!({"resources": [resources], "providers": providers});
+    json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [rule]}).to_string()
+}
+
+fn plain() -> Config {
+    Config::new(authentication::Config::default())
+}
+
+/// A server's encryption, and its file.
+struct Running {
+    encryption: Arc<Encryption>,
+    file: Arc<Mutex<String>>,
+}
+
+impl Running {
+    /// In place of the world's server.
+    async fn start(w: &mut World, text: String, prefix: &str) -> Self {
+        let file = Arc::new(Mutex::new(text.clone()));
+        let read = file.clone();
+        let reread: encryption::Reread = Box::new(move || Ok(read.lock().unwrap().clone()));
+        let config = encryption::Config { text, reread: Some(reread), prefix: prefix.into() };
+        let encryption =
+            Encryption::start(config, &w.store, w.clock.clone(), Arc::new(Counter)).await.unwrap();
+        w.server = w.another(Config { encryption: Some(encryption.clone()), ..plain() });
+        w.server.ready.store(true, Ordering::Release);
+        Self { encryption, file }
+    }
+
+    async fn change(&self, text: String) {
+        *self.file.lock().unwrap() = text;
+        self.encryption.tend().await;
+    }
+}
+
+fn secret(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "labels": {"a": "b"}},
+        "data": {"word": STANDARD.encode("swordfish")}})
+}
+
+/// What lies at a key, as far as it is text.
+fn at(w: &World, key: &str) -> String {
+    String::from_utf8_lossy(&w.store.get(format!("/registry/{key}").as_bytes()).unwrap().value).into_owned()
+}
+
+/// Writes a secret as it is; whether that has made a revision.
+async fn is_rewritten(w: &World, path: &str) -> bool {
+    let before = w.get(path).await.ok();
+    w.put(path, before.clone()).await.ok() != before
+}
+
+#[tokio::test]
+async fn only_the_store_sees_it() {
+    let mut w = World::new().await;
+    Running::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
+    let mut events = w.watch(&format!("{SECRETS}?watch=1&labelSelector=a")).await;
+    let made = w.post(SECRETS, secret("a")).await.ok();
+    assert_eq!(made["data"], secret("a")["data"]);
+    let stored = at(&w, "secrets/default/a");
+    assert!(stored.starts_with("k8s:enc:aesgcm:v1:one:") && !stored.contains("swordfish"), "{stored}");
+    w.post(MAPS, json!({"metadata": {"name": "a"}, "data": {"word": "swordfish"}})).await.ok();
+    assert!(at(&w, "configmaps/default/a").contains("swordfish"));
+
+    assert_eq!(w.get(A).await.ok(), made);
+    assert!(!is_rewritten(&w, A).await);
+    assert_eq!(w.post(SECRETS, secret("a")).await.fault().1, "AlreadyExists");
+    w.patch("merge", A, json!({"metadata": {"labels": null}})).await.ok();
+    let version = made["metadata"]["resourceVersion"].as_str().unwrap();
+    let then = format!("{SECRETS}?labelSelector=a&resourceVersionMatch=Exact&resourceVersion={version}");
+    assert_eq!(w.get(&then).await.ok()["items"][0]["data"], made["data"]);
+    for expect in ["ADDED", "DELETED"] {
+        let event = events.next().await.unwrap();
+        assert_eq!((&event["type"], &event["object"]["data"]), (&json!(expect), &made["data"]));
+    }
+    w.delete(A).await.ok();
+}
+
+/// The steps of the page "Encrypting Confidential Data at Rest".
+#[tokio::test]
+async fn turning_it_on_changing_a_key_and_turning_it_off() {
+    let mut w = World::new().await;
+    let identity = || json!({"identity": {}});
+    let running = Running::start(&mut w, text("secrets", &[identity()]), "/registry").await;
+    // The same apply again and again, which is answered from memory while it changes nothing.
+    let apply = format!("{A}?fieldManager=test");
+    let yaml = [("content-type", "application/apply-patch+yaml")];
+    for (providers, expect) in [
+        (vec![identity(), key("one")], "k8s\0"),
+        (vec![key("one"), identity()], "k8s:enc:aesgcm:v1:one:"),
+        (vec![key("one"), key("two")], "k8s:enc:aesgcm:v1:one:"),
+        (vec![key("two"), key("one")], "k8s:enc:aesgcm:v1:two:"),
+        (vec![identity(), key("two")], "k8s\0"),
+    ] {
+        running.change(text("secrets", &providers)).await;
+        for _ in 0..3 {
+            w.send("PATCH", &apply, &yaml, secret("a").to_string().into_bytes()).await.ok();
+            assert!(at(&w, "secrets/default/a").starts_with(expect), "{expect}");
+        }
+        assert!(!is_rewritten(&w, A).await, "{expect}");
+    }
+    running.change("resources: [".into()).await;
+    w.get(A).await.ok();
+    let metrics = w.get("/metrics").await.text;
+    for line in
+        ["automatic_reloads_total{status=\"success\"} 5\n", "automatic_reloads_total{status=\"failure\"} 1\n"]
+    {
+        assert!(metrics.contains(line), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_says_why_and_is_not_left_out() {
+    let mut w = World::new().await;
+    let running = Running::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
+    w.post(SECRETS, secret("a")).await.ok();
+    let fails = async |w: &World, why: &str| {
+        let protobuf = "application/vnd.kubernetes.protobuf";
+        let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+        let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+        for path in
+            [A, SECRETS, &format!("{SECRETS}?labelSelector=a"), &format!("{SECRETS}?fieldSelector=type%3Dx")]
+        {
+            for accept in
+                ["application/json", protobuf, table].into_iter().chain((path != A).then_some(metadata))
+            {
+                let answer = w.send("GET", path, &[("accept", accept)], Vec::new()).await;
+                assert!(answer.code == 500 && answer.text.contains(why), "{path} {accept}: {}", answer.text);
+            }
+        }
+        assert_eq!(w.watch(&format!("{SECRETS}?watch=1&labelSelector=a")).await.brief().await.0, "ERROR");
+        assert_eq!((w.put(A, secret("a")).await.code, w.delete(A).await.code), (500, 500));
+    };
+
+    running.change(text("secrets", &[key("two")])).await;
+    fails(&w, "encrypted by k8s:enc:aesgcm:v1:one:, which is not among its providers").await;
+    assert!(w.get("/readyz/informer-sync").await.text.contains("/registry/secrets/default/a is unreadable"));
+    assert!(w.get("/metrics").await.text.contains("corten_storage_unreadable_objects 1\n"));
+    w.post(MAPS, json!({"metadata": {"name": "a"}})).await.ok();
+
+    running.change(text("secrets", &[key("two"), key("one")])).await;
+    w.get(A).await.ok();
+    assert_eq!(w.get("/readyz/informer-sync").await.text, "ok");
+
+    w.server = w.another(plain());
+    fails(&w, "there is no --encryption-provider-config").await;
+}
+
+#[tokio::test]
+async fn a_rule_that_cannot_be_read_lets_nothing_through() {
+    const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+    let mut w = World::new().await;
+    let with = |name| text("*.admissionregistration.k8s.io", &[key(name)]);
+    Running::start(&mut w, with("one"), "/registry").await;
+    let rules = |plural: &str| json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": [plural]}]);
+    let policy = json!({"metadata": {"name": "no"}, "spec": {"matchConstraints": {"resourceRules": rules("configmaps")},
+        "validations": [{"expression": "false"}]}});
+    let binding =
+        json!({"metadata": {"name": "no"}, "spec": {"policyName": "no", "validationActions": ["Deny"]}});
+    let hook = json!({"metadata": {"name": "no"}, "webhooks": [{"name": "no.example.com", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:1"}, "rules": rules("secrets")}]});
+    w.post(&format!("{GROUP}/validatingadmissionpolicies"), policy).await.ok();
+    w.post(&format!("{GROUP}/validatingadmissionpolicybindings"), binding).await.ok();
+    w.post(&format!("{GROUP}/validatingwebhookconfigurations"), hook).await.ok();
+    let codes = async |w: &World| {
+        (w.post(MAPS, json!({"metadata": {"name": "a"}})).await.code, w.post(SECRETS, secret("a")).await.code)
+    };
+    assert_eq!(codes(&w).await, (422, 500));
+
+    let running = Running::start(&mut w, with("two"), "/registry").await;
+    assert_eq!(codes(&w).await, (503, 503));
+    // Nothing is written meanwhile, and yet both are known again.
+    running.change(with("one")).await;
+    assert_eq!(codes(&w).await, (422, 500));
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "other"}})).await.ok();
+}
+
+/// All messages of KMS v2: their second field is a text, their first and third are what the method makes of them.
+#[derive(Clone, PartialEq, Message)]
+struct Asked {
+    #[prost(bytes = "vec", tag = "1")]
+    text: Vec<u8>,
+    #[prost(string, tag = "3")]
+    key_id: String,
+    #[prost(btree_map = "string, bytes", tag = "4")]
+    annotations: BTreeMap<String, Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Said {
+    #[prost(bytes = "vec", tag = "1")]
+    first: Vec<u8>,
+    #[prost(string, tag = "2")]
+    second: String,
+    #[prost(bytes = "vec", tag = "3")]
+    third: Vec<u8>,
+}
+
+/// A plugin that encrypts by turning bits over, as the one did that upstream's server had for `upstream.txt`.
+#[derive(Clone)]
+struct Plugin {
+    /// `None` while it is down.
+    key_id: Arc<Mutex<Option<&'static str>>>,
+    decrypted: Arc<AtomicU64>,
+    directory: Arc<tempfile::TempDir>,
+}
+
+impl Plugin {
+    fn start() -> Self {
+        let directory = Arc::new(tempfile::tempdir().unwrap());
+        let listener = UnixListener::bind(directory.path().join("kms")).unwrap();
+        let plugin = Self { key_id: Arc::new(Mutex::new(Some("k1"))), decrypted: Arc::default(), directory };
+        let own = plugin.clone();
+        let serve = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            let (own, path) = (own.clone(), request.uri().path().to_owned());
+            let method = tower::service_fn(move |asked: tonic::Request<Asked>| {
+                let said = own.answer(&path, asked.into_inner()).map(tonic::Response::new);
+                std::future::ready(said.ok_or_else(|| tonic::Status::unavailable("the vault is shut")))
+            });
+            let mut grpc = tonic::server::Grpc::new(ProstCodec::<Said, Asked>::default());
+            async move { Ok::<_, Infallible>(grpc.unary(method, request).await) }
+        });
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                tokio::spawn(server.serve_connection(TokioIo::new(stream), serve.clone()));
+            }
+        });
+        plugin
+    }
+
+    fn answer(&self, path: &str, asked: Asked) -> Option<Said> {
+        let key_id = (*self.key_id.lock().unwrap())?;
+        let first = asked.text.iter().map(|byte| byte ^ 0x5a).collect();
+        Some(match path.strip_prefix("/v2.KeyManagementService/")? {
+            "Status" => Said { first: "v2".into(), second: "ok".into(), third: key_id.into() },
+            "Encrypt" => Said { first, second: key_id.into(), third: b"\n\ra.example.com\x12\x011".into() },
+            _ => {
+                assert!(asked.key_id.starts_with('k') && asked.annotations["a.example.com"] == b"1");
+                self.decrypted.fetch_add(1, Ordering::Relaxed);
+                Said { first, ..Said::default() }
+            }
+        })
+    }
+
+    fn set(&self, key_id: Option<&'static str>) {
+        *self.key_id.lock().unwrap() = key_id;
+    }
+
+    fn text(&self) -> String {
+        let endpoint = format!("unix://{}", self.directory.path().join("kms").display());
+        let kms =
+            json!({"kms": {"apiVersion": "v2", "name": "vault", "endpoint": endpoint, "timeout": "2m"}});
+        text("*.", &[kms, json!({"identity": {}})])
+    }
+}
+
+#[tokio::test]
+async fn a_kms_plugin() {
+    let (mut w, plugin) = (World::new().await, Plugin::start());
+    let event = include_str!("../src/encryption/upstream.txt")
+        .lines()
+        .find_map(|line| line.strip_prefix("/other/events/default/a "));
+    w.store
+        .put(etcd::Put::new("/registry/events/default/a", STANDARD.decode(event.unwrap()).unwrap()))
+        .await
+        .unwrap();
+    let running = Running::start(&mut w, plugin.text(), "/other").await;
+    assert_eq!(w.get("/api/v1/namespaces/default/events/a").await.ok()["metadata"]["labels"]["of"], "events");
+    for name in ["a", "b"] {
+        w.post(SECRETS, secret(name)).await.ok();
+    }
+    let stored = at(&w, "secrets/default/a");
+    assert!(stored.starts_with("k8s:enc:kms:v2:vault:") && !stored.contains("swordfish"), "{stored}");
+    assert_eq!(w.get("/readyz/kms-providers").await.text, "ok");
+    assert_eq!(w.get("/livez/kms-providers").await.code, 404);
+
+    // Its key changes.
+    assert!(!is_rewritten(&w, A).await);
+    plugin.set(Some("k2"));
+    w.advance(21);
+    running.encryption.tend().await;
+    assert!(is_rewritten(&w, A).await && !is_rewritten(&w, A).await);
+    assert_eq!(plugin.decrypted.load(Ordering::Relaxed), 1, "only upstream's seed was not known");
+
+    // It goes down: writes go on for three minutes, reads for ever.
+    plugin.set(None);
+    w.advance(179);
+    running.encryption.tend().await;
+    assert!(w.get("/readyz/kms-providers").await.text.contains("the vault is shut"));
+    w.post(SECRETS, secret("c")).await.ok();
+    w.advance(2);
+    let (code, _, why) = w.post(SECRETS, secret("d")).await.fault();
+    assert!(code == 500 && why.contains("KMS plugin vault"), "{why}");
+    w.get(SECRETS).await.ok();
+
+    // A server that starts meanwhile reads when it is back, and asks once for each of the three seeds.
+    let running = Running::start(&mut w, plugin.text(), "/other").await;
+    assert!(w.get(A).await.fault().2.contains("the vault is shut"));
+    plugin.set(Some("k2"));
+    running.encryption.tend().await;
+    assert_eq!(w.get(SECRETS).await.ok()["items"].as_array().unwrap().len(), 3);
+    assert_eq!(plugin.decrypted.load(Ordering::Relaxed), 4);
+    w.post(SECRETS, secret("d")).await.ok();
+
+    // A configuration is not taken while its plugin is down.
+    let other = Plugin::start();
+    other.set(None);
+    running.change(other.text()).await;
+    w.post(SECRETS, secret("e")).await.ok();
+}
