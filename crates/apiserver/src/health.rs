@@ -31,7 +31,7 @@ pub async fn etcd(server: &ApiServer) -> Result<(), String> {
 /// What is kept in memory is level with the store: there is no other cache. Upstream's informers do not get past an object that
 /// cannot be decrypted.
 fn informers(server: &ApiServer) -> Result<(), String> {
-    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.reads_everything())?;
+    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.has_started())?;
     if server.ready.load(Ordering::Acquire) { Ok(()) } else { Err("not finished".into()) }
 }
 

@@ -69,6 +69,24 @@ async fn until(world: &World, path: &str, right: impl Fn(u16) -> bool) {
     panic!("{path} never answered as expected: {}", world.get(path).await.text);
 }
 
+/// The bytes are those of upstream's server, but for uid and time.
+#[tokio::test]
+async fn what_upstream_has_stored_is_not_stored_anew() {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let mut definition = widgets();
+    definition["spec"]["versions"] =
+        json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]);
+    let world = serving(definition).await;
+    let stored = concat!(
+        r#"{"a":"\u003c","apiVersion":"example.com/v1","kind":"Widget","metadata":{"creationTimestamp":"2026-01-01T00:00:00Z","#,
+        r#""generation":1,"name":"a","namespace":"default","uid":"u"}}"#,
+        "\n"
+    );
+    world.store.put(etcd::Put::new("/registry/example.com/widgets/default/a", stored)).await.unwrap();
+    let before = world.get(&format!("{WIDGETS}/a")).await.ok();
+    assert_eq!(world.put(&format!("{WIDGETS}/a"), before.clone()).await.ok(), before);
+}
+
 #[tokio::test]
 async fn a_definition_is_served() {
     let world = world().await;

@@ -59,7 +59,7 @@ impl Running {
         let file = Arc::new(Mutex::new(text.clone()));
         let read = file.clone();
         let reread: encryption::Reread = Box::new(move || Ok(read.lock().unwrap().clone()));
-        let config = encryption::Config { text, reread: Some(reread), prefix: prefix.into() };
+        let config = encryption::Config { text: Some(text), reread: Some(reread), prefix: prefix.into() };
         let encryption =
             Encryption::start(config, &w.store, w.clock.clone(), Arc::new(Counter)).await.unwrap();
         w.server = w.another(Config { encryption: Some(encryption.clone()), ..plain() });
@@ -173,10 +173,16 @@ async fn what_cannot_be_read_says_why_and_is_not_left_out() {
 
     running.change(text("secrets", &[key("two")])).await;
     fails(&w, "encrypted by k8s:enc:aesgcm:v1:one:, which is not among its providers").await;
+    assert_eq!(w.get("/readyz/informer-sync").await.text, "ok");
+    let running = Running::start(&mut w, text("secrets", &[key("two")]), "/registry").await;
     assert!(w.get("/readyz/informer-sync").await.text.contains("/registry/secrets/default/a is unreadable"));
     assert!(w.get("/metrics").await.text.contains("corten_storage_unreadable_objects 1\n"));
     w.post(MAPS, json!({"metadata": {"name": "a"}})).await.ok();
 
+    // What nobody reads any more may stay as it is.
+    for key in ["/registry/podsecuritypolicy/a", "/registry/example.com/widgets/a"] {
+        w.store.put(etcd::Put::new(key, "k8s:enc:aescbc:v1:lost:")).await.unwrap();
+    }
     running.change(text("secrets", &[key("two"), key("one")])).await;
     w.get(A).await.ok();
     assert_eq!(w.get("/readyz/informer-sync").await.text, "ok");
@@ -205,6 +211,13 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
         (w.post(MAPS, json!({"metadata": {"name": "a"}})).await.code, w.post(SECRETS, secret("a")).await.code)
     };
     assert_eq!(codes(&w).await, (422, 500));
+
+    assert!(encryption::is_used(&w.store));
+    let missing = encryption::Config { text: None, reread: None, prefix: "/registry".into() };
+    let missing = Encryption::start(missing, &w.store, w.clock.clone(), Arc::new(Counter)).await.unwrap();
+    w.server = w.another(Config { encryption: Some(missing), ..plain() });
+    let (code, _, why) = w.post(SECRETS, secret("a")).await.fault();
+    assert!(code == 503 && why.ends_with("there is no --encryption-provider-config"), "{why}");
 
     let running = Running::start(&mut w, with("two"), "/registry").await;
     assert_eq!(codes(&w).await, (503, 503));

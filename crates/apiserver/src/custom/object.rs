@@ -97,17 +97,14 @@ impl Custom {
     /// It does not fit that version.
     pub fn encode(&self, object: &Value) -> Result<Bytes, Status> {
         let stored = self.definition.storage;
-        let mut out = Vec::with_capacity(512);
         if stored == self.version {
-            write(object, &mut out);
-            return Ok(out.into());
+            return Ok(to_store(object));
         }
         let mut object = object.clone();
         let other = Custom { definition: self.definition.clone(), version: stored, tag: 0 };
         object["apiVersion"] = other.api_version().into();
         other.coerce(&mut object).map_err(Status::internal)?;
-        write(&object, &mut out);
-        Ok(out.into())
+        Ok(to_store(&object))
     }
 
     /// Whether bytes are stored in this version, or have been converted to it, after which they name none.
@@ -148,7 +145,16 @@ fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, String> {
     Ok(decoded.unknown.iter().map(path).collect())
 }
 
-/// An object as JSON: apiVersion and kind first, so that they are found without reading on; then by name.
+/// The very bytes that upstream stores: keys in order, and a line's end. Servers tell by the bytes whether a write changes anything,
+/// so over one etcd each would else store anew what the other has stored.
+fn to_store(object: &Value) -> Bytes {
+    let mut out = Vec::with_capacity(512);
+    json::write_value(&managed_fields::unfolded(object), &mut out);
+    out.push(b'\n');
+    out.into()
+}
+
+/// An object as it is answered: apiVersion and kind first, where frames expect them; then by name.
 pub fn write(object: &Value, out: &mut Vec<u8>) {
     let object = &*managed_fields::unfolded(object);
     let none = Map::new();

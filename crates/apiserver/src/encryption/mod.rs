@@ -31,19 +31,21 @@ use tokio::sync::Notify;
 
 use self::providers::{Providers, resource_at};
 pub use self::upkeep::Reread;
+use crate::storage::ROOT;
 
 /// What every encrypted value begins with.
 const ENCRYPTED: &str = "k8s:enc:";
 /// What stands in place of a value that cannot be decrypted, before the reason. It is never stored.
 const UNREADABLE: &str = "k8s:enc:unreadable:";
 
-/// Resources and groups by which requests are refused, or addresses are held.
-const RULES: [&str; 7] = [
+/// Resources and groups by which requests are refused, addresses are held, or other objects are found.
+const RULES: [&str; 8] = [
     "namespaces",
     "resourcequotas",
     "limitranges",
     "services",
     "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
     "networking.k8s.io",
     "policy",
 ];
@@ -57,14 +59,28 @@ pub fn is_unreadable(value: &[u8]) -> bool {
 pub fn why_unreadable(value: &[u8]) -> Option<String> {
     is_unreadable(value).then(|| match value.strip_prefix(UNREADABLE.as_bytes()) {
         Some(why) => String::from_utf8_lossy(why).into_owned(),
-        None => format!("it is encrypted by {}, and there is no --encryption-provider-config", label(value)),
+        None => without_configuration(value),
     })
+}
+
+fn without_configuration(stored: &[u8]) -> String {
+    format!("it is encrypted by {}, and there is no --encryption-provider-config", label(stored))
 }
 
 /// The provider and the key that an encrypted value names: `k8s:enc:aesgcm:v1:key1:`.
 fn label(stored: &[u8]) -> String {
     let parts = stored[..stored.len().min(128)].split_inclusive(|byte| *byte == b':');
     parts.take(5).flat_map(<[u8]>::escape_ascii).map(char::from).collect()
+}
+
+/// Whether anything in a store is encrypted.
+pub fn is_used(store: &Store) -> bool {
+    objects(store).iter().any(|kv| is_unreadable(&kv.value))
+}
+
+/// The newest versions of all objects.
+fn objects(store: &Store) -> Vec<Arc<KeyValue>> {
+    store.range(&etcd::Range::prefix(format!("{ROOT}/"))).map(|found| found.kvs).unwrap_or_default()
 }
 
 fn is_rule(key: &[u8]) -> bool {
@@ -74,8 +90,8 @@ fn is_rule(key: &[u8]) -> bool {
 
 /// What encryption is built from.
 pub struct Config {
-    /// Of the `EncryptionConfiguration`.
-    pub text: String,
+    /// Of the `EncryptionConfiguration`. `None` where one is missing ([`is_used`]): then nothing is decrypted, and that is said.
+    pub text: Option<String>,
     /// `--encryption-provider-config-automatic-reload`.
     pub reread: Option<Reread>,
     /// `--etcd-prefix`.
@@ -84,7 +100,7 @@ pub struct Config {
 
 /// Encrypts what a server writes to its store, and decrypts what it reads.
 pub struct Encryption {
-    /// As it is, not through this.
+    /// As it is, and through the lens.
     store: Store,
     clear: Store,
     lens: Arc<Lens>,
@@ -127,7 +143,7 @@ impl Encryption {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>, String> {
         let root = format!("/{}", config.prefix.trim_matches('/'));
-        let rules = configuration::read(&config.text)?;
+        let rules = config.text.as_deref().map(configuration::read).transpose()?.unwrap_or_default();
         let providers = Providers::new(rules, &root, entropy.clone(), None);
         let lens = Arc::new(Lens {
             current: ArcSwap::from_pointee(providers),

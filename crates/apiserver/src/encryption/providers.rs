@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::cipher::Cipher;
 use super::configuration::{self, Pattern, Rule};
 use super::kms::{Envelope, Kms};
-use super::{ENCRYPTED, label};
+use super::{ENCRYPTED, label, without_configuration};
 use crate::storage::ROOT;
 
 /// Group and plural of what is stored at a key; `None` for what is no resource's.
@@ -133,7 +133,7 @@ impl Providers {
                 at => Ok(Opened { plain: stored.clone(), is_stale: at.is_some_and(|at| at > 0) }),
             };
         }
-        let mut failure = None;
+        let mut failure = self.rules.is_empty().then(|| without_configuration(stored));
         // Several keys may have one name.
         for (at, Provider { prefix, means }) in self.of(key).enumerate() {
             let Some(data) = stored.strip_prefix(prefix.as_bytes()) else { continue };

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 use client::exposition::Samples;
-use etcd::{KeyValue, Range};
+use etcd::KeyValue;
 use sha2::{Digest as _, Sha256};
 
-use super::providers::Providers;
-use super::{Config, Encryption, complaint, configuration, is_rule, lock};
-use crate::storage::ROOT;
+use super::providers::{Providers, resource_at};
+use super::{Config, Encryption, complaint, configuration, is_rule, lock, objects};
 
 /// Between two rounds, at most and at least.
 const ROUND: Duration = Duration::from_secs(5);
@@ -38,6 +37,8 @@ struct State {
     reloads: [(u64, i64); 2],
     /// `None` when the store has to be looked at.
     found: Option<Found>,
+    /// All that [`is_needed_to_start`] could be read at some time.
+    has_started: bool,
     /// The misreadings as of the last look at the store, and as of the last call for rereading.
     surveyed: u64,
     mended: u64,
@@ -47,7 +48,14 @@ struct State {
 #[derive(Clone, Default, PartialEq)]
 struct Found {
     unreadable: usize,
+    /// One that [`is_needed_to_start`], if there is one.
     example: Option<String>,
+}
+
+/// Upstream's server gets ready when it has listed these. A server that is given wrong keys does not, which ends a rollout.
+fn is_needed_to_start(key: &[u8]) -> bool {
+    resource_at(key)
+        .is_some_and(|(group, plural)| plural != "events" && api::resource(group, "v1", plural).is_some())
 }
 
 fn hash(text: &str) -> String {
@@ -56,7 +64,10 @@ fn hash(text: &str) -> String {
 
 impl Upkeep {
     pub(super) fn new(config: Config, root: String, entropy: Arc<dyn Entropy>) -> Self {
-        let state = Mutex::new(State { hash: hash(&config.text), ..State::default() });
+        let state = Mutex::new(State {
+            hash: config.text.as_deref().map(hash).unwrap_or_default(),
+            ..State::default()
+        });
         Self { reread: config.reread, root, entropy, state }
     }
 }
@@ -122,14 +133,10 @@ impl Encryption {
         let providers = Providers::new(rules, &upkeep.root, upkeep.entropy.clone(), Some(&before));
         self.probe(&providers).await;
         providers.plugins().try_for_each(|kms| kms.health())?;
-        self.fetch_seeds(&providers, &self.stored()).await;
+        self.fetch_seeds(&providers, &objects(&self.store)).await;
         self.lens.current.store(Arc::new(providers));
         self.lens.changes.fetch_add(1, Ordering::AcqRel);
         Ok(())
-    }
-
-    fn stored(&self) -> Vec<Arc<KeyValue>> {
-        self.store.range(&Range::prefix(format!("{ROOT}/"))).map(|found| found.kvs).unwrap_or_default()
     }
 
     async fn fetch_seeds(&self, providers: &Providers, stored: &[Arc<KeyValue>]) {
@@ -144,16 +151,20 @@ impl Encryption {
 
     /// Looks at every object, and says what is new about them.
     async fn survey(&self, before: Option<Found>) {
-        let (current, stored) = (self.lens.current.load_full(), self.stored());
+        let (current, stored) = (self.lens.current.load_full(), objects(&self.store));
         self.fetch_seeds(&current, &stored).await;
         let (mut found, mut obstacle, mut stale) = (Found::default(), None, 0);
-        for kv in &stored {
+        let mut needed = None;
+        // What is left of kinds that are gone bothers nobody.
+        for kv in stored.iter().filter(|kv| resource_at(&kv.key).is_some()) {
             match current.open(&kv.key, &kv.value) {
                 Ok(opened) => stale += usize::from(opened.is_stale),
                 Err(why) => {
                     found.unreadable += 1;
-                    found.example.get_or_insert_with(|| complaint(&kv.key, &why));
-                    obstacle = obstacle.or_else(|| is_rule(&kv.key).then(|| complaint(&kv.key, &why)));
+                    let complain = || complaint(&kv.key, &why);
+                    found.example.get_or_insert_with(complain);
+                    needed = needed.or_else(|| is_needed_to_start(&kv.key).then(complain));
+                    obstacle = obstacle.or_else(|| is_rule(&kv.key).then(complain));
                 }
             }
             tokio::task::coop::consume_budget().await;
@@ -164,10 +175,13 @@ impl Encryption {
         if before.is_none() && stale > 0 {
             tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");
         }
+        let mut state = lock(&self.upkeep.state);
+        state.has_started |= needed.is_none();
+        found.example = needed.or(found.example);
         if let (Some(example), true) = (&found.example, before.as_ref() != Some(&found)) {
             tracing::error!(objects = found.unreadable, "not everything can be decrypted: {example}");
         }
-        lock(&self.upkeep.state).found = Some(found);
+        state.found = Some(found);
     }
 
     /// If somebody was shown something unreadable, and more may be readable since the last call.
@@ -190,9 +204,16 @@ impl Encryption {
     }
 
     /// # Errors
-    /// The first object that the last look has found unreadable.
-    pub(crate) fn reads_everything(&self) -> Result<(), String> {
-        lock(&self.upkeep.state).found.as_ref().and_then(|found| found.example.clone()).map_or(Ok(()), Err)
+    /// What has been unreadable since the start. What becomes so later leaves a server ready, or one object would take all servers
+    /// out of service at once.
+    pub(crate) fn has_started(&self) -> Result<(), String> {
+        let state = lock(&self.upkeep.state);
+        state
+            .found
+            .as_ref()
+            .filter(|_| !state.has_started)
+            .and_then(|found| found.example.clone())
+            .map_or(Ok(()), Err)
     }
 
     pub(crate) fn write_metrics(&self, out: &mut String) {

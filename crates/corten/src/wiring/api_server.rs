@@ -113,7 +113,7 @@ pub fn build_with(
     Ok(ApiServer::build(config, store, world.clock.clone(), world.entropy.clone()))
 }
 
-/// What `--encryption-provider-config` asks for, if it names a file. `etcd` says where the store's data lie.
+/// What `--encryption-provider-config` asks for, if it names a file or should. `etcd` says where the store's data lie.
 pub async fn encryption(
     file: Option<&Path>,
     reloads: bool,
@@ -121,18 +121,22 @@ pub async fn encryption(
     store: &Store,
     world: &World,
 ) -> Result<Option<Arc<Encryption>>> {
-    let Some(file) = file else { return Ok(None) };
-    let again = file.to_owned();
-    let reread: encryption::Reread = Box::new(move || read(&again).map_err(|error| format!("{error:#}")));
+    if file.is_none() && !encryption::is_used(store) {
+        return Ok(None);
+    }
+    let reread = |file: &Path| -> encryption::Reread {
+        let file = file.to_owned();
+        Box::new(move || read(&file).map_err(|error| format!("{error:#}")))
+    };
     let config = encryption::Config {
-        text: read(file).context("--encryption-provider-config")?,
-        reread: reloads.then_some(reread),
+        text: file.map(read).transpose().context("--encryption-provider-config")?,
+        reread: file.filter(|_| reloads).map(reread),
         prefix: etcd
             .and_then(EtcdFlags::mirror)
             .map_or(apiserver::storage::ROOT.into(), |etcd| etcd.remote_prefix),
     };
     let started = Encryption::start(config, store, world.clock.clone(), world.entropy.clone()).await;
-    let flag = || format!("--encryption-provider-config {}", file.display());
+    let flag = || format!("--encryption-provider-config {}", file.unwrap_or(Path::new("")).display());
     started.map(Some).map_err(anyhow::Error::msg).with_context(flag)
 }
 
