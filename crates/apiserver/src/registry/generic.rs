@@ -236,9 +236,10 @@ impl Scope<'_> {
             admission::webhook::VALIDATING,
             admission::webhook::validate(self, &attributes, object).await,
         )?;
+        // Late, since any of the above may have been the first to meet something unreadable; and so may the quotas.
+        self.server.storage.knows_the_rules()?;
         let charged =
             watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)?;
-        // Last, since any of the above may have been the first to meet something unreadable.
         self.server.storage.knows_the_rules().map(|()| charged)
     }
 
