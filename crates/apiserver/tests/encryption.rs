@@ -308,6 +308,26 @@ impl Plugin {
 }
 
 #[tokio::test]
+async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
+    let (mut w, plugin) = (World::new().await, Plugin::start());
+    Running::start(&mut w, plugin.text(), "/registry").await;
+    w.post(SECRETS, secret("a")).await.ok();
+    // The next round has to ask for that secret's seed, and the plugin need not be probed.
+    let seen = w.store.get(b"/registry/secrets/default/a").unwrap().value.clone();
+    w.delete(A).await.ok();
+    let running = Running::start(&mut w, plugin.text(), "/registry").await;
+    w.store.put(etcd::Put::new("/registry/secrets/default/a", seen)).await.unwrap();
+    assert_eq!(w.get(A).await.code, 500);
+    let mut round = std::pin::pin!(running.encryption.tend());
+    assert!(futures::poll!(&mut round).is_pending());
+
+    w.store.put(etcd::Put::new("/registry/limitranges/default/a", "k8s:enc:aesgcm:v1:lost:")).await.unwrap();
+    assert_eq!(w.get("/api/v1/namespaces/default/limitranges/a").await.code, 500);
+    round.await;
+    assert!(running.encryption.knows_the_rules().is_err());
+}
+
+#[tokio::test]
 async fn a_kms_plugin() {
     let (mut w, plugin) = (World::new().await, Plugin::start());
     let event = include_str!("../src/encryption/upstream.txt")

@@ -151,6 +151,7 @@ impl Encryption {
 
     /// Looks at every object, and says what is new about them.
     async fn survey(&self, before: Option<Found>) {
+        let known = lock(&self.lens.obstacle).clone();
         let (current, stored) = (self.lens.current.load_full(), objects(&self.store));
         self.fetch_seeds(&current, &stored).await;
         let (mut found, mut obstacle, mut stale) = (Found::default(), None, 0);
@@ -171,7 +172,10 @@ impl Encryption {
         }
         // Before anything is admitted again.
         self.call_for_rereading();
-        *lock(&self.lens.obstacle) = obstacle;
+        let mut standing = lock(&self.lens.obstacle);
+        // What a reader has met meanwhile may be newer than `stored`: it stands until the next round.
+        *standing = obstacle.or(standing.take().filter(|met| Some(met) != known.as_ref()));
+        drop(standing);
         if before.is_none() && stale > 0 {
             tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");
         }
