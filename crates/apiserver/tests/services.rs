@@ -220,17 +220,42 @@ async fn two_servers_give_a_node_port_once() {
     std::mem::swap(&mut w.server, &mut other);
     w.post(SERVICES, on_ports("b", [30007])).await.ok();
 
-    // More than one transaction has room for.
-    let last = "/registry/ranges/nodeports/30299";
+    // Two at once, with nothing in common but the last of many ports; and two whose ports only lie among each other.
+    let both = async |names: [&str; 2], ports: [Vec<u16>; 2]| {
+        let create = async |server: &std::sync::Arc<apiserver::server::ApiServer>, at: usize| {
+            let service = on_ports(names[at], ports[at].clone());
+            let user = apiserver::authentication::UserInfo::loopback();
+            server
+                .call(user, http::Method::POST, SERVICES, Some(&service))
+                .await
+                .map_or_else(|status| status.code, |_| 201)
+        };
+        let mut codes = <[_; 2]>::from(tokio::join!(create(&w.server, 0), create(&other, 1)));
+        codes.sort_unstable();
+        codes
+    };
+    let sharing = [30100, 30300].map(|first| (first..first + 150).chain([30500]).collect());
+    assert_eq!(both(["c", "d"], sharing).await, [201, 422]);
+    let among = [30600, 30601].map(|first| (first..32600).step_by(2).collect());
+    assert_eq!(both(["e", "f"], among).await, [201, 201]);
+    w.delete(&format!("{SERVICES}/e")).await.ok();
+    assert!(w.store.get(b"/registry/ranges/nodeports/32598").is_none());
+}
+
+#[tokio::test]
+async fn more_node_ports_than_a_transaction_has_room_for() {
+    let w =
+        World::with(apiserver::server::Config { node_ports: (30000, 39999), ..crate::access::config(true) });
+    apiserver::bootstrap::run(&w.server).await.unwrap();
     let until = async |listed: bool| {
-        while w.store.get(last.as_bytes()).is_some() != listed {
+        while w.store.get(b"/registry/ranges/nodeports/33099").is_some() != listed {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    w.post(SERVICES, on_ports("c", 30100..30300)).await.ok();
-    assert_eq!(w.post(SERVICES, on_ports("d", [30299])).await.code, 422);
+    w.post(SERVICES, on_ports("a", 30000..33100)).await.ok();
+    assert_eq!(w.post(SERVICES, on_ports("b", [33099])).await.code, 422);
     until(true).await;
-    w.delete(&format!("{SERVICES}/c")).await.ok();
+    w.delete(&format!("{SERVICES}/a")).await.ok();
     until(false).await;
 }
 

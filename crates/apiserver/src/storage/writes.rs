@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
-use etcd::{Compare, KeyValue, Op, OpResponse, Put, Txn};
+use etcd::{Compare, KeyRange, KeyValue, Op, OpResponse, Put, Relation, Target, Txn};
 
 use super::{Storage, store_error};
+
+/// Operations or compares of one transaction. etcd has room for 128 in all that lie within each other: for three of these.
+const WIDTH: usize = 40;
 
 impl Storage {
     /// Writes if the newest version is still the one of `revision` (0: none). `Ok(Err(newest))` if not.
@@ -58,17 +61,26 @@ impl Storage {
         revision: i64,
         beside: Beside,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, etcd::Error> {
-        let mut compare = vec![Compare::mod_revision(key.clone(), revision)];
-        compare.extend(beside.create.iter().map(|(key, _)| Compare::absent(key.clone())));
-        let mut success = vec![op];
-        success.extend(beside.create.into_iter().map(|(key, value)| Op::put(key, value)));
-        success.extend(beside.delete.into_iter().map(Op::delete));
-        let failure = vec![Op::get(key)];
-        let answer = self.store.txn(Txn { compare, success, failure }).await?;
-        match answer.responses.into_iter().next() {
-            Some(OpResponse::Put(response)) => Ok(Ok(response.kv)),
-            Some(OpResponse::Range(mut response)) => Ok(Err(response.kvs.pop())),
-            other => unreachable!("a put was answered with {other:?}"),
+        let creations = beside.create.iter().map(|(key, value)| Op::put(key.clone(), value.clone()));
+        let success = together(op, creations.chain(beside.delete.into_iter().map(Op::delete)).collect());
+        let new: Vec<&Bytes> = beside.create.iter().map(|(key, _)| key).collect();
+        loop {
+            let seen = self.store.revision();
+            if new.iter().any(|key| self.store.get(key).is_some()) {
+                return Ok(Err(self.store.get(&key)));
+            }
+            let mut compare = vec![Compare::mod_revision(key.clone(), revision)];
+            compare.extend(still_absent(&new, seen));
+            let txn = Txn { compare, success: success.clone(), failure: vec![Op::get(key.clone())] };
+            let newest = match self.store.txn(txn).await?.responses.into_iter().next() {
+                Some(OpResponse::Put(response)) => return Ok(Ok(response.kv)),
+                Some(OpResponse::Range(mut response)) => response.kvs.pop(),
+                other => unreachable!("a put was answered with {other:?}"),
+            };
+            // Otherwise a neighbour of the new keys may have been all that was in the way.
+            if new.len() <= WIDTH || newest.as_ref().map_or(0, |kv| kv.mod_revision) != revision {
+                return Ok(Err(newest));
+            }
         }
     }
 
@@ -85,8 +97,7 @@ impl Storage {
         beside: Vec<Bytes>,
     ) -> Result<Result<i64, Option<Arc<KeyValue>>>, Status> {
         let began = tokio::time::Instant::now();
-        let mut success = vec![Op::delete(key.clone())];
-        success.extend(beside.into_iter().map(Op::delete));
+        let success = together(Op::delete(key.clone()), beside.into_iter().map(Op::delete).collect());
         let compare = vec![Compare::mod_revision(key.clone(), revision)];
         let answer = self.store.txn(Txn { compare, success, failure: vec![Op::get(key)] }).await;
         self.times.observe("delete", resource, began, answer.is_ok());
@@ -96,6 +107,27 @@ impl Storage {
             _ => Ok(Ok(answer.revision)),
         }
     }
+}
+
+/// The operations of a transaction, with as many of the others in inner ones as etcd needs.
+fn together(first: Op, mut others: Vec<Op>) -> Vec<Op> {
+    while others.len() > WIDTH {
+        let inner = |ops: &[Op]| Op::Txn(Txn { success: ops.to_vec(), ..Txn::default() });
+        others = others.chunks(WIDTH).map(inner).collect();
+    }
+    [first].into_iter().chain(others).collect()
+}
+
+/// Holds only if keys that were absent at revision `seen` still are. Compares cannot be put into inner transactions, so that
+/// for many keys the last one asks that nothing was written anywhere among them.
+fn still_absent(keys: &[&Bytes], seen: i64) -> Vec<Compare> {
+    let (single, rest) = keys.split_at(keys.len().min(WIDTH));
+    let mut compares: Vec<Compare> = single.iter().map(|key| Compare::absent((*key).clone())).collect();
+    if let (Some(first), Some(last)) = (rest.iter().min(), rest.iter().max()) {
+        let keys = KeyRange { start: (*first).clone(), end: KeyRange::key((*last).clone()).end };
+        compares.push(Compare { keys, relation: Relation::Less, target: Target::ModRevision(seen + 1) });
+    }
+    compares
 }
 
 /// What is written together with an object.

@@ -18,10 +18,10 @@ use crate::{server::ApiServer, storage};
 
 const PREFIX: &str = "/registry/ranges/nodeports/";
 
-/// Of a Service's ports, those whose keys are written with it: etcd takes 128 operations in a transaction. The others are
-/// left to a repair right after.
+/// Of a Service's ports, those whose keys are written with it: more than the default range has, and few enough for the size of
+/// a request to etcd. The others are left to a repair right after.
 pub(super) fn with_service(ports: &[u16]) -> &[u16] {
-    &ports[..ports.len().min(60)]
+    &ports[..ports.len().min(3000)]
 }
 
 pub fn key(port: u16) -> Bytes {
