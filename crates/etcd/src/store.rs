@@ -167,7 +167,10 @@ impl Store {
     pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
         let view = self.shared.view.load();
         let kv = view.keys.get(key)?;
-        Some(self.transformer.as_ref().map_or_else(|| Arc::clone(kv), |transformer| transformer.read(kv)))
+        self.transformer
+            .as_ref()
+            .and_then(|transformer| transformer.read(kv))
+            .or_else(|| Some(Arc::clone(kv)))
     }
 
     /// Whether there is a key that begins with `prefix`.

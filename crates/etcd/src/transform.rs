@@ -14,8 +14,8 @@ use crate::watch::{Batch, Event, EventKind};
 
 /// Stands between a store and one of its users.
 pub trait Transformer: Send + Sync {
-    /// A stored version as the user sees it: the same one, or one with another value.
-    fn read(&self, stored: &Arc<KeyValue>) -> Arc<KeyValue>;
+    /// A stored version as the user sees it: one with another value, or `None` for the same.
+    fn read(&self, stored: &KeyValue) -> Option<Arc<KeyValue>>;
 
     /// What is stored for a value.
     ///
@@ -32,7 +32,11 @@ pub trait Transformer: Send + Sync {
 
 impl dyn Transformer {
     pub(crate) fn read_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut Arc<KeyValue>>) {
-        kvs.into_iter().for_each(|kv| *kv = self.read(kv));
+        for kv in kvs {
+            if let Some(read) = self.read(kv) {
+                *kv = read;
+            }
+        }
     }
 
     pub(crate) fn write_txn(&self, txn: &mut Txn) -> Result<(), Error> {
@@ -60,12 +64,21 @@ impl dyn Transformer {
         }
     }
 
-    pub(crate) fn read_batch(&self, batch: &Batch) -> Arc<Batch> {
-        let read = |event: &Event| Event {
-            kind: event.kind,
-            kv: if event.kind == EventKind::Put { self.read(&event.kv) } else { Arc::clone(&event.kv) },
-            prev: event.prev.as_ref().map(|prev| self.read(prev)),
-        };
-        Arc::new(Batch { revision: batch.revision, events: batch.events.iter().map(read).collect() })
+    /// All watchers share a batch; one of its own gets only who sees something else in it.
+    pub(crate) fn read_batch(&self, stored: Arc<Batch>) -> Arc<Batch> {
+        let mut own: Option<Vec<Event>> = None;
+        for (at, event) in stored.events.iter().enumerate() {
+            let kv = if event.kind == EventKind::Put { self.read(&event.kv) } else { None };
+            let prev = event.prev.as_ref().and_then(|prev| self.read(prev));
+            if kv.is_some() || prev.is_some() {
+                own.get_or_insert_with(|| stored.events.to_vec())[at] = Event {
+                    kind: event.kind,
+                    kv: kv.unwrap_or_else(|| Arc::clone(&event.kv)),
+                    prev: prev.or_else(|| event.prev.clone()),
+                };
+            }
+        }
+        let revision = stored.revision;
+        own.map_or(stored, |events| Arc::new(Batch { revision, events: events.into_iter().collect() }))
     }
 }

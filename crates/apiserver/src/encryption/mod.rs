@@ -5,13 +5,14 @@
 //! decrypted once, and that is kept as long as the version.
 //!
 //! [`configuration`] reads the file, `providers` is one configuration at work, `cipher` and `kms` encrypt, `upkeep` does
-//! all that has to be waited for.
+//! all that has to be waited for, and `found` is what that knows to be unreadable.
 //!
 //! **Invariant.** What cannot be decrypted is never taken for absent where that would let something through: it is shown as a value
 //! that says why ([`why_unreadable`]), requests for it fail, and while it is one of [`RULES`] nothing is admitted.
 
 mod cipher;
 pub mod configuration;
+mod found;
 mod kms;
 mod providers;
 #[cfg(test)]
@@ -90,7 +91,8 @@ fn is_rule(key: &[u8]) -> bool {
 
 /// What encryption is built from.
 pub struct Config {
-    /// Of the `EncryptionConfiguration`. `None` where one is missing ([`is_used`]): then nothing is decrypted, and that is said.
+    /// Of the `EncryptionConfiguration`. `None` where there is none, and yet something is or may become encrypted ([`is_used`],
+    /// another server): then nothing is decrypted, and that is said.
     pub text: Option<String>,
     /// `--encryption-provider-config-automatic-reload`.
     pub reread: Option<Reread>,
@@ -187,7 +189,7 @@ fn complaint(key: &[u8], why: &str) -> String {
 }
 
 impl Transformer for Lens {
-    fn read(&self, stored: &Arc<KeyValue>) -> Arc<KeyValue> {
+    fn read(&self, stored: &KeyValue) -> Option<Arc<KeyValue>> {
         let current = self.current.load();
         // A version that is not encrypted is shown itself, and what hangs on it is its readers'.
         let is_encrypted = stored.value.starts_with(ENCRYPTED.as_bytes());
@@ -196,26 +198,28 @@ impl Transformer for Lens {
         if let Some(Some((by, plain))) = kept.as_deref()
             && by.as_ptr() == Arc::as_ptr(&current)
         {
-            return plain.clone();
+            return Some(plain.clone());
         }
         let with = |value| {
             Arc::new(KeyValue {
                 key: stored.key.clone(),
                 value,
                 derived: etcd::Derived::default(),
-                ..**stored
+                ..*stored
             })
         };
         match (current.open(&stored.key, &stored.value), kept.as_deref_mut()) {
-            (Ok(opened), Some(kept)) => kept.insert((Arc::downgrade(&current), with(opened.plain))).1.clone(),
-            (Ok(_), None) => stored.clone(),
+            (Ok(opened), Some(kept)) => {
+                Some(kept.insert((Arc::downgrade(&current), with(opened.plain))).1.clone())
+            }
+            (Ok(_), None) => None,
             (Err(why), _) => {
                 if is_rule(&stored.key) {
                     *lock(&self.obstacle) = Some(complaint(&stored.key, &why));
                 }
                 self.misreadings.fetch_add(1, Ordering::AcqRel);
                 self.alarm.notify_one();
-                with(format!("{UNREADABLE}{why}").into())
+                Some(with(format!("{UNREADABLE}{why}").into()))
             }
         }
     }

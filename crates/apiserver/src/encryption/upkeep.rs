@@ -10,8 +10,9 @@ use client::exposition::Samples;
 use etcd::KeyValue;
 use sha2::{Digest as _, Sha256};
 
-use super::providers::{Providers, resource_at};
-use super::{Config, Encryption, complaint, configuration, is_rule, lock, objects};
+use super::found::{Found, is_needed_to_start};
+use super::providers::Providers;
+use super::{Config, Encryption, configuration, is_rule, lock, objects};
 
 /// Between two rounds, at most and at least.
 const ROUND: Duration = Duration::from_secs(5);
@@ -29,7 +30,7 @@ pub(super) struct Upkeep {
 
 #[derive(Default)]
 struct State {
-    /// Of the configuration in use.
+    /// Of the configuration in use; empty without one.
     hash: String,
     /// Why the one in the file is not.
     refused: Option<String>,
@@ -42,20 +43,6 @@ struct State {
     /// The misreadings as of the last look at the store, and as of the last call for rereading.
     surveyed: u64,
     mended: u64,
-}
-
-/// What is amiss with the newest versions in the store.
-#[derive(Clone, Default, PartialEq)]
-struct Found {
-    unreadable: usize,
-    /// One that [`is_needed_to_start`], if there is one.
-    example: Option<String>,
-}
-
-/// Upstream's server gets ready when it has listed these. A server that is given wrong keys does not, which ends a rollout.
-fn is_needed_to_start(key: &[u8]) -> bool {
-    resource_at(key)
-        .is_some_and(|(group, plural)| plural != "events" && api::resource(group, "v1", plural).is_some())
 }
 
 fn hash(text: &str) -> String {
@@ -89,7 +76,7 @@ impl Encryption {
         let (misreadings, state) = (self.lens.misreadings.load(Ordering::Acquire), &self.upkeep.state);
         let is_news = std::mem::replace(&mut lock(state).surveyed, misreadings) != misreadings;
         let before = lock(state).found.clone();
-        if is_news || before != Some(Found::default()) {
+        if is_news || before.as_ref().is_none_or(|found| found.count() > 0) {
             self.survey(before).await;
         }
     }
@@ -149,24 +136,18 @@ impl Encryption {
         }
     }
 
-    /// Looks at every object, and says what is new about them.
+    /// Looks at the objects that are not known to be readable, and says what is new about them.
     async fn survey(&self, before: Option<Found>) {
         let known = lock(&self.lens.obstacle).clone();
-        let (current, stored) = (self.lens.current.load_full(), objects(&self.store));
+        let (mut found, current) = (Found::as_of(self.store.revision()), self.lens.current.load_full());
+        let mut stored = objects(&self.store);
+        stored.retain(|kv| before.as_ref().is_none_or(|before| before.is_in_doubt(kv)));
         self.fetch_seeds(&current, &stored).await;
-        let (mut found, mut obstacle, mut stale) = (Found::default(), None, 0);
-        let mut needed = None;
-        // What is left of kinds that are gone bothers nobody.
-        for kv in stored.iter().filter(|kv| resource_at(&kv.key).is_some()) {
+        let mut stale = 0;
+        for kv in &stored {
             match current.open(&kv.key, &kv.value) {
                 Ok(opened) => stale += usize::from(opened.is_stale),
-                Err(why) => {
-                    found.unreadable += 1;
-                    let complain = || complaint(&kv.key, &why);
-                    found.example.get_or_insert_with(complain);
-                    needed = needed.or_else(|| is_needed_to_start(&kv.key).then(complain));
-                    obstacle = obstacle.or_else(|| is_rule(&kv.key).then(complain));
-                }
+                Err(why) => found.add(&kv.key, &why),
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -174,17 +155,19 @@ impl Encryption {
         self.call_for_rereading();
         let mut standing = lock(&self.lens.obstacle);
         // What a reader has met meanwhile may be newer than `stored`: it stands until the next round.
-        *standing = obstacle.or(standing.take().filter(|met| Some(met) != known.as_ref()));
+        *standing = found.first(is_rule).or(standing.take().filter(|met| Some(met) != known.as_ref()));
         drop(standing);
         if before.is_none() && stale > 0 {
             tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");
         }
-        let mut state = lock(&self.upkeep.state);
-        state.has_started |= needed.is_none();
-        found.example = needed.or(found.example);
-        if let (Some(example), true) = (&found.example, before.as_ref() != Some(&found)) {
-            tracing::error!(objects = found.unreadable, "not everything can be decrypted: {example}");
+        let told = |found: &Found| found.example().map(|example| (found.count(), example));
+        if let Some((objects, example)) =
+            told(&found).filter(|now| Some(now) != before.as_ref().and_then(told).as_ref())
+        {
+            tracing::error!(objects, "not everything can be decrypted: {example}");
         }
+        let mut state = lock(&self.upkeep.state);
+        state.has_started |= found.first(is_needed_to_start).is_none();
         state.found = Some(found);
     }
 
@@ -212,16 +195,16 @@ impl Encryption {
     /// out of service at once.
     pub(crate) fn has_started(&self) -> Result<(), String> {
         let state = lock(&self.upkeep.state);
-        state
-            .found
-            .as_ref()
-            .filter(|_| !state.has_started)
-            .and_then(|found| found.example.clone())
-            .map_or(Ok(()), Err)
+        state.found.as_ref().filter(|_| !state.has_started).and_then(Found::example).map_or(Ok(()), Err)
     }
 
     pub(crate) fn write_metrics(&self, out: &mut String) {
         let state = lock(&self.upkeep.state);
+        Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")
+            .sample(&[], state.found.as_ref().map_or(0, Found::count));
+        if state.hash.is_empty() {
+            return;
+        }
         let name = |end: &str| format!("apiserver_encryption_config_controller_{end}");
         Samples::gauge(out, &name("last_config_info"), "The configuration in use, by its hash.")
             .sample(&[("hash", &state.hash)], 1);
@@ -233,7 +216,5 @@ impl Encryption {
         reloads().for_each(|(status, (count, _))| family.sample(&[("status", status)], count));
         let mut family = Samples::gauge(out, &last, "When the last of these was.");
         reloads().for_each(|(status, (_, at))| family.sample(&[("status", status)], at));
-        Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")
-            .sample(&[], state.found.as_ref().map_or(0, |found| found.unreadable));
     }
 }

@@ -121,7 +121,9 @@ pub async fn encryption(
     store: &Store,
     world: &World,
 ) -> Result<Option<Arc<Encryption>>> {
-    if file.is_none() && !encryption::is_used(store) {
+    let etcd = etcd.and_then(EtcdFlags::mirror);
+    // Over an etcd, another server may begin to encrypt at any time.
+    if file.is_none() && etcd.is_none() && !encryption::is_used(store) {
         return Ok(None);
     }
     let reread = |file: &Path| -> encryption::Reread {
@@ -131,9 +133,7 @@ pub async fn encryption(
     let config = encryption::Config {
         text: file.map(read).transpose().context("--encryption-provider-config")?,
         reread: file.filter(|_| reloads).map(reread),
-        prefix: etcd
-            .and_then(EtcdFlags::mirror)
-            .map_or(apiserver::storage::ROOT.into(), |etcd| etcd.remote_prefix),
+        prefix: etcd.map_or(apiserver::storage::ROOT.into(), |etcd| etcd.remote_prefix),
     };
     let started = Encryption::start(config, store, world.clock.clone(), world.entropy.clone()).await;
     let flag = || format!("--encryption-provider-config {}", file.unwrap_or(Path::new("")).display());
@@ -225,6 +225,35 @@ pub fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_server_may_begin_to_encrypt() {
+        #[derive(Parser)]
+        struct Flags {
+            #[command(flatten)]
+            etcd: EtcdFlags,
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Arc::new(etcd::disk::RealDisk::new(directory.path()));
+        let (store, writer) = Store::open(etcd::Config::default(), disk).unwrap();
+        let writer = std::thread::spawn(move || writer.run(|| std::time::Duration::ZERO));
+        let (world, shared) =
+            (World::real(), Flags::parse_from(["", "--etcd-servers=http://127.0.0.1:1"]).etcd);
+        assert!(encryption(None, false, None, &store, &world).await.unwrap().is_none());
+        let ours = encryption(None, false, Some(&shared), &store, &world).await.unwrap().unwrap();
+        ours.knows_the_rules().unwrap();
+
+        let key = "/registry/validatingwebhookconfigurations/a";
+        store.put(etcd::Put::new(key, "k8s:enc:aesgcm:v1:theirs:")).await.unwrap();
+        ours.store().get(key.as_bytes()).unwrap();
+        assert_eq!(ours.knows_the_rules().unwrap_err().code, 503);
+        store.stop();
+        writer.join().unwrap();
+    }
+
     #[test]
     fn service_ranges() {
         for (text, expect) in [

@@ -126,8 +126,10 @@ impl Stream for WatchStream {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
-                let read = self.transformer.as_ref().map(|transformer| transformer.read_batch(&batch));
-                return Poll::Ready(Some(Ok(read.unwrap_or(batch))));
+                return Poll::Ready(Some(Ok(match &self.transformer {
+                    Some(transformer) => transformer.read_batch(batch),
+                    None => batch,
+                })));
             }
             if self.ended {
                 return Poll::Ready(None);

@@ -270,10 +270,10 @@ async fn the_past_has_a_limit() {
 struct Backwards(std::sync::Arc<std::sync::Mutex<Vec<bytes::Bytes>>>);
 
 impl Transformer for Backwards {
-    fn read(&self, stored: &std::sync::Arc<KeyValue>) -> std::sync::Arc<KeyValue> {
+    fn read(&self, stored: &KeyValue) -> Option<std::sync::Arc<KeyValue>> {
         assert!(self.0.lock().unwrap().contains(&stored.value), "{stored:?} came unprepared");
         let value = stored.value.iter().rev().copied().collect();
-        KeyValue { key: stored.key.clone(), value, derived: Derived::default(), ..**stored }.into()
+        Some(KeyValue { key: stored.key.clone(), value, derived: Derived::default(), ..*stored }.into())
     }
 
     fn write(&self, _: &[u8], value: bytes::Bytes) -> Result<bytes::Bytes, String> {
