@@ -112,6 +112,8 @@ pub struct Encryption {
 /// What the store holds on to.
 struct Lens {
     current: ArcSwap<Providers>,
+    /// There is no configuration and none can come, as on most servers: their lists shall not pay for one.
+    is_keyless: bool,
     clock: Arc<dyn Clock>,
     /// Counts what may make more readable: configurations, seeds.
     changes: Arc<AtomicU64>,
@@ -149,6 +151,7 @@ impl Encryption {
         let providers = Providers::new(rules, &root, entropy.clone(), None);
         let lens = Arc::new(Lens {
             current: ArcSwap::from_pointee(providers),
+            is_keyless: config.text.is_none() && config.reread.is_none(),
             clock,
             changes: Arc::default(),
             rereadings: AtomicU64::new(0),
@@ -190,9 +193,12 @@ fn complaint(key: &[u8], why: &str) -> String {
 
 impl Transformer for Lens {
     fn read(&self, stored: &KeyValue) -> Option<Arc<KeyValue>> {
+        let is_encrypted = stored.value.starts_with(ENCRYPTED.as_bytes());
+        if self.is_keyless && !is_encrypted {
+            return None;
+        }
         let current = self.current.load();
         // A version that is not encrypted is shown itself, and what hangs on it is its readers'.
-        let is_encrypted = stored.value.starts_with(ENCRYPTED.as_bytes());
         let kept = is_encrypted.then(|| stored.derived.get_or_init(Decrypted::default));
         let mut kept = kept.as_deref().map(lock);
         if let Some(Some((by, plain))) = kept.as_deref()

@@ -91,7 +91,7 @@ impl Providers {
     /// Those of a key: of the first rule that covers it, and of others that name its resource in the same way.
     fn of(&self, key: &[u8]) -> impl Iterator<Item = &Provider> {
         let mut patterns = self.rules.iter().flat_map(|(patterns, _)| patterns);
-        // Every read of a server without a configuration comes by here.
+        // Every write of a server without a configuration comes by here.
         let resource = if self.rules.is_empty() { None } else { resource_at(key) };
         let first = resource.and_then(|(group, plural)| patterns.find(|one| one.covers(group, plural)));
         let rules = self
