@@ -83,7 +83,7 @@ pub fn cut(shown: &dyn fmt::Display) -> String {
             if text.len() > room { Err(fmt::Error) } else { Ok(()) }
         }
     }
-    let mut out = Cut(String::new());
+    let mut out = Cut(String::with_capacity(64));
     if write!(out, "{shown}").is_err() {
         out.0.push('…');
     }
@@ -94,8 +94,9 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parent = self.parent.filter(|p| !p.is_nil());
         if let Some(parent) = parent {
-            write!(f, "{parent}")?;
+            parent.fmt(f)?;
         }
+        let mut subscript = |text: &str| ["[", text, "]"].iter().try_for_each(|part| f.write_str(part));
         match self.segment {
             Segment::Nil => f.write_str("<nil>"),
             // Upstream's `field.NewPath("")`: a part without a name prints as a subscript.
@@ -106,8 +107,8 @@ impl fmt::Display for Path<'_> {
                 }
                 f.write_str(name)
             }
-            Segment::Index(index) => write!(f, "[{index}]"),
-            Segment::Key(key) => write!(f, "[{key}]"),
+            Segment::Index(index) => subscript(itoa::Buffer::new().format(index)),
+            Segment::Key(key) => subscript(key),
         }
     }
 }

@@ -408,3 +408,53 @@ async fn writers_that_do_not_apply() {
     let bound = world.get(&path).await.ok();
     assert_eq!((&bound["spec"]["nodeName"], owners(&bound)), (&json!("n"), owners(&patched)));
 }
+
+/// What one write has worked out for the next changes no answer: a server that knows nothing gives the same.
+#[tokio::test]
+async fn one_configuration_after_another() {
+    let world = World::new().await;
+    let path = format!("{DEPLOYMENTS}/d");
+    let container = |name: &str| {
+        let variables: List =
+            (0..12).map(|n| json!({"name": format!("VARIABLE_{n}"), "value": name})).collect();
+        json!({"name": name, "image": "i", "env": variables, "volumeMounts": [{"name": "v", "mountPath": "/v"}]})
+    };
+    let mut good = deployment("d", Some(1));
+    good["spec"]["template"]["spec"] =
+        json!({"containers": [container("a"), container("b")], "volumes": [{"name": "v", "emptyDir": {}}]});
+    let pod = "/spec/template/spec";
+    let mut names = (0..).map(|n| format!("fresh-{n}"));
+    for (pointer, value, code) in [
+        ("/spec/replicas".to_owned(), json!(1), 201),
+        ("/spec/replicas".to_owned(), json!(2), 200),
+        ("/spec/replicas".to_owned(), json!(0), 200),
+        ("/spec/replicas".to_owned(), json!(-1), 422),
+        ("/spec/replicas".to_owned(), json!("3"), 500),
+        (format!("{pod}/containers/0/image"), json!("new"), 200),
+        (format!("{pod}/containers/1/env/3/name"), json!("OTHER"), 200),
+        (format!("{pod}/containers/1/env/3/name"), json!("VARIABLE_4"), 500),
+        (format!("{pod}/containers/1/env/3/name"), json!("="), 422),
+        (format!("{pod}/containers/1/env/3/name"), json!("="), 422),
+        (format!("{pod}/volumes/0/name"), json!("w"), 422),
+        (format!("{pod}/containers"), json!([container("b"), container("a")]), 200),
+        (format!("{pod}/containers"), json!([container("b")]), 200),
+        ("/spec/replicas".to_owned(), json!(5), 200),
+    ] {
+        let mut config = good.clone();
+        *config.pointer_mut(&pointer).unwrap() = value;
+        let answer = world.apply(&path, "m", config.clone()).await;
+        assert_eq!(answer.code, code, "{pointer}: {}", answer.text);
+        let name = names.next().unwrap();
+        config["metadata"]["name"] = name.as_str().into();
+        let fresh = world.apply(&format!("{DEPLOYMENTS}/{name}"), "m", config).await;
+        let told = |object: Value| json!([object["spec"], owners(&object), object["details"]["causes"]]);
+        assert_eq!(told(answer.json()), told(fresh.json()), "{pointer}");
+    }
+    // What somebody else has changed meanwhile is still seen.
+    let image =
+        json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": "theirs"}]);
+    world.patch("json", &format!("{path}?fieldManager=other"), image).await.ok();
+    assert_eq!(world.apply(&path, "m", good.clone()).await.code, 409);
+    let forced = world.apply(&path, "m&force=true", good).await.ok();
+    assert_eq!(forced["spec"]["template"]["spec"]["containers"][0]["image"], "i");
+}

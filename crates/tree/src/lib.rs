@@ -31,7 +31,8 @@ pub use map::Map;
 pub use ser::to_value;
 
 /// Any JSON value.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Default, Eq, Hash)]
+#[expect(clippy::derived_hash_with_manual_eq, reason = "it is the equality that would be derived")]
 pub enum Value {
     #[default]
     Null,
@@ -197,6 +198,22 @@ impl Value {
         match self {
             Value::Object(map) => Some(map),
             _ => None,
+        }
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Value) -> bool {
+        match (self, other) {
+            // A long text that is shared need not be read either.
+            (Value::String(one), Value::String(other)) => {
+                std::ptr::eq(&**one, &**other) || same_name(one, other)
+            }
+            (Value::Object(one), Value::Object(other)) => one == other,
+            (Value::Array(one), Value::Array(other)) => one == other,
+            (Value::Number(one), Value::Number(other)) => one == other,
+            (Value::Bool(one), Value::Bool(other)) => one == other,
+            _ => self.is_null() && other.is_null(),
         }
     }
 }

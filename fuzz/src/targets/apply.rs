@@ -48,6 +48,13 @@ pub fn run(bytes: &[u8]) {
     let _ = writer("first", 1).apply(live.as_ref(), &config, &kind_name, false);
     let applied = bounded(|| writer("first", 1).apply(live.as_ref(), &config, &kind_name, true));
     let Ok(applied) = applied else { return };
+    // an earlier configuration changes nothing; the live object is one that has much in common with it
+    let earlier = live.clone().and_then(|mut earlier| {
+        earlier.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
+        writer("first", 1).apply(None, &earlier, &kind_name, true).ok()?.configured
+    });
+    let after = writer("first", 1).apply_after(live.as_ref(), &config, &kind_name, true, earlier.as_ref());
+    assert!(after.is_ok_and(|after| (&after.object, &after.managed) == (&applied.object, &applied.managed)));
     let Some(stored) = store(kind.ty, applied) else { return };
 
     // applying the same again changes nothing

@@ -49,6 +49,12 @@ fn held_against(like: &[u8], text: &[u8]) {
     if let Ok((like, _)) = json::parse(like) {
         assert_eq!(json::parse_like(text, Some(&like)), json::parse(text), "against {like}");
     }
+    if let Ok(json::Parsed { value: like, parts, .. }) =
+        json::parse_after(like, None, &json::Parts::default())
+    {
+        let read = json::parse_after(text, Some(&like), &parts).map(|read| (read.value, read.duplicates));
+        assert_eq!(read, json::parse(text), "after {like}");
+    }
 }
 
 fn untyped(bytes: &[u8]) {

@@ -2,6 +2,8 @@
 
 use std::ops::Deref;
 
+use tree::Value;
+
 use super::{Error, ErrorType, Path, Room};
 
 /// The faults that were found, in the order of finding, until their texts fill the [`Room`]. Then a last one says that there
@@ -11,11 +13,13 @@ pub struct ErrorList {
     told: Vec<Error>,
     room: Room,
     untold: usize,
+    /// See [`ErrorList::unless_passed`].
+    pub passed: Option<Value>,
 }
 
 impl ErrorList {
     pub const fn new() -> ErrorList {
-        ErrorList { told: Vec::new(), room: Room::new(), untold: 0 }
+        ErrorList { told: Vec::new(), room: Room::new(), untold: 0, passed: None }
     }
 
     pub fn push(&mut self, error: Error) {
@@ -32,6 +36,18 @@ impl ErrorList {
     /// How many were found, told or not: a check can see by it whether it has added one.
     pub fn found(&self) -> usize {
         self.told.len() + self.untold.saturating_sub(1)
+    }
+
+    /// Runs a long check, unless `part` is what has `passed` it; if it finds nothing, the part has passed. Whoever keeps that for
+    /// the object's next change saves the check. An object has one such check at most, and it looks at nothing but its part.
+    pub fn unless_passed(&mut self, part: &Value, check: impl FnOnce(&mut ErrorList)) {
+        let found = self.found();
+        if self.passed.as_ref() != Some(part) {
+            check(self);
+        }
+        if self.found() == found {
+            self.passed = Some(part.clone());
+        }
     }
 
     /// By their texts. The one that says that there are more stays last.
@@ -87,6 +103,18 @@ impl IntoIterator for ErrorList {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_has_passed_is_not_checked_again() {
+        let (mut errors, mut checked) = (ErrorList::new(), Vec::new());
+        for part in ["good", "good", "bad", "bad", "good", "other"] {
+            errors.unless_passed(&part.into(), |errors| {
+                checked.push(part);
+                errors.extend((part == "bad").then(|| Error::required(&Path::NIL, "")));
+            });
+        }
+        assert_eq!((checked, errors.len()), (vec!["good", "bad", "bad", "other"], 2));
+    }
 
     #[test]
     fn what_does_not_fit_is_counted_and_said_to_be_missing() {

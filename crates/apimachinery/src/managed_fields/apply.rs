@@ -4,11 +4,11 @@
 //! configuration is laid over the object, what the manager has stopped applying is taken out, what others own and
 //! this would change is a conflict.
 
-use tree::Value;
+use tree::{Text, Value};
 
 use super::check::faults;
 use super::compare::{compare, set_of};
-use super::configured::fields_of;
+use super::configured::{Configured, fields_of};
 use super::conflict::{Conflict, conflicts, status};
 use super::entries::{Entry, Operation};
 use super::merge::{Merged, merge};
@@ -36,6 +36,8 @@ pub struct Applied {
     pub changed: bool,
     /// The object is in normal form after all.
     pub normal: bool,
+    /// For [`Writer::apply_after`].
+    pub configured: Option<Configured>,
 }
 
 /// Why a configuration is not applied.
@@ -81,6 +83,18 @@ impl Writer<'_> {
         kind: &str,
         force: bool,
     ) -> Result<Applied, ApplyError> {
+        self.apply_after(live, config, kind, force, None)
+    }
+
+    /// [`Writer::apply`] for less, if the configuration has the fields of an `earlier` one under the same schema.
+    pub fn apply_after(
+        &self,
+        live: Option<&Value>,
+        config: &Value,
+        kind: &str,
+        force: bool,
+        earlier: Option<&Configured>,
+    ) -> Result<Applied, ApplyError> {
         self.check(config, kind)?;
         let mut object = live.cloned().unwrap_or_else(|| Value::Object(Default::default()));
         let entries = into_list(take_managed(&mut object).unwrap_or_default());
@@ -95,7 +109,8 @@ impl Writer<'_> {
             .iter()
             .position(|slot| slot.is_of(self.manager, Operation::Apply, self.api_version, self.subresource));
         let before = at.map(|at| slots.remove(at));
-        let fields = self.fields_of(config, before.as_ref().map_or(1024, |slot| slot.recorded().len() + 256));
+        let fields = self.fields_of(config, earlier, before.as_ref());
+        let configured = fields.clone().map(|fields| Configured::new(self, config, fields));
         if fields.is_none() {
             self.check_type(config)?;
         }
@@ -148,7 +163,7 @@ impl Writer<'_> {
         }
         let entries = into_values(slots);
         let managed = (!entries.is_empty()).then_some(Value::Array(entries));
-        Ok(Applied { object, managed, changed, normal: normal || !changed })
+        Ok(Applied { object, managed, changed, normal: normal || !changed, configured })
     }
 
     /// Whether the configuration may be applied to anything.
@@ -176,14 +191,21 @@ impl Writer<'_> {
     }
 
     /// FieldsV1 of what a configuration owns; `None`: it may not be of the type, or it takes a set to tell.
-    fn fields_of(&self, config: &Value, room: usize) -> Option<String> {
+    fn fields_of(&self, config: &Value, earlier: Option<&Configured>, before: Option<&Slot>) -> Option<Text> {
         let Reset::Fields(reset) = self.reset else { return None };
-        let text = fields_of(self.schema, self.ty, config, [reset, &UNOWNED], room)?;
+        let text = match earlier.filter(|earlier| earlier.is_like(self, config)) {
+            Some(earlier) => earlier.fields.clone(),
+            None => {
+                let room = before.map_or(1024, |slot| slot.recorded().len() + 256);
+                let text = fields_of(self.schema, self.ty, config, [reset, &UNOWNED], room)?;
+                before.and_then(|slot| slot.shared(&text)).unwrap_or_else(|| text.into())
+            }
+        };
         if cfg!(debug_assertions) {
             let mut set = set_of(self.schema, self.ty, config);
             self.reset.filter(&mut set);
             set.subtract(&UNOWNED);
-            assert_eq!((&text, self.check_type(config)), (&set.to_text(), Ok(())));
+            assert_eq!((&*text, self.check_type(config)), (&*set.to_text(), Ok(())));
         }
         Some(text)
     }

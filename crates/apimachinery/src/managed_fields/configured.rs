@@ -1,16 +1,64 @@
 //! The fields of a configuration, written straight as the FieldsV1 that are recorded of them. Most applies need no more
 //! than that text, and a [`FieldSet`] on the way there takes an allocation for each element.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use tree::{Map, Value};
 
+use super::Writer;
 use super::check::Fit;
 use super::plan::{Plan, Walk};
 use super::set::FieldSet;
 use super::text::is_word;
 use crate::codec::json::write_string;
 use crate::schema::{List, ListType, Schema, Shape, TypeId};
+
+/// A configuration that fits its type, and FieldsV1 of it. Its manager's next one mostly has other values in the same fields.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Configured {
+    ty: TypeId,
+    subresource: tree::Text,
+    config: Value,
+    pub(super) fields: tree::Text,
+}
+
+impl Configured {
+    pub(super) fn new(writer: &Writer<'_>, config: &Value, fields: tree::Text) -> Configured {
+        Configured { ty: writer.ty, subresource: writer.subresource.into(), config: config.clone(), fields }
+    }
+
+    /// Whether another configuration surely fits too, and has the same FieldsV1. The writer has the schema of the first.
+    pub(super) fn is_like(&self, writer: &Writer<'_>, config: &Value) -> bool {
+        let (walk, plan) = (Walk { schema: writer.schema }, Plan::Struct(&writer.schema[writer.ty]));
+        self.ty == writer.ty
+            && self.subresource == writer.subresource
+            && alike(&walk, plan, &self.config, config)
+    }
+}
+
+/// Whether two values differ in nothing but scalars that name no element, each for another of its sort.
+fn alike<'a>(walk: &Walk<'a>, plan: Plan<'a>, one: &Value, other: &Value) -> bool {
+    match (plan, one, other) {
+        (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(one), Value::Object(other)) => {
+            one.len() == other.len()
+                && one.iter().zip(other).all(|((name, one), (same, other))| {
+                    name == same && (one.is(other) || alike(walk, walk.plan_at(plan, name).0, one, other))
+                })
+        }
+        (Plan::List(list), Value::Array(one), Value::Array(other)) => {
+            let plan = walk.plan(&list.element);
+            one.len() == other.len()
+                && one.iter().zip(other).all(|(one, other)| {
+                    walk.compare_elements(list, one, other) == Some(Ordering::Equal)
+                        && (one.is(other) || alike(walk, plan, one, other))
+                })
+        }
+        (Plan::Scalar(_), Value::String(_), Value::String(_))
+        | (Plan::Scalar(_), Value::Bool(_), Value::Bool(_)) => true,
+        _ => one == other || matches!(plan, Plan::Scalar(_)) && one.is_i64() && other.is_i64(),
+    }
+}
 
 /// `set_of(object).to_text()` without the trees of `reset` and the members of `unowned`. `None` unless the object
 /// surely fits its type. `room`: about so many bytes are expected.

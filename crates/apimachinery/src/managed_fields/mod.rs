@@ -40,6 +40,7 @@ use crate::schema::{Name, Schema, TypeId};
 
 pub use apply::{Applied, ApplyError, unreadable};
 pub use compare::{Comparison, compare, set_of};
+pub use configured::Configured;
 pub use conflict::Conflict;
 pub use entries::{Entry, Error, Operation, decode, encode};
 pub use overlay::overlay;

@@ -7,7 +7,7 @@ use super::text::{Cut, ROOT, Tree, cuts};
 /// Whether two texts are of one set. Upstream's order of a list's elements is not always ours.
 pub(super) fn same_set(one: &str, other: &str) -> bool {
     let read_alike = || FieldSet::from_json(one).is_some_and(|one| FieldSet::from_json(other) == Some(one));
-    one == other || one.len() == other.len() && read_alike()
+    std::ptr::eq(one, other) || one == other || one.len() == other.len() && read_alike()
 }
 
 /// The text without the members of `set`. `None`: it takes reading to say what is left.

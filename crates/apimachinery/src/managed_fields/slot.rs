@@ -2,7 +2,7 @@
 //! that is most of the work.
 
 use jiff::Timestamp;
-use tree::Value;
+use tree::{Text, Value};
 
 use super::entries::{Entry, Operation, time};
 use super::plan::{Plan, Walk};
@@ -32,8 +32,8 @@ impl Slot {
     }
 
     /// The same entry with other FieldsV1.
-    pub fn recording(mut self, fields: String) -> Slot {
-        self.value["fieldsV1"] = Value::String(fields.into());
+    pub fn recording(mut self, fields: Text) -> Slot {
+        self.value["fieldsV1"] = Value::String(fields);
         Slot::new(self.value)
     }
 
@@ -56,6 +56,14 @@ impl Slot {
     /// FieldsV1 as it was recorded.
     pub fn recorded(&self) -> &str {
         self.text("fieldsV1")
+    }
+
+    /// The same without a copy, if it is this text.
+    pub fn shared(&self, text: &str) -> Option<Text> {
+        match &self.value["fieldsV1"] {
+            Value::String(recorded) if recorded == text => Some(recorded.clone()),
+            _ => None,
+        }
     }
 
     /// What it owns, after changes of the type since it was recorded. `ty` is the type in the entry's version.

@@ -1,5 +1,6 @@
 //! Requests about resources: which handler answers, one file per verb.
 
+mod apply;
 mod body;
 mod component_status;
 mod connect;

@@ -1,4 +1,4 @@
-//! PATCH: JSON patch, merge patch, strategic merge patch and server-side apply. Texts of upstream's
+//! PATCH: JSON patch, merge patch and strategic merge patch; [`super::apply`] is the fourth. Texts of upstream's
 //! `handlers/patch.go`.
 
 use apimachinery::{
@@ -38,32 +38,8 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
     let bytes = body::read(call, body).await?;
     let options = options(call, patch_type)?;
     let expected = call.expected()?;
-    let scope = call.scope();
     let (outcome, created) = if patch_type == PatchType::Apply {
-        let repeated = scope.repeated(&options, &bytes);
-        if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
-            return call.respond(200, outcome, output);
-        }
-        let change = |old: Option<&Value>| {
-            let config = Configuration::parse(&bytes, old)?;
-            let (mut object, changed) = scope.apply_to(old, &config.value, &options)?;
-            config.complain(options.field_validation, &call.warnings)?;
-            let uid = meta::text(&object, "uid");
-            if old.is_none() && !uid.is_empty() {
-                return Err(scope.conflict(format_args!(
-                    "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
-                )));
-            }
-            if changed {
-                settle(custom::of(call.resource), expected, &mut object)?;
-            }
-            fits(call, object)
-        };
-        let done = scope.apply(&options, &change).await?;
-        if let Some(apply) = repeated {
-            scope.remember(&apply, &done.0);
-        }
-        done
+        super::apply::apply(call, &bytes, &options, expected).await?
     } else {
         let exists = call.server.storage.get(call.resource, call.namespace(), &call.info.name)?;
         if exists.is_none() {
@@ -75,13 +51,17 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
             let custom = custom::of(call.resource);
             fits(call, apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?)
         };
-        scope.update(&options, &change).await?
+        call.scope().update(&options, &change).await?
     };
     call.respond(if created { 201 } else { 200 }, outcome, output)
 }
 
 /// What follows from the fields of a changed object.
-fn settle(custom: Option<&Custom>, expected: Expected<'_>, object: &mut Value) -> Result<(), Status> {
+pub(super) fn settle(
+    custom: Option<&Custom>,
+    expected: Expected<'_>,
+    object: &mut Value,
+) -> Result<(), Status> {
     match custom {
         Some(custom) => custom.default(object),
         None => {
@@ -93,7 +73,7 @@ fn settle(custom: Option<&Custom>, expected: Expected<'_>, object: &mut Value) -
 }
 
 /// The patched object if it is still the one that the request names.
-fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
+pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
     meta::match_namespace(&mut object, call.namespace())?;
     meta::match_name(&object, &call.info.name)?;
     Ok(object)
@@ -140,60 +120,7 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     }
 }
 
-/// What a client applies, as it wrote it.
-pub(super) struct Configuration {
-    pub value: Value,
-    /// What is to be said of a key that is there twice.
-    duplicate: Option<String>,
-}
-
-impl Configuration {
-    /// Reads YAML, of which JSON is a part. Most of a configuration is as the object that it is applied to has it, `live`.
-    pub(super) fn parse(bytes: &[u8], live: Option<&Value>) -> Result<Self, Status> {
-        let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
-            Some(b'{') => {
-                codec::json::parse_like(bytes, live).ok().filter(|(_, duplicates)| duplicates.is_empty())
-            }
-            _ => None,
-        };
-        let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
-        let (mut value, duplicate) = match json {
-            Some((value, _)) => (value, None),
-            None => {
-                codec::yaml::parse(bytes).map_err(|e| bad(&format!("error converting YAML to JSON: {e}")))?
-            }
-        };
-        match &value {
-            Value::Object(_) => {}
-            Value::Null => value = json!({}),
-            other => {
-                return Err(bad(&format!(
-                    "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type \
-                     map[string]interface {{}}",
-                    json_name(other)
-                )));
-            }
-        }
-        codec::whole::numbers(&mut value, live.unwrap_or(&Value::Null));
-        Ok(Self { value, duplicate })
-    }
-
-    pub(super) fn complain(&self, validation: FieldValidation, warnings: &Warnings) -> Result<(), Status> {
-        let Some(said) = &self.duplicate else { return Ok(()) };
-        match validation {
-            FieldValidation::Ignore => Ok(()),
-            FieldValidation::Warn => {
-                codec::yaml::as_warnings(said).into_iter().for_each(|text| warnings.add(text));
-                Ok(())
-            }
-            FieldValidation::Strict => Err(Status::bad_request(format!(
-                "error strict decoding YAML: error converting YAML to JSON: {said}"
-            ))),
-        }
-    }
-}
-
-fn json_name(value: &Value) -> &'static str {
+pub(super) fn json_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

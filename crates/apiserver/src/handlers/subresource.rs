@@ -47,7 +47,7 @@ pub(super) async fn patch_scale(call: &Call<'_>, body: Body) -> Result<Response<
     let options = patch::options(call, patch_type)?;
     let expected = call.expected()?;
     if patch_type == patch::PatchType::Apply {
-        let config = patch::Configuration::parse(&bytes, None)?;
+        let config = super::apply::Configuration::parse(&bytes, None, None)?;
         let scope = call.scope();
         let change = |old: Option<&Value>| {
             let old = old.ok_or_else(|| call.not_found())?;

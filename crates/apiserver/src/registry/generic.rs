@@ -428,7 +428,9 @@ impl Scope<'_> {
             prepare(&mut object)?;
         }
         let mut errors = (hooks.faults)(self, &object, None);
-        errors.extend(strategy::validate_create(self.resource, &self.server.gates, &object));
+        let mut faults = strategy::validate_create(self.resource, &self.server.gates, &object);
+        let passed = faults.passed.take();
+        errors.extend(faults);
         self.check_privileged(&object, &mut errors);
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&object), &errors));
@@ -471,6 +473,7 @@ impl Scope<'_> {
         match written {
             Ok(kv) => {
                 self.server.storage.note_written(self.resource, &kv, object, None);
+                self.server.storage.known(self.resource, &kv, |known| known.passed = passed);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
@@ -605,7 +608,10 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let (kind, gates) = ((self.resource, self.subresource), &self.server.gates);
-        errors.extend(strategy::validate_update(kind, gates, &new, &old, self.warnings));
+        let passed = self.server.storage.known(self.resource, kv, |known| known.passed.clone()).flatten();
+        let mut faults = strategy::validate_update(kind, gates, &new, &old, passed, self.warnings);
+        let passed = faults.passed.take();
+        errors.extend(faults);
         self.check_privileged(&new, &mut errors);
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&new), &errors));
@@ -656,6 +662,7 @@ impl Scope<'_> {
         match written {
             Ok(written) => {
                 self.server.storage.note_written(self.resource, &written, new, Some(kv));
+                self.server.storage.known(self.resource, &written, |known| known.passed = passed);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }

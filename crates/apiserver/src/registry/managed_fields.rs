@@ -6,7 +6,9 @@ use std::sync::LazyLock;
 use apiextensions::structural::defaults::Nulls;
 use apimachinery::{
     codec, gvk,
-    managed_fields::{Applied, Reset, Writer, manager_name, scale as owners_of_scale, unreadable},
+    managed_fields::{
+        Applied, Configured, Reset, Writer, manager_name, scale as owners_of_scale, unreadable,
+    },
     schema::{Resource, TypeId},
     status::Status,
 };
@@ -124,7 +126,7 @@ impl Scope<'_> {
     }
 
     /// The object after the configuration has been applied to it, in normal form and without defaults; whether it
-    /// differs from what was there in more than its owners.
+    /// differs from what was there in more than its owners; what is `earlier` to the next apply.
     ///
     /// # Errors
     /// 409 for conflicts, 400 and 500 as upstream for configurations that do not fit.
@@ -132,19 +134,21 @@ impl Scope<'_> {
         &self,
         live: Option<&Value>,
         config: &Value,
+        earlier: Option<&Configured>,
         options: &WriteOptions,
-    ) -> Result<(Value, bool), Status> {
-        let applied = self
-            .with_writer(options, |writer| writer.apply(live, config, &self.resource.kind, options.force));
-        let Applied { object, managed, changed, normal } = applied.map_err(|e| e.to_status())?;
+    ) -> Result<(Value, bool, Option<Configured>), Status> {
+        let applied = self.with_writer(options, |writer| {
+            writer.apply_after(live, config, &self.resource.kind, options.force, earlier)
+        });
+        let Applied { object, managed, changed, normal, configured } = applied.map_err(|e| e.to_status())?;
         let mut object = match normal {
             true => object,
-            false => self.conform(object, config)?,
+            false => self.conform(object, live, config)?,
         };
         if managed.is_some() {
             meta::set(&mut object, "managedFields", managed);
         }
-        Ok((object, changed))
+        Ok((object, changed, configured))
     }
 
     /// The workload after the configuration of a Scale has been applied to it.
@@ -163,7 +167,7 @@ impl Scope<'_> {
             writer.apply(Some(&live), config, "Scale", options.force)
         });
         let Applied { object, managed, .. } = applied.map_err(|e| e.to_status())?;
-        let wanted = conform(ty, object, config)?;
+        let wanted = conform(ty, object, None, config)?;
         meta::match_name(&wanted, self.name)?;
         self.scaled(workload, &wanted, managed.as_ref())
     }
@@ -233,9 +237,9 @@ impl Scope<'_> {
 
 impl Scope<'_> {
     /// An applied object in normal form.
-    fn conform(&self, mut object: Value, config: &Value) -> Result<Value, Status> {
+    fn conform(&self, mut object: Value, live: Option<&Value>, config: &Value) -> Result<Value, Status> {
         let Some(custom) = custom::of(self.resource) else {
-            return conform(self.resource.object, object, config);
+            return conform(self.resource.object, object, live, config);
         };
         custom.coerce_with(&mut object, Nulls::Untyped).map_err(Status::bad_request)?;
         Ok(object)
@@ -246,7 +250,7 @@ fn broken_owners(why: impl std::fmt::Display) -> Status {
     Status::failure(500, "", format!("failed to decode managed fields: {why}"))
 }
 
-fn conform(ty: TypeId, object: Value, config: &Value) -> Result<Value, Status> {
-    let decoded = codec::normal::conform(api::schema(), ty, object);
+fn conform(ty: TypeId, object: Value, live: Option<&Value>, config: &Value) -> Result<Value, Status> {
+    let decoded = codec::normal::conform_changed(api::schema(), ty, object, live.unwrap_or(&Value::Null));
     decoded.map(|decoded| decoded.value).map_err(|why| unreadable(config, why).to_status())
 }

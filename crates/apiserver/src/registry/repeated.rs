@@ -30,20 +30,29 @@ const RULES: [&str; 6] = [
 pub struct Repeated<'a> {
     options: &'a WriteOptions,
     config: &'a [u8],
-    /// The revisions of what else it may look at.
-    around: Vec<i64>,
-    object: Arc<KeyValue>,
+    /// The store's revision when it came.
+    came: i64,
+    object: &'a Arc<KeyValue>,
 }
 
 impl Scope<'_> {
     /// `None`: the apply has to be looked at, whatever became of it before.
-    pub fn repeated<'a>(&self, options: &'a WriteOptions, config: &'a [u8]) -> Option<Repeated<'a>> {
-        if hooks(self.resource).looks_around || custom::needs_webhook(self.resource) {
-            return None;
-        }
+    pub fn repeated<'a>(
+        &self,
+        options: &'a WriteOptions,
+        config: &'a [u8],
+        object: &'a Arc<KeyValue>,
+    ) -> Option<Repeated<'a>> {
         let storage = &self.server.storage;
-        let object =
-            storage.get(self.resource, self.namespace, self.name).ok()?.filter(|kv| !storage.is_stale(kv))?;
+        let anew = hooks(self.resource).looks_around
+            || custom::needs_webhook(self.resource)
+            || storage.is_stale(object);
+        (!anew).then(|| Repeated { options, config, came: storage.store().revision(), object })
+    }
+
+    /// The revisions of what else an apply may look at.
+    fn around(&self) -> Option<Vec<i64>> {
+        let storage = &self.server.storage;
         let mut around = Vec::new();
         if !self.namespace.is_empty() {
             let namespace =
@@ -58,20 +67,22 @@ impl Scope<'_> {
             // No revision: what follows is of the next kind.
             around.push(0);
         }
-        Some(Repeated { options, config, around, object })
+        Some(around)
     }
 
-    /// What tells an apply apart from all others. One that changes something mostly does without.
-    fn hash(&self, Repeated { options, config, around, .. }: &Repeated<'_>) -> [u8; 32] {
+    /// What tells an apply apart from all others. One that changes something mostly does without. `None`: something around it was
+    /// written since it came, which it may not have seen. What was deleted since then counts only if it was looked at.
+    fn hash(&self, Repeated { options, config, came, .. }: &Repeated<'_>) -> Option<[u8; 32]> {
+        let around = self.around().filter(|around| around.iter().all(|revision| revision <= came))?;
         let version = (self.resource.api_version(), custom::of(self.resource).map(|custom| custom.tag));
         // Texts are quoted in it, so that no two of them look alike.
         let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
-        Sha256::new().chain_update(about).chain_update(config).finalize().into()
+        Some(Sha256::new().chain_update(about).chain_update(config).finalize().into())
     }
 
     /// The answer, if the same apply has changed nothing before. What it was warned of, it is warned of again.
     pub fn answer_again(&self, apply: &Repeated<'_>) -> Option<Outcome> {
-        let warnings = self.server.storage.unchanged_by(&apply.object, || self.hash(apply))?;
+        let warnings = self.server.storage.unchanged_by(apply.object, || self.hash(apply))?;
         warnings.iter().for_each(|warning| self.warnings.add(warning.as_str()));
         Some(Outcome::Stored(apply.object.clone()))
     }
@@ -81,8 +92,9 @@ impl Scope<'_> {
         let Outcome::Stored(now) = outcome else { return };
         if now.mod_revision == apply.object.mod_revision
             && let Some(warnings) = self.warnings.lasting()
+            && let Some(hash) = self.hash(apply)
         {
-            self.server.storage.note_unchanged(&apply.object, self.hash(apply), warnings);
+            self.server.storage.note_unchanged(apply.object, hash, warnings);
         }
     }
 }

@@ -164,16 +164,18 @@ pub fn validate_create(resource: &Resource, gates: &Gates, object: &Value) -> Er
     errors
 }
 
-/// Every fault of a change.
+/// Every fault of a change. `passed`: see [`ErrorList::unless_passed`].
 pub fn validate_update(
     (resource, subresource): (&Resource, &str),
     gates: &Gates,
     new: &Value,
     old: &Value,
+    passed: Option<Value>,
     warnings: &Warnings,
 ) -> ErrorList {
     let strategy = with(resource, gates);
     let mut errors = ErrorList::new();
+    errors.passed = passed;
     // The name was good when the object was made, under the rules of then.
     validate_meta::validate(resource, new, |_, _| Vec::new(), &mut errors);
     validate_meta::validate_update(new, old, &mut errors);

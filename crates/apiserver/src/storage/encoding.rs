@@ -22,7 +22,10 @@ use etcd::KeyValue;
 use tokio::time::Instant;
 use tree::Value;
 
-use super::compact::{metadata_in, version_in};
+use super::{
+    Known,
+    compact::{metadata_in, version_in},
+};
 
 /// So much room may stay unused behind a frame.
 const SLACK: usize = 96;
@@ -206,6 +209,7 @@ pub struct Cell {
 struct Written {
     /// For the next write.
     object: Value,
+    known: Known,
     /// For its own JSON, as long as the store has it among its recent events.
     replaced: Option<Weak<KeyValue>>,
 }
@@ -227,9 +231,9 @@ impl Drop for Cell {
 }
 
 /// What an apply was warned of that changed nothing; `None`: it may change something.
-pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> [u8; 32]) -> Option<Vec<String>> {
+pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> Option<[u8; 32]>) -> Option<Vec<String>> {
     let cell = kv.derived.get::<Cell>().filter(|cell| !lock(&cell.unchanged).is_empty())?;
-    let apply = apply();
+    let apply = apply()?;
     let unchanged = lock(&cell.unchanged);
     unchanged.iter().find(|(known, _)| *known == apply).map(|(_, warnings)| warnings.clone())
 }
@@ -244,9 +248,15 @@ pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
     Some((replaced, made))
 }
 
-/// Lets go of what was kept for the next write, which has happened.
-pub fn overwritten(kv: &KeyValue) {
-    drop(kv.derived.get::<Cell>().and_then(|cell| lock(&cell.written).take()));
+/// Lets go of what was kept for the next write, which has happened; that goes on with what is known.
+pub fn overwritten(kv: &KeyValue) -> Option<Known> {
+    let written = lock(&kv.derived.get::<Cell>()?.written).take();
+    written.map(|written| written.known)
+}
+
+/// See [`super::Storage::known`].
+pub fn known<T>(kv: &KeyValue, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
+    lock(&kv.derived.get::<Cell>()?.written).as_mut().map(|written| look(&mut written.known))
 }
 
 /// All encodings that are kept, oldest first; those not read since the last look go first.
@@ -416,9 +426,15 @@ impl Encodings {
     }
 
     /// Keeps what was just written, for the next write of the same object, and the version that it has replaced.
-    pub fn note_written(self: &Arc<Self>, kv: &KeyValue, object: Value, replaced: Option<&Arc<KeyValue>>) {
+    pub fn note_written(
+        self: &Arc<Self>,
+        kv: &KeyValue,
+        object: Value,
+        known: Known,
+        replaced: Option<&Arc<KeyValue>>,
+    ) {
         let (cell, now) = (self.cell(kv), Instant::now());
-        *lock(&cell.written) = Some(Written { object, replaced: replaced.map(Arc::downgrade) });
+        *lock(&cell.written) = Some(Written { object, known, replaced: replaced.map(Arc::downgrade) });
         // Cells are dropped after the lock: their own drop wants other locks.
         let mut old = Vec::new();
         let mut written = lock(&self.written);
@@ -551,7 +567,7 @@ mod tests {
     fn a_version_finds_the_json_of_the_one_before_without_keeping_it() {
         let (encodings, before, now) =
             (Encodings::new(4000), Arc::new(KeyValue::default()), KeyValue::default());
-        encodings.note_written(&now, Value::Null, Some(&before));
+        encodings.note_written(&now, Value::Null, Known::default(), Some(&before));
         assert!(replaced(&now).is_none());
         let json = encodings.frame(&before, 0, || frame(r#""metadata":{}}"#)).unwrap();
         assert_eq!(replaced(&now).map(|(_, made)| made.frame.bytes()), Some(json.bytes()));

@@ -10,6 +10,7 @@ pub mod encoding;
 mod frames;
 mod json;
 mod keys;
+mod known;
 mod leases;
 pub mod list;
 pub mod scan;
@@ -41,6 +42,7 @@ use crate::{
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     keys::{ROOT, key, name_in, prefix, range},
+    known::{Known, LastApplied},
     seen::Seen,
     selection::Selection,
     writes::Beside,
@@ -176,7 +178,11 @@ impl Storage {
 
     /// What an apply was warned of that changed nothing about this version; `None`: it may change something. The
     /// apply's hash is asked for only if there was any such.
-    pub fn unchanged_by(&self, kv: &KeyValue, apply: impl FnOnce() -> [u8; 32]) -> Option<Vec<String>> {
+    pub fn unchanged_by(
+        &self,
+        kv: &KeyValue,
+        apply: impl FnOnce() -> Option<[u8; 32]>,
+    ) -> Option<Vec<String>> {
         encoding::unchanged_by(kv, apply)
     }
 
@@ -214,15 +220,25 @@ impl Storage {
         object: Value,
         replaced: Option<&Arc<KeyValue>>,
     ) {
-        replaced.into_iter().for_each(|kv| encoding::overwritten(kv));
+        let known = replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default();
         if keeps_written(resource) {
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
                 Ok(&object),
                 "what was written reads otherwise"
             );
-            self.encodings.note_written(kv, object, replaced);
+            self.encodings.note_written(kv, object, known, replaced);
         }
+    }
+
+    /// Looks at, or adds to, what is known of a version; `None` if it was not written lately.
+    pub fn known<T>(
+        &self,
+        resource: &Resource,
+        kv: &KeyValue,
+        look: impl FnOnce(&mut Known) -> T,
+    ) -> Option<T> {
+        keeps_written(resource).then(|| encoding::known(kv, look))?
     }
 
     /// What [`Storage::note_written`] has kept.

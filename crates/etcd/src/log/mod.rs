@@ -40,6 +40,9 @@ pub(crate) const KEPT: u32 = 5;
 const TEMPORARY: &str = "segment.tmp";
 /// So far ahead of the end of the log there are zeros.
 const ZEROS: u64 = 1 << 20;
+/// They are written in such pieces. Linux makes a page of its cache as large as the write that brings it, and each later
+/// write and sync walks all of that page.
+const PIECE: usize = 64 << 10;
 
 pub(crate) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
@@ -215,7 +218,13 @@ impl Log {
         self.tail.file.write_at(self.offset, &self.buffer)?;
         if end > self.zeros_to {
             let to = (end + ZEROS).min(self.allocated).max(end);
-            self.tail.file.write_at(end, &vec![0; (to - end) as usize])?;
+            let zeros = vec![0; PIECE];
+            let mut at = end;
+            while at < to {
+                let next = (at + 1).next_multiple_of(PIECE as u64).min(to);
+                self.tail.file.write_at(at, &zeros[..(next - at) as usize])?;
+                at = next;
+            }
             self.zeros_to = to;
         }
         Ok(())

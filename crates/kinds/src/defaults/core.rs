@@ -77,8 +77,10 @@ fn volume(map: &mut Map) {
 }
 
 fn container(map: &mut Map) {
-    let policy = pull_policy(text(map, "image"));
-    set(map, "imagePullPolicy", policy);
+    if !has(map, "imagePullPolicy") {
+        let policy = pull_policy(text(map, "image"));
+        set(map, "imagePullPolicy", policy);
+    }
     set(map, "terminationMessagePath", "/dev/termination-log");
     set(map, "terminationMessagePolicy", "File");
 }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use tree::{List, Map, Text, Value, same_name};
 
 use super::lex::{Lexer, Token};
+use super::parts::Noted;
 use super::{Error, number};
 
 #[derive(Default)]
@@ -12,6 +13,8 @@ pub(super) struct Any<'a> {
     /// The way to where it is, for what is said of duplicates.
     path: Vec<At<'a>>,
     pub duplicates: Vec<String>,
+    pub has_doubles: bool,
+    pub noted: Option<Noted<'a>>,
 }
 
 enum At<'a> {
@@ -27,6 +30,13 @@ enum Read<'l> {
 }
 
 impl Read<'_> {
+    fn value(&self) -> &Value {
+        match self {
+            Read::Same(value) => value,
+            Read::Own(value) => value,
+        }
+    }
+
     fn into_value(self) -> Value {
         match self {
             Read::Same(value) => value.clone(),
@@ -38,7 +48,15 @@ impl Read<'_> {
 impl<'a> Any<'a> {
     /// For what is at this path of a larger text.
     pub fn at(path: String) -> Any<'a> {
-        Any { path: vec![At::Key(path.into())], duplicates: Vec::new() }
+        Any { path: vec![At::Key(path.into())], ..Any::default() }
+    }
+
+    /// A whole text: see [`Any::value_like`].
+    pub fn document(&mut self, bytes: &'a [u8], like: Option<&Value>) -> Result<Value, Error> {
+        let mut lexer = Lexer::new(bytes)?;
+        let token = lexer.value()?;
+        let value = self.value_like(&mut lexer, token, like)?;
+        lexer.end().map(|()| value)
     }
 
     /// The value that begins with `token`.
@@ -47,7 +65,7 @@ impl<'a> Any<'a> {
     }
 
     /// [`Any::value`], sharing with `like` whatever is equal in the same place.
-    pub fn value_like(
+    fn value_like(
         &mut self,
         lexer: &mut Lexer<'a>,
         token: Token<'a>,
@@ -56,7 +74,7 @@ impl<'a> Any<'a> {
         match token {
             Token::Object => self.object(lexer, like),
             Token::Array => self.list(lexer, like),
-            scalar => read_scalar(scalar, like),
+            scalar => self.scalar(scalar, like),
         }
         .map(Read::into_value)
     }
@@ -71,12 +89,40 @@ impl<'a> Any<'a> {
     ) -> Result<Read<'l>, Error> {
         let token = lexer.value()?;
         if !matches!(token, Token::Object | Token::Array) {
-            return read_scalar(token, like);
+            return self.scalar(token, like);
+        }
+        let begun = self.noted.as_ref().map(|noted| noted.begin(lexer.at() - 1, self.path.len()));
+        if let (Some(noted), Some(begun)) = (&mut self.noted, &begun)
+            && let Some((value, end)) = noted.find(begun)
+        {
+            lexer.pass_to(end);
+            return Ok(like
+                .filter(|like| like.is(value))
+                .map_or_else(|| Read::Own(value.clone()), Read::Same));
         }
         self.path.push(at());
         let read = if let Token::Object = token { self.object(lexer, like) } else { self.list(lexer, like) };
         self.path.pop();
+        if let (Some(noted), Some(begun), Ok(read)) = (&mut self.noted, begun, &read) {
+            noted.end(begun, lexer.at(), read.value());
+        }
         read
+    }
+
+    #[inline(always)]
+    fn scalar<'l>(&mut self, token: Token<'_>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+        let value = match (token, like) {
+            (Token::String(text), Some(like @ Value::String(known))) if same_name(&text, known) => {
+                return Ok(Read::Same(like));
+            }
+            (Token::String(text), _) => return Ok(Read::Own(Value::String(text.into()))),
+            (Token::Number(text), _) => number(text)?,
+            (Token::Bool(flag), _) => Value::Bool(flag),
+            (Token::Null | Token::Object | Token::Array, _) => Value::Null,
+        };
+        self.has_doubles |= value.is_f64();
+        // Of doubles none: -0.0 equals 0.0, and is written otherwise.
+        Ok(like.filter(|like| **like == value && !value.is_f64()).map_or(Read::Own(value), Read::Same))
     }
 
     fn object<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
@@ -146,21 +192,6 @@ impl<'a> Any<'a> {
             self.duplicates.push(text);
         }
     }
-}
-
-#[inline(always)]
-fn read_scalar<'l>(token: Token<'_>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
-    let value = match (token, like) {
-        (Token::String(text), Some(like @ Value::String(known))) if same_name(&text, known) => {
-            return Ok(Read::Same(like));
-        }
-        (Token::String(text), _) => return Ok(Read::Own(Value::String(text.into()))),
-        (Token::Number(text), _) => number(text)?,
-        (Token::Bool(flag), _) => Value::Bool(flag),
-        (Token::Null | Token::Object | Token::Array, _) => Value::Null,
-    };
-    // Of doubles none: -0.0 equals 0.0, and is written otherwise.
-    Ok(like.filter(|like| **like == value && !value.is_f64()).map_or(Read::Own(value), Read::Same))
 }
 
 /// The fields whose bits are set, and room for `more`.

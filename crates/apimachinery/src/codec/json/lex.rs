@@ -201,7 +201,7 @@ impl<'a> Lexer<'a> {
     pub(super) fn settled_object(&mut self) -> Option<&'a str> {
         let begin = self.at.checked_sub(1)?;
         let end = begin + settled(self.text.as_bytes().get(begin..)?)?;
-        (self.at, self.depth) = (end, self.depth - 1);
+        self.pass_to(end);
         self.text.get(begin..end)
     }
 
@@ -217,8 +217,18 @@ impl<'a> Lexer<'a> {
             rest = after(after(rest, name)?.strip_prefix(b":")?, text)?;
         }
         rest = rest.strip_prefix(b"}")?;
-        (self.at, self.depth) = (self.text.len() - rest.len(), self.depth - 1);
+        self.pass_to(self.text.len() - rest.len());
         Some(())
+    }
+
+    /// How many bytes have been read.
+    pub(super) fn at(&self) -> usize {
+        self.at
+    }
+
+    /// Passes over the object or list that has just begun, and is known to end there.
+    pub(super) fn pass_to(&mut self, end: usize) {
+        (self.at, self.depth) = (end, self.depth - 1);
     }
 
     fn literal(&mut self, word: &str, token: Token<'a>) -> Result<Token<'a>, Error> {

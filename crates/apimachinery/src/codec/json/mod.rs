@@ -9,12 +9,15 @@ mod any;
 mod decode;
 mod encode;
 mod lex;
+mod parts;
 pub mod skim;
 
 use any::Any;
 pub use encode::{to_vec, write, write_string, write_value};
 pub(super) use encode::{write_double, write_int, write_plain};
 use lex::{Lexer, Token};
+use parts::Noted;
+pub use parts::Parts;
 
 /// Reads one object of this type into normal form.
 ///
@@ -33,12 +36,30 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
 /// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
 /// take no memory, and are seen to be equal at a glance. Nothing with a double in it is shared.
 pub fn parse_like(bytes: &[u8], like: Option<&Value>) -> Result<(Value, Vec<String>), Error> {
-    let mut lexer = Lexer::new(bytes)?;
     let mut any = Any::default();
-    let token = lexer.value()?;
-    let value = any.value_like(&mut lexer, token, like)?;
-    lexer.end()?;
-    Ok((value, any.duplicates))
+    Ok((any.document(bytes, like)?, any.duplicates))
+}
+
+/// What [`parse_after`] has read.
+#[derive(Debug)]
+pub struct Parsed {
+    pub value: Value,
+    pub duplicates: Vec<String>,
+    /// Whether a number in it is a double.
+    pub has_doubles: bool,
+    /// What the next text may be read after.
+    pub parts: Parts,
+}
+
+/// [`parse_like`] for less, if much of the text was in an `earlier` one.
+pub fn parse_after(bytes: &[u8], like: Option<&Value>, earlier: &Parts) -> Result<Parsed, Error> {
+    let mut any = Any::default();
+    any.noted = Noted::new(bytes, earlier);
+    let value = any.document(bytes, like)?;
+    let Any { duplicates, has_doubles, noted, .. } = any;
+    // Who passes over a part sees neither.
+    let parts = noted.filter(|_| duplicates.is_empty() && !has_doubles).map(Noted::finish);
+    Ok(Parsed { value, duplicates, has_doubles, parts: parts.unwrap_or_default() })
 }
 
 /// Appends JSON without its spaces, escaped as Go does; its keys keep their order. Errors as [`parse`].

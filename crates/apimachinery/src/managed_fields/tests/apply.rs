@@ -758,6 +758,37 @@ fn sorted(value: &mut Value) {
     }
 }
 
+#[test]
+fn configurations_that_have_the_same_fields() {
+    let first = config(pod());
+    let earlier = writer_of("m", "", 1, |w| w.apply(None, &first, "Pod", false)).unwrap().configured.unwrap();
+    assert!(!writer_of("m", "status", 1, |w| earlier.is_like(w, &first)));
+    for (pointer, value, alike) in [
+        ("/metadata/labels/a", json!("2"), true),
+        ("/spec/node", json!("other"), true),
+        ("/spec/node", json!(1), false),
+        ("/spec/node", json!(null), false),
+        ("/status/phase", json!(true), false),
+        ("/metadata/labels", json!({"a": "1", "c": "2"}), false),
+        ("/metadata/labels", json!({"a": "1"}), false),
+        ("/metadata/finalizers/0", json!("y"), false),
+        ("/spec/containers/0/name", json!("d"), false),
+        ("/spec/containers/0/ports/0/containerPort", json!(81), false),
+        ("/spec/containers/0/args/0", json!(1), false),
+        ("/spec/free/x/y", json!({"z": 1}), false),
+    ] {
+        let mut second = first.clone();
+        *second.pointer_mut(pointer).unwrap() = value;
+        writer_of("m", "", 2, |w| {
+            assert_eq!(earlier.is_like(w, &second), alike, "{second}");
+            assert_eq!(
+                w.apply_after(None, &second, "Pod", false, Some(&earlier)),
+                w.apply(None, &second, "Pod", false)
+            );
+        });
+    }
+}
+
 proptest! {
     #[test]
     fn applying_again_changes_nothing(first in some_config(true), other in some_config(false), second in some_config(true)) {

@@ -10,7 +10,7 @@ use crate::check::{flag, items, present, text};
 use crate::meta;
 
 /// Leniency, field by field; none by default.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
     /// A pod, not a template.
     pub is_pod: bool,

@@ -78,7 +78,13 @@ fn template_with(template: &Value, options: Options, path: &Path<'_>, errors: &m
     crate::check::annotations(metadata, &at, errors);
     annotations::check(metadata, pod, options, &at, errors);
     let at = path.child("spec");
-    spec(pod, None, options, &at, errors);
+    let check = |errors: &mut ErrorList| spec(pod, None, options, &at, errors);
+    // What passes only because something is forgiven may not pass the next time.
+    if options == Options::new(false) {
+        errors.unless_passed(pod, check)
+    } else {
+        check(errors)
+    }
     annotations::profiles_agree(metadata, pod, &at, errors);
     if !items(pod, "ephemeralContainers").is_empty() {
         let why = "ephemeral containers not allowed in pod template";

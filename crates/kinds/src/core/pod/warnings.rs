@@ -325,7 +325,7 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
         for (index, port) in items(container, "ports").iter().enumerate() {
             let number = |field: &str| int(port, field).unwrap_or(0);
             all.push(Port {
-                at: list.index(index).to_string(),
+                at: list.index(index).text(),
                 key: (number("containerPort"), text(port, "protocol")),
                 ip: text(port, "hostIP"),
                 host: number("hostPort"),

@@ -1,0 +1,161 @@
+//! What the larger objects and lists of a text were read as. In its sender's next text most are the same bytes again, and
+//! are not read twice.
+
+use std::ops::Range;
+
+use tree::Value;
+
+/// A shorter value is read sooner than it is found.
+const SHORTEST: usize = 256;
+/// Each value is looked for among all parts, so they are few.
+const MOST: usize = 128;
+/// A longer text is not kept. One of this length cannot use up its budget either, so that what is passed over need not count.
+const LONGEST: usize = 64 << 10;
+
+/// A text and its parts, each after those that are inside it. The default has none.
+#[derive(Debug, Default)]
+pub struct Parts {
+    text: Box<[u8]>,
+    parts: Vec<Part>,
+}
+
+#[derive(Debug, Clone)]
+struct Part {
+    at: Range<usize>,
+    /// How many objects and lists are around it. Further inside it might nest too deep.
+    depth: usize,
+    /// How many of those before it are inside it.
+    inside: usize,
+    value: Value,
+}
+
+/// The parts of a text while it is read.
+pub(super) struct Noted<'a> {
+    text: &'a [u8],
+    earlier: &'a Parts,
+    parts: Vec<Part>,
+}
+
+/// An object or a list that is being read.
+pub(super) struct Begun {
+    at: usize,
+    depth: usize,
+    parts: usize,
+}
+
+impl<'a> Noted<'a> {
+    /// `None` for a text that has no parts, or is too long.
+    pub fn new(text: &'a [u8], earlier: &'a Parts) -> Option<Noted<'a>> {
+        let parts = Vec::with_capacity(earlier.parts.len());
+        (2 * SHORTEST..=LONGEST).contains(&text.len()).then_some(Noted { text, earlier, parts })
+    }
+
+    /// An object or a list begins at this byte.
+    pub fn begin(&self, at: usize, depth: usize) -> Begun {
+        Begun { at, depth, parts: self.parts.len() }
+    }
+
+    /// Its value and where it ends, if it was in the earlier text. It says itself where it ends, so whatever begins with
+    /// all of its bytes is the same.
+    pub fn find(&mut self, begun: &Begun) -> Option<(&'a Value, usize)> {
+        let (Parts { text, parts }, rest) = (self.earlier, &self.text[begun.at..]);
+        let same = |part: &Part| part.depth == begun.depth && rest.starts_with(&text[part.at.clone()]);
+        let place = parts.iter().position(same)?;
+        let found = &parts[place];
+        if self.parts.len() + found.inside < MOST {
+            let moved = |at: usize| at - found.at.start + begun.at;
+            let moved = |part: &Part| Part { at: moved(part.at.start)..moved(part.at.end), ..part.clone() };
+            self.parts.extend(parts[place - found.inside..=place].iter().map(moved));
+        }
+        Some((&found.value, begun.at + found.at.len()))
+    }
+
+    /// It was read up to `end`.
+    pub fn end(&mut self, Begun { at, depth, parts }: Begun, end: usize, value: &Value) {
+        if end - at >= SHORTEST && self.parts.len() < MOST {
+            self.parts.push(Part {
+                at: at..end,
+                depth,
+                inside: self.parts.len() - parts,
+                value: value.clone(),
+            });
+        }
+    }
+
+    pub fn finish(self) -> Parts {
+        match self.parts.is_empty() {
+            true => Parts::default(),
+            false => Parts { text: self.text.into(), parts: self.parts },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tree::json;
+
+    use super::super::{Parsed, parse, parse_after};
+    use super::*;
+    use crate::codec::MAX_DEPTH;
+
+    fn after(text: &str, earlier: &Parts) -> (Value, Parts) {
+        let Parsed { value, duplicates, has_doubles, parts } =
+            parse_after(text.as_bytes(), None, earlier).unwrap();
+        assert_eq!(has_doubles, text.contains('.'), "{text}");
+        assert_eq!(Ok((value.clone(), duplicates)), parse(text.as_bytes()), "{text}");
+        (value, parts)
+    }
+
+    fn large(name: &str) -> Value {
+        json!({"name": name, "inner": [name.repeat(SHORTEST)]})
+    }
+
+    #[test]
+    fn what_was_there_is_not_read_again_wherever_it_has_moved() {
+        let (first, parts) =
+            after(&json!({"a": "", "b": [large("x"), large("y")]}).to_string(), &Parts::default());
+        let (second, parts) =
+            after(&json!({"a": "longer", "b": [large("x"), large("y")]}).to_string(), &parts);
+        assert!(second["b"].is(&first["b"]));
+        // What was inside of what was passed over is still known.
+        let mut renamed = large("x");
+        renamed["name"] = "z".into();
+        let (third, _) = after(&json!({"b": [large("y"), renamed]}).to_string(), &parts);
+        assert!(third["b"][0].is(&first["b"][1]) && third["b"][1]["inner"].is(&first["b"][0]["inner"]));
+    }
+
+    #[test]
+    fn nothing_is_missed_that_would_have_been_said() {
+        let long = "x".repeat(2 * SHORTEST);
+        let twice = format!(r#"[{{"a":1,"a":"{long}"}}]"#);
+        after(&twice, &after(&twice, &Parts::default()).1);
+        let nested = |depth| format!("{}\"{long}\"{}", "[".repeat(depth), "]".repeat(depth));
+        let (_, parts) = after(&nested(10), &Parts::default());
+        for text in [nested(MAX_DEPTH + 1), nested(10) + "]", nested(10).replace("]]]]]]]]]]", "]]]]]]]]]")] {
+            let error = parse_after(text.as_bytes(), None, &parts).unwrap_err();
+            assert_eq!(Err(error), parse(text.as_bytes()));
+        }
+    }
+
+    /// Of so few values that two texts have parts in common; some have more than are kept.
+    fn text() -> impl Strategy<Value = String> {
+        let long = |letter: &str| format!("\"{}\"", letter.repeat(SHORTEST));
+        let many = format!("[{}]", vec![format!("[{}]", long("m")); MOST - 2].join(","));
+        let scalar = prop::sample::select(vec!["1".to_owned(), "0.5".to_owned(), long("a"), long("b"), many]);
+        scalar.prop_recursive(3, 8, 3, |inner| {
+            let field = ("[abc]", inner.clone()).prop_map(|(name, value)| format!("\"{name}\":{value}"));
+            prop_oneof![
+                prop::collection::vec(inner, 0..3).prop_map(|all| format!("[{}]", all.join(","))),
+                prop::collection::vec(field, 0..3).prop_map(|all| format!("{{{}}}", all.join(", "))),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn earlier_texts_change_nothing(texts in prop::collection::vec(text(), 2..6)) {
+            texts.iter().fold(Parts::default(), |parts, text| after(text, &parts).1);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Server-side apply: the PATCH whose body is a configuration.
+
+use std::sync::{Arc, OnceLock};
+
+use apimachinery::{
+    codec::{self, json::Parts},
+    status::Status,
+};
+use tree::{Value, json};
+
+use super::{
+    Call,
+    body::Expected,
+    options::{FieldValidation, WriteOptions},
+    patch::{fits, json_name, settle},
+};
+use crate::{
+    custom,
+    registry::{
+        generic::{Outcome, Warnings},
+        meta,
+    },
+    storage::LastApplied,
+};
+
+/// What comes of an apply, and whether it has created the object.
+pub(super) async fn apply(
+    call: &Call<'_>,
+    bytes: &[u8],
+    options: &WriteOptions,
+    expected: Expected<'_>,
+) -> Result<(Outcome, bool), Status> {
+    let (scope, storage) = (call.scope(), &call.server.storage);
+    let live = storage.get(call.resource, call.namespace(), &call.info.name).ok().flatten();
+    let repeated = live.as_ref().and_then(|live| scope.repeated(options, bytes, live));
+    if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
+        return Ok((outcome, false));
+    }
+    let last =
+        live.as_ref().and_then(|live| storage.known(call.resource, live, |known| known.applied.clone())?);
+    let (text, fields) =
+        (last.as_ref().map(|last| &last.text), last.as_ref().and_then(|last| last.fields.as_ref()));
+    let this = OnceLock::new();
+    let change = |old: Option<&Value>| {
+        let config = Configuration::parse(bytes, old, text)?;
+        let (mut object, changed, fields) = scope.apply_to(old, &config.value, fields, options)?;
+        config.complain(options.field_validation, &call.warnings)?;
+        let uid = meta::text(&object, "uid");
+        if old.is_none() && !uid.is_empty() {
+            return Err(scope.conflict(format_args!(
+                "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+            )));
+        }
+        if changed {
+            settle(custom::of(call.resource), expected, &mut object)?;
+        }
+        // A new object shares nothing with its configuration, which would take as much memory again.
+        if old.is_some() {
+            this.get_or_init(|| Arc::new(LastApplied { text: config.parts, fields }));
+        }
+        fits(call, object)
+    };
+    let (outcome, created) = scope.apply(options, &change).await?;
+    if let (Outcome::Stored(kv), Some(this)) = (&outcome, this.into_inner()) {
+        storage.known(call.resource, kv, |known| known.applied = Some(this));
+    }
+    if let Some(apply) = repeated {
+        scope.remember(&apply, &outcome);
+    }
+    Ok((outcome, created))
+}
+
+/// What a client applies, as it wrote it.
+pub(super) struct Configuration {
+    pub value: Value,
+    /// What is to be said of a key that is there twice.
+    duplicate: Option<String>,
+    /// For reading the next one.
+    parts: Parts,
+}
+
+impl Configuration {
+    /// Reads YAML, of which JSON is a part. Most of a configuration is as the object that it is applied to has it, `live`,
+    /// and as an `earlier` one had it.
+    pub(super) fn parse(bytes: &[u8], live: Option<&Value>, earlier: Option<&Parts>) -> Result<Self, Status> {
+        let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
+            Some(b'{') => codec::json::parse_after(bytes, live, earlier.unwrap_or(&Parts::default())).ok(),
+            _ => None,
+        };
+        let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
+        let (mut value, duplicate, may_have_doubles, parts) =
+            match json.filter(|json| json.duplicates.is_empty()) {
+                Some(json) => (json.value, None, json.has_doubles, json.parts),
+                None => {
+                    let (value, duplicate) = codec::yaml::parse(bytes)
+                        .map_err(|e| bad(&format!("error converting YAML to JSON: {e}")))?;
+                    (value, duplicate, true, Parts::default())
+                }
+            };
+        match &value {
+            Value::Object(_) => {}
+            Value::Null => value = json!({}),
+            other => {
+                return Err(bad(&format!(
+                    "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type \
+                     map[string]interface {{}}",
+                    json_name(other)
+                )));
+            }
+        }
+        if may_have_doubles {
+            codec::whole::numbers(&mut value, live.unwrap_or(&Value::Null));
+        }
+        Ok(Self { value, duplicate, parts })
+    }
+
+    pub(super) fn complain(&self, validation: FieldValidation, warnings: &Warnings) -> Result<(), Status> {
+        let Some(said) = &self.duplicate else { return Ok(()) };
+        match validation {
+            FieldValidation::Ignore => Ok(()),
+            FieldValidation::Warn => {
+                codec::yaml::as_warnings(said).into_iter().for_each(|text| warnings.add(text));
+                Ok(())
+            }
+            FieldValidation::Strict => Err(Status::bad_request(format!(
+                "error strict decoding YAML: error converting YAML to JSON: {said}"
+            ))),
+        }
+    }
+}
