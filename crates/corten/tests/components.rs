@@ -597,7 +597,8 @@ fn five_programs() {
     m.allow_certificates();
     let current = m.dir.join("pki/kubelet-client-current.pem");
     eventually("the link leads to the second certificate", || {
-        let files = std::fs::read_dir(m.dir.join("pki")).unwrap().count();
+        // The directory comes with the first certificate.
+        let files = std::fs::read_dir(m.dir.join("pki")).map_or(0, Iterator::count);
         if files >= 3 { Ok(()) } else { Err(format!("{files} files beside {}", current.display())) }
     });
     assert!(current.exists());
