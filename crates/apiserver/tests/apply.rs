@@ -1,6 +1,10 @@
 //! Server-side apply and the owners of fields through the whole chain, after upstream's
 //! `test/integration/apiserver/apply`.
 
+use apiserver::{
+    registry::generic::{Scope, Warnings},
+    request::UserInfo,
+};
 use tree::{List, Value, json};
 
 use crate::world::{Answer, World};
@@ -9,6 +13,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const AUTOSCALERS: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+const RULES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmission";
 
 impl World {
     /// `manager` may go on with more parameters: `m&force=true`.
@@ -20,6 +25,48 @@ impl World {
         let path = format!("{path}?fieldManager={manager}");
         let content = [("content-type", "application/apply-patch+yaml")];
         self.send("PATCH", &path, &content, text.as_bytes().to_vec()).await
+    }
+
+    /// A policy that no Deployment meets, and a binding with this action.
+    async fn bind_policy(&self, action: &str) {
+        let spec = json!({"validations": [{"expression": "false"}], "matchConstraints": {"resourceRules": [
+            {"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["*"], "resources": ["deployments"]}]}});
+        let binding = json!({"policyName": "p", "validationActions": [action]});
+        for (plural, spec) in [("policies", spec), ("policybindings", binding)] {
+            let rule = json!({"metadata": {"name": "p"}, "spec": spec});
+            self.post(&format!("{RULES}{plural}"), rule).await.ok();
+        }
+    }
+
+    async fn unbind_policy(&self) {
+        self.delete(&format!("{RULES}policybindings/p")).await.ok();
+    }
+
+    /// Whether an apply that changes nothing is remembered if `meanwhile` happens between its admission and its answer. No
+    /// request can be held there, so this takes the handler's steps.
+    async fn remembers_despite(&self, name: &str, meanwhile: impl Future<Output = ()>) -> bool {
+        let (resource, options) = (api::resource("apps", "v1", "deployments").unwrap(), Default::default());
+        let scope = Scope {
+            server: &self.server,
+            user: &UserInfo::loopback(),
+            user_agent: "",
+            verb: "patch",
+            resource,
+            subresource: "",
+            kind: "Deployment",
+            namespace: "default",
+            name,
+            warnings: &Warnings::default(),
+            trail: None,
+            deadline: None,
+        };
+        let live = self.server.storage.get(resource, "default", name).unwrap().unwrap();
+        let come = || scope.repeated(&options, b"{}", &live).unwrap();
+        let first = come();
+        let (outcome, _) = scope.apply(&options, &|old| Ok(old.unwrap().clone())).await.unwrap();
+        meanwhile.await;
+        scope.remember(&first, &outcome);
+        scope.answer_again(&come()).is_some()
     }
 }
 
@@ -108,7 +155,6 @@ async fn one_object_and_several_appliers() {
 async fn the_same_again() {
     let world = World::new().await;
     let path = format!("{DEPLOYMENTS}/d");
-    let rules = "/apis/admissionregistration.k8s.io/v1/validatingadmission";
     let again = async |manager: &str| {
         let mut answers = Vec::new();
         for _ in 0..4 {
@@ -135,15 +181,26 @@ async fn the_same_again() {
     assert_eq!(again("a").await.0, 409);
     assert_eq!(again("a&force=true").await.2["spec"]["replicas"], 1);
     // a rule of the cluster's owner comes and goes
-    let spec = json!({"validations": [{"expression": "false"}], "matchConstraints": {"resourceRules": [
-        {"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["*"], "resources": ["deployments"]}]}});
-    let binding = json!({"policyName": "p", "validationActions": ["Deny"]});
-    for (plural, spec) in [("policies", spec), ("policybindings", binding)] {
-        world.post(&format!("{rules}{plural}"), json!({"metadata": {"name": "p"}, "spec": spec})).await.ok();
-    }
+    world.bind_policy("Deny").await;
     assert_eq!(again("a").await.0, 422);
-    world.delete(&format!("{rules}policybindings/p")).await.ok();
+    world.unbind_policy().await;
     assert_eq!(again("a").await.0, 200);
+}
+
+/// Else the next apply would pass a rule that refuses it, or be warned by one that is gone.
+#[tokio::test]
+async fn what_changes_during_an_apply_is_not_taken_for_seen() {
+    let world = World::new().await;
+    for name in ["a", "b", "c", "d"] {
+        world.apply(&format!("{DEPLOYMENTS}/{name}"), "m", deployment(name, None)).await.ok();
+    }
+    let elsewhere = async { drop(world.post(MAPS, map("m", json!({}))).await.ok()) };
+    assert!(world.remembers_despite("a", elsewhere).await);
+    let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "baseline"}}});
+    let relabel = async { drop(world.patch("merge", "/api/v1/namespaces/default", labels).await.ok()) };
+    assert!(!world.remembers_despite("b", relabel).await);
+    assert!(!world.remembers_despite("c", world.bind_policy("Warn")).await);
+    assert!(!world.remembers_despite("d", world.unbind_policy()).await);
 }
 
 #[tokio::test]
