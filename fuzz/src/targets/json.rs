@@ -46,14 +46,14 @@ pub fn run(bytes: &[u8]) {
 
 /// A text reads the same whatever it is held against.
 fn held_against(like: &[u8], text: &[u8]) {
-    if let Ok((like, _)) = json::parse(like) {
-        assert_eq!(json::parse_like(text, Some(&like)), json::parse(text), "against {like}");
-    }
-    if let Ok(json::Parsed { value: like, parts, .. }) =
-        json::parse_after(like, None, &json::Parts::default())
-    {
-        let read = json::parse_after(text, Some(&like), &parts).map(|read| (read.value, read.duplicates));
-        assert_eq!(read, json::parse(text), "after {like}");
+    let Ok(json::Parsed { value: like, parts, .. }) =
+        json::parse_like(like, None, Some(&json::Parts::default()))
+    else {
+        return;
+    };
+    for earlier in [None, Some(&parts)] {
+        let read = json::parse_like(text, Some(&like), earlier).map(|read| (read.value, read.duplicates));
+        assert_eq!(read, json::parse(text), "against {like}");
     }
 }
 

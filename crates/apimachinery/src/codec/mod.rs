@@ -18,6 +18,7 @@
 mod budget;
 pub mod json;
 pub mod normal;
+mod parts;
 pub mod protobuf;
 pub mod whole;
 pub mod yaml;

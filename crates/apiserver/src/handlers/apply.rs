@@ -12,15 +12,16 @@ use super::{
     Call,
     body::Expected,
     options::{FieldValidation, WriteOptions},
-    patch::{fits, json_name, settle},
+    patched::{fits, json_name, settle},
 };
 use crate::{
     custom,
     registry::{
         generic::{Outcome, Warnings},
+        managed_fields::AppliedTo,
         meta,
     },
-    storage::LastApplied,
+    storage::{LastApplied, keeps_written},
 };
 
 /// What comes of an apply, and whether it has created the object.
@@ -36,14 +37,15 @@ pub(super) async fn apply(
     if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
         return Ok((outcome, false));
     }
-    let last =
-        live.as_ref().and_then(|live| storage.known(call.resource, live, |known| known.applied.clone())?);
-    let (text, fields) =
-        (last.as_ref().map(|last| &last.text), last.as_ref().and_then(|last| last.fields.as_ref()));
+    // A new object shares nothing with its configuration, which would take as much memory again.
+    let keeps = live.is_some() && keeps_written(call.resource);
+    let last = live.as_ref().and_then(|live| storage.known(call.resource, live).applied).unwrap_or_default();
+    let (text, fields) = (keeps.then_some(&last.text), last.fields.as_ref());
     let this = OnceLock::new();
     let change = |old: Option<&Value>| {
         let config = Configuration::parse(bytes, old, text)?;
-        let (mut object, changed, fields) = scope.apply_to(old, &config.value, fields, options)?;
+        let AppliedTo { mut object, changed, configured } =
+            scope.apply_to(old, &config.value, fields, options)?;
         config.complain(options.field_validation, &call.warnings)?;
         let uid = meta::text(&object, "uid");
         if old.is_none() && !uid.is_empty() {
@@ -54,15 +56,14 @@ pub(super) async fn apply(
         if changed {
             settle(custom::of(call.resource), expected, &mut object)?;
         }
-        // A new object shares nothing with its configuration, which would take as much memory again.
-        if old.is_some() {
-            this.get_or_init(|| Arc::new(LastApplied { text: config.parts, fields }));
+        if keeps {
+            this.get_or_init(|| Arc::new(LastApplied { text: config.parts, fields: configured }));
         }
         fits(call, object)
     };
     let (outcome, created) = scope.apply(options, &change).await?;
     if let (Outcome::Stored(kv), Some(this)) = (&outcome, this.into_inner()) {
-        storage.known(call.resource, kv, |known| known.applied = Some(this));
+        storage.note_applied(kv, this);
     }
     if let Some(apply) = repeated {
         scope.remember(&apply, &outcome);
@@ -81,10 +82,10 @@ pub(super) struct Configuration {
 
 impl Configuration {
     /// Reads YAML, of which JSON is a part. Most of a configuration is as the object that it is applied to has it, `live`,
-    /// and as an `earlier` one had it.
+    /// and as an `earlier` one had it: see [`codec::json::parse_like`].
     pub(super) fn parse(bytes: &[u8], live: Option<&Value>, earlier: Option<&Parts>) -> Result<Self, Status> {
         let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
-            Some(b'{') => codec::json::parse_after(bytes, live, earlier.unwrap_or(&Parts::default())).ok(),
+            Some(b'{') => codec::json::parse_like(bytes, live, earlier).ok(),
             _ => None,
         };
         let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));

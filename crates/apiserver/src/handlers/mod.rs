@@ -11,6 +11,7 @@ mod get;
 mod list;
 pub mod options;
 mod patch;
+mod patched;
 mod proxied;
 mod respond;
 mod route;

@@ -16,9 +16,9 @@ use super::{
     Call, body,
     body::Expected,
     options::{FieldValidation, WriteOptions},
+    patched::{fits, json_name, settle},
 };
 use crate::{
-    conversion,
     custom::{self, Custom},
     negotiation,
     registry::{generic::Warnings, meta},
@@ -54,29 +54,6 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
         call.scope().update(&options, &change).await?
     };
     call.respond(if created { 201 } else { 200 }, outcome, output)
-}
-
-/// What follows from the fields of a changed object.
-pub(super) fn settle(
-    custom: Option<&Custom>,
-    expected: Expected<'_>,
-    object: &mut Value,
-) -> Result<(), Status> {
-    match custom {
-        Some(custom) => custom.default(object),
-        None => {
-            conversion::agree(expected.group, expected.kind, object);
-            kinds::defaults::apply(expected.object, object);
-            Ok(())
-        }
-    }
-}
-
-/// The patched object if it is still the one that the request names.
-pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
-    meta::match_namespace(&mut object, call.namespace())?;
-    meta::match_name(&object, &call.info.name)?;
-    Ok(object)
 }
 
 pub(super) fn options(call: &Call<'_>, patch_type: PatchType) -> Result<WriteOptions, Status> {
@@ -117,17 +94,6 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
             0,
             false,
         )),
-    }
-}
-
-pub(super) fn json_name(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
     }
 }
 

@@ -73,6 +73,7 @@ impl Scope<'_> {
                                 &written,
                                 object.clone(),
                                 Some(&kv),
+                                None,
                             );
                             revision = written.mod_revision;
                             kv_now = Some(written);

@@ -472,8 +472,7 @@ impl Scope<'_> {
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
-                self.server.storage.note_written(self.resource, &kv, object, None);
-                self.server.storage.known(self.resource, &kv, |known| known.passed = passed);
+                self.server.storage.note_written(self.resource, &kv, object, None, passed);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
@@ -554,7 +553,7 @@ impl Scope<'_> {
             let value = self.server.encode(self.resource, &mut new, Some((&kv, &old))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
-                self.server.storage.note_written(self.resource, &written, new, Some(&kv));
+                self.server.storage.note_written(self.resource, &written, new, Some(&kv), None);
                 return Ok(());
             }
         }
@@ -608,7 +607,7 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let (kind, gates) = ((self.resource, self.subresource), &self.server.gates);
-        let passed = self.server.storage.known(self.resource, kv, |known| known.passed.clone()).flatten();
+        let passed = self.server.storage.known(self.resource, kv).passed;
         let mut faults = strategy::validate_update(kind, gates, &new, &old, passed, self.warnings);
         let passed = faults.passed.take();
         errors.extend(faults);
@@ -661,8 +660,7 @@ impl Scope<'_> {
         let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
         match written {
             Ok(written) => {
-                self.server.storage.note_written(self.resource, &written, new, Some(kv));
-                self.server.storage.known(self.resource, &written, |known| known.passed = passed);
+                self.server.storage.note_written(self.resource, &written, new, Some(kv), passed);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }

@@ -89,6 +89,16 @@ fn convert(resource: &Resource, object: &Value, from: &str, to: &str) -> Option<
     Some((ty, object))
 }
 
+/// What comes of [`Scope::apply_to`].
+pub struct AppliedTo {
+    /// With its owners, in normal form, without defaults.
+    pub object: Value,
+    /// Whether it differs from what was there in more than its owners.
+    pub changed: bool,
+    /// What is `earlier` to the next apply.
+    pub configured: Option<Configured>,
+}
+
 impl Scope<'_> {
     /// The write as managed fields see it.
     pub(super) fn with_writer<T>(&self, options: &WriteOptions, work: impl FnOnce(&Writer<'_>) -> T) -> T {
@@ -125,8 +135,7 @@ impl Scope<'_> {
         }
     }
 
-    /// The object after the configuration has been applied to it, in normal form and without defaults; whether it
-    /// differs from what was there in more than its owners; what is `earlier` to the next apply.
+    /// Applies a configuration to the object, if there is one.
     ///
     /// # Errors
     /// 409 for conflicts, 400 and 500 as upstream for configurations that do not fit.
@@ -136,7 +145,7 @@ impl Scope<'_> {
         config: &Value,
         earlier: Option<&Configured>,
         options: &WriteOptions,
-    ) -> Result<(Value, bool, Option<Configured>), Status> {
+    ) -> Result<AppliedTo, Status> {
         let applied = self.with_writer(options, |writer| {
             writer.apply_after(live, config, &self.resource.kind, options.force, earlier)
         });
@@ -148,7 +157,7 @@ impl Scope<'_> {
         if managed.is_some() {
             meta::set(&mut object, "managedFields", managed);
         }
-        Ok((object, changed, configured))
+        Ok(AppliedTo { object, changed, configured })
     }
 
     /// The workload after the configuration of a Scale has been applied to it.

@@ -254,7 +254,7 @@ pub fn overwritten(kv: &KeyValue) -> Option<Known> {
     written.map(|written| written.known)
 }
 
-/// See [`super::Storage::known`].
+/// Looks at what is known of a lately written version, or changes it, under its lock.
 pub fn known<T>(kv: &KeyValue, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
     lock(&kv.derived.get::<Cell>()?.written).as_mut().map(|written| look(&mut written.known))
 }

@@ -15,6 +15,7 @@ pub struct Known {
 }
 
 /// The configuration that was applied last, by whomever.
+#[derive(Default)]
 pub struct LastApplied {
     pub text: json::Parts,
     pub fields: Option<Configured>,

@@ -212,15 +212,18 @@ impl Storage {
         Ok(value)
     }
 
-    /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it.
+    /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `passed` is
+    /// [`Known::passed`], if the write has validated anything.
     pub fn note_written(
         &self,
         resource: &Resource,
         kv: &KeyValue,
         object: Value,
         replaced: Option<&Arc<KeyValue>>,
+        passed: Option<Value>,
     ) {
-        let known = replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default();
+        let before = replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default();
+        let known = Known { passed: passed.or(before.passed), ..before };
         if keeps_written(resource) {
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
@@ -231,14 +234,15 @@ impl Storage {
         }
     }
 
-    /// Looks at, or adds to, what is known of a version; `None` if it was not written lately.
-    pub fn known<T>(
-        &self,
-        resource: &Resource,
-        kv: &KeyValue,
-        look: impl FnOnce(&mut Known) -> T,
-    ) -> Option<T> {
-        keeps_written(resource).then(|| encoding::known(kv, look))?
+    /// What is known of a version: nothing, unless it was written lately.
+    pub fn known(&self, resource: &Resource, kv: &KeyValue) -> Known {
+        encoding::known(kv, |known| known.clone()).filter(|_| keeps_written(resource)).unwrap_or_default()
+    }
+
+    /// Adds [`Known::applied`] to a version that was written lately.
+    pub fn note_applied(&self, kv: &KeyValue, applied: Arc<LastApplied>) {
+        // The one before is let go of after the lock.
+        drop(encoding::known(kv, |known| known.applied.replace(applied)));
     }
 
     /// What [`Storage::note_written`] has kept.
@@ -300,7 +304,7 @@ fn is_plain(resource: &Resource, at: &Location) -> bool {
 
 /// Values of the resource are what is stored: there is neither another version in between nor a definition that may
 /// change. What expires is hardly written twice.
-fn keeps_written(resource: &Resource) -> bool {
+pub(crate) fn keeps_written(resource: &Resource) -> bool {
     custom::of(resource).is_none()
         && !crate::registry::hooks(resource).expires
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))

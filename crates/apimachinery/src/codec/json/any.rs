@@ -208,14 +208,18 @@ mod tests {
     use proptest::prelude::*;
     use tree::json;
 
-    use super::super::{parse, parse_like};
+    use super::super::{Error, Value, parse};
+
+    fn parse_like(text: &[u8], like: &Value) -> Result<(Value, Vec<String>), Error> {
+        super::super::parse_like(text, Some(like), None).map(|read| (read.value, read.duplicates))
+    }
 
     #[test]
     fn what_is_equal_is_shared() {
         let like =
             json!({"a": [{"b": 1}, {"c": [true]}], "d": {"e": "f", "g": null}, "h": {"i": [], "j": 1}});
         let text = br#"{"h": {"i": []}, "d": {"g": null, "e": "\u0066"}, "a": [{"b": 2}, {"c": [true]}]}"#;
-        let (value, _) = parse_like(text, Some(&like)).unwrap();
+        let (value, _) = parse_like(text, &like).unwrap();
         assert_eq!(value, parse(text).unwrap().0);
         let shared = |pointer| value.pointer(pointer).unwrap().is(like.pointer(pointer).unwrap());
         assert_eq!(["/d", "/a/1", "/a/0", "/a", "/h"].map(shared), [true, true, false, false, false]);
@@ -233,7 +237,7 @@ mod tests {
             (r#"{"a":"b""c":"d"}"#, json!({"a": "b", "c": "d"})),
             (r#"{"a":"b""#, json!({"a": "b"})),
         ] {
-            assert_eq!(parse_like(text.as_bytes(), Some(&like)), parse(text.as_bytes()), "{text}");
+            assert_eq!(parse_like(text.as_bytes(), &like), parse(text.as_bytes()), "{text}");
         }
     }
 
@@ -254,7 +258,7 @@ mod tests {
         fn what_it_is_held_against_changes_nothing(text in text(), other in text()) {
             let (value, duplicates) = parse(text.as_bytes()).unwrap();
             for like in [value.clone(), parse(other.as_bytes()).unwrap().0] {
-                let read = parse_like(text.as_bytes(), Some(&like)).unwrap();
+                let read = parse_like(text.as_bytes(), &like).unwrap();
                 prop_assert_eq!((read.0.to_string(), &read.1), (value.to_string(), &duplicates));
             }
         }

@@ -30,17 +30,11 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Erro
 /// Reads any JSON, as upstream reads unstructured content: a number without a point that fits is an int64, any
 /// other a double. The second part lists duplicate fields (`duplicate field "spec.x"`).
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
-    parse_like(bytes, None)
-}
-
-/// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
-/// take no memory, and are seen to be equal at a glance. Nothing with a double in it is shared.
-pub fn parse_like(bytes: &[u8], like: Option<&Value>) -> Result<(Value, Vec<String>), Error> {
     let mut any = Any::default();
-    Ok((any.document(bytes, like)?, any.duplicates))
+    Ok((any.document(bytes, None)?, any.duplicates))
 }
 
-/// What [`parse_after`] has read.
+/// What [`parse_like`] has read.
 #[derive(Debug)]
 pub struct Parsed {
     pub value: Value,
@@ -51,10 +45,13 @@ pub struct Parsed {
     pub parts: Parts,
 }
 
-/// [`parse_like`] for less, if much of the text was in an `earlier` one.
-pub fn parse_after(bytes: &[u8], like: Option<&Value>, earlier: &Parts) -> Result<Parsed, Error> {
+/// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
+/// take no memory, and are seen to be equal at a glance. Nothing with a double in it is shared.
+///
+/// What was in an `earlier` text is not read again. With `None` nothing is noted for the next text either.
+pub fn parse_like(bytes: &[u8], like: Option<&Value>, earlier: Option<&Parts>) -> Result<Parsed, Error> {
     let mut any = Any::default();
-    any.noted = Noted::new(bytes, earlier);
+    any.noted = earlier.and_then(|earlier| Noted::new(bytes, earlier));
     let value = any.document(bytes, like)?;
     let Any { duplicates, has_doubles, noted, .. } = any;
     // Who passes over a part sees neither.

@@ -5,18 +5,16 @@ use std::ops::Range;
 
 use tree::Value;
 
-/// A shorter value is read sooner than it is found.
-const SHORTEST: usize = 256;
-/// Each value is looked for among all parts, so they are few.
-const MOST: usize = 128;
+use crate::codec::parts::{Mark, Nested, SHORTEST};
+
 /// A longer text is not kept. One of this length cannot use up its budget either, so that what is passed over need not count.
 const LONGEST: usize = 64 << 10;
 
-/// A text and its parts, each after those that are inside it. The default has none.
+/// A text and its parts. The default has none.
 #[derive(Debug, Default)]
 pub struct Parts {
     text: Box<[u8]>,
-    parts: Vec<Part>,
+    parts: Nested<Part>,
 }
 
 #[derive(Debug, Clone)]
@@ -24,8 +22,6 @@ struct Part {
     at: Range<usize>,
     /// How many objects and lists are around it. Further inside it might nest too deep.
     depth: usize,
-    /// How many of those before it are inside it.
-    inside: usize,
     value: Value,
 }
 
@@ -33,52 +29,44 @@ struct Part {
 pub(super) struct Noted<'a> {
     text: &'a [u8],
     earlier: &'a Parts,
-    parts: Vec<Part>,
+    parts: Nested<Part>,
 }
 
 /// An object or a list that is being read.
 pub(super) struct Begun {
     at: usize,
     depth: usize,
-    parts: usize,
+    mark: Mark,
 }
 
 impl<'a> Noted<'a> {
     /// `None` for a text that has no parts, or is too long.
     pub fn new(text: &'a [u8], earlier: &'a Parts) -> Option<Noted<'a>> {
-        let parts = Vec::with_capacity(earlier.parts.len());
-        (2 * SHORTEST..=LONGEST).contains(&text.len()).then_some(Noted { text, earlier, parts })
+        let noted = || Noted { text, earlier, parts: earlier.parts.room_for_next() };
+        (2 * SHORTEST..=LONGEST).contains(&text.len()).then(noted)
     }
 
     /// An object or a list begins at this byte.
     pub fn begin(&self, at: usize, depth: usize) -> Begun {
-        Begun { at, depth, parts: self.parts.len() }
+        Begun { at, depth, mark: self.parts.begin() }
     }
 
     /// Its value and where it ends, if it was in the earlier text. It says itself where it ends, so whatever begins with
     /// all of its bytes is the same.
     pub fn find(&mut self, begun: &Begun) -> Option<(&'a Value, usize)> {
         let (Parts { text, parts }, rest) = (self.earlier, &self.text[begun.at..]);
-        let same = |part: &Part| part.depth == begun.depth && rest.starts_with(&text[part.at.clone()]);
-        let place = parts.iter().position(same)?;
-        let found = &parts[place];
-        if self.parts.len() + found.inside < MOST {
-            let moved = |at: usize| at - found.at.start + begun.at;
-            let moved = |part: &Part| Part { at: moved(part.at.start)..moved(part.at.end), ..part.clone() };
-            self.parts.extend(parts[place - found.inside..=place].iter().map(moved));
-        }
-        Some((&found.value, begun.at + found.at.len()))
+        let found =
+            parts.find(|part| part.depth == begun.depth && rest.starts_with(&text[part.at.clone()]))?;
+        let moved = |at: usize| at - found.part.at.start + begun.at;
+        let moved = |part: &Part| Part { at: moved(part.at.start)..moved(part.at.end), ..part.clone() };
+        self.parts.take_over(&found, moved);
+        Some((&found.part.value, begun.at + found.part.at.len()))
     }
 
     /// It was read up to `end`.
-    pub fn end(&mut self, Begun { at, depth, parts }: Begun, end: usize, value: &Value) {
-        if end - at >= SHORTEST && self.parts.len() < MOST {
-            self.parts.push(Part {
-                at: at..end,
-                depth,
-                inside: self.parts.len() - parts,
-                value: value.clone(),
-            });
+    pub fn end(&mut self, Begun { at, depth, mark }: Begun, end: usize, value: &Value) {
+        if end - at >= SHORTEST {
+            self.parts.end(mark, || Part { at: at..end, depth, value: value.clone() });
         }
     }
 
@@ -95,13 +83,13 @@ mod tests {
     use proptest::prelude::*;
     use tree::json;
 
-    use super::super::{Parsed, parse, parse_after};
+    use super::super::{Parsed, parse, parse_like};
     use super::*;
-    use crate::codec::MAX_DEPTH;
+    use crate::codec::{MAX_DEPTH, parts::MOST};
 
     fn after(text: &str, earlier: &Parts) -> (Value, Parts) {
         let Parsed { value, duplicates, has_doubles, parts } =
-            parse_after(text.as_bytes(), None, earlier).unwrap();
+            parse_like(text.as_bytes(), None, Some(earlier)).unwrap();
         assert_eq!(has_doubles, text.contains('.'), "{text}");
         assert_eq!(Ok((value.clone(), duplicates)), parse(text.as_bytes()), "{text}");
         (value, parts)
@@ -133,7 +121,7 @@ mod tests {
         let nested = |depth| format!("{}\"{long}\"{}", "[".repeat(depth), "]".repeat(depth));
         let (_, parts) = after(&nested(10), &Parts::default());
         for text in [nested(MAX_DEPTH + 1), nested(10) + "]", nested(10).replace("]]]]]]]]]]", "]]]]]]]]]")] {
-            let error = parse_after(text.as_bytes(), None, &parts).unwrap_err();
+            let error = parse_like(text.as_bytes(), None, Some(&parts)).unwrap_err();
             assert_eq!(Err(error), parse(text.as_bytes()));
         }
     }

@@ -3,30 +3,24 @@
 
 use std::ops::Range;
 
+use crate::codec::parts::{MOST, Mark, Nested, SHORTEST};
 use crate::schema::Shape;
 
-/// A shorter value is written sooner than it is found.
-const SHORTEST: usize = 256;
-/// Each value is looked for among all parts, so they are few, and of a long message they are long.
-const MOST: usize = 128;
-
-/// The parts of one message, each after those that are inside it.
+/// The parts of one message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Parts(Vec<Part>);
+pub struct Parts(Nested<Part>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Part {
     shape: Shape,
     message: Range<usize>,
     json: Range<usize>,
-    /// How many of those before it are inside it.
-    inside: usize,
 }
 
 impl Parts {
     /// Bytes of memory.
     pub fn size(&self) -> usize {
-        self.0.capacity() * size_of::<Part>()
+        self.0.size()
     }
 }
 
@@ -46,19 +40,20 @@ pub(super) struct Noted<'a> {
     start: usize,
     shortest: usize,
     earlier: Option<Transcoded<'a>>,
-    parts: Vec<Part>,
+    parts: Nested<Part>,
 }
 
 /// A part whose JSON is being written.
 pub(super) struct Begun {
     at: usize,
-    parts: usize,
+    mark: Mark,
 }
 
 impl<'a> Noted<'a> {
     pub fn new(message: &'a [u8], start: usize, earlier: Option<Transcoded<'a>>) -> Noted<'a> {
+        // So that they reach to the end of a long message.
         let shortest = SHORTEST.max(message.len() / (MOST / 2));
-        Noted { message, start, shortest, earlier, parts: Vec::new() }
+        Noted { message, start, shortest, earlier, parts: Nested::default() }
     }
 
     /// Whether such a value is a part.
@@ -74,41 +69,31 @@ impl<'a> Noted<'a> {
                 && part.shape == *shape
                 && message.get(part.message.clone()) == Some(bytes)
         };
-        let at = parts.iter().position(same)?;
-        let found = &parts[at];
+        let found = parts.find(same)?;
         let (message_at, json_at) = (self.offset(bytes), out.len() - self.start);
-        out.extend_from_slice(json.get(found.json.clone())?);
-        if self.parts.len() + found.inside < MOST {
-            let moved =
-                |range: &Range<usize>, from: usize, to: usize| range.start - from + to..range.end - from + to;
-            self.parts.extend(parts[at - found.inside..=at].iter().map(|part| Part {
-                message: moved(&part.message, found.message.start, message_at),
-                json: moved(&part.json, found.json.start, json_at),
-                ..part.clone()
-            }));
-        }
+        out.extend_from_slice(json.get(found.part.json.clone())?);
+        let moved =
+            |range: &Range<usize>, from: usize, to: usize| range.start - from + to..range.end - from + to;
+        self.parts.take_over(&found, |part| Part {
+            shape: part.shape.clone(),
+            message: moved(&part.message, found.part.message.start, message_at),
+            json: moved(&part.json, found.part.json.start, json_at),
+        });
         Some(())
     }
 
     pub fn begin(&self, out: &[u8]) -> Begun {
-        Begun { at: out.len() - self.start, parts: self.parts.len() }
+        Begun { at: out.len() - self.start, mark: self.parts.begin() }
     }
 
     pub fn end(&mut self, begun: Begun, shape: &Shape, bytes: &[u8], out: &[u8]) {
-        if self.parts.len() < MOST {
-            let at = self.offset(bytes);
-            self.parts.push(Part {
-                shape: shape.clone(),
-                message: at..at + bytes.len(),
-                json: begun.at..out.len() - self.start,
-                inside: self.parts.len() - begun.parts,
-            });
-        }
+        let (at, json) = (self.offset(bytes), begun.at..out.len() - self.start);
+        self.parts.end(begun.mark, || Part { shape: shape.clone(), message: at..at + bytes.len(), json });
     }
 
     /// Forgets what was written since, because it is taken back.
     pub fn undo(&mut self, begun: Begun) {
-        self.parts.truncate(begun.parts);
+        self.parts.undo(begun.mark);
     }
 
     pub fn finish(mut self) -> Parts {

@@ -1,0 +1,42 @@
+//! What all four forms of a patch have in common.
+
+use apimachinery::status::Status;
+use tree::Value;
+
+use super::{Call, body::Expected};
+use crate::{conversion, custom::Custom, registry::meta};
+
+/// What follows from the fields of a changed object.
+pub(super) fn settle(
+    custom: Option<&Custom>,
+    expected: Expected<'_>,
+    object: &mut Value,
+) -> Result<(), Status> {
+    match custom {
+        Some(custom) => custom.default(object),
+        None => {
+            conversion::agree(expected.group, expected.kind, object);
+            kinds::defaults::apply(expected.object, object);
+            Ok(())
+        }
+    }
+}
+
+/// The patched object if it is still the one that the request names.
+pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
+    meta::match_namespace(&mut object, call.namespace())?;
+    meta::match_name(&object, &call.info.name)?;
+    Ok(object)
+}
+
+/// What Go calls the sort of a value that it cannot read.
+pub(super) fn json_name(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "bool",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
