@@ -44,6 +44,7 @@ impl World {
 
     /// Whether an apply that changes nothing is remembered if `meanwhile` happens between its admission and its answer. No
     /// request can be held there, so this takes the handler's steps.
+    #[allow(clippy::result_large_err, reason = "the error is the answer itself")]
     async fn remembers_despite(&self, name: &str, meanwhile: impl Future<Output = ()>) -> bool {
         let (resource, options) = (api::resource("apps", "v1", "deployments").unwrap(), Default::default());
         let scope = Scope {
