@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use etcd::KeyValue;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::{
     generic::{Outcome, Scope},
@@ -77,7 +77,11 @@ impl Scope<'_> {
         let version = (self.resource.api_version(), custom::of(self.resource).map(|custom| custom.tag));
         // Texts are quoted in it, so that no two of them look alike.
         let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
-        Some(Sha256::new().chain_update(about).chain_update(config).finalize().into())
+        // Not `sha2`'s, which is much slower on a processor without instructions for it.
+        let mut hash = Context::new(&SHA256);
+        hash.update(about.as_bytes());
+        hash.update(config);
+        hash.finish().as_ref().try_into().ok()
     }
 
     /// The answer, if the same apply has changed nothing before. What it was warned of, it is warned of again.
