@@ -8,13 +8,17 @@ use crate::world::{World, config_map};
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// The sum of a metric's series that have all of these labels, `name=value name=value`.
-async fn count(world: &World, metric: &str, labels: &str) -> u64 {
+pub async fn sum(world: &World, metric: &str, labels: &str) -> f64 {
     let wanted: Vec<String> = labels.split(' ').map(|label| label.replacen('=', "=\"", 1) + "\"").collect();
     let text = world.get("/metrics").await.text;
     let series =
         text.lines().filter_map(|line| line.strip_prefix(metric)?.strip_prefix('{')?.split_once("} "));
     let fits = |has: &str| wanted.iter().all(|label| has.split(',').any(|one| one == label));
-    series.filter(|(has, _)| fits(has)).map(|(_, count)| count.parse::<u64>().unwrap()).sum()
+    series.filter(|(has, _)| fits(has)).map(|(_, count)| count.parse::<f64>().unwrap()).sum()
+}
+
+async fn count(world: &World, metric: &str, labels: &str) -> u64 {
+    sum(world, metric, labels).await as u64
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use tree::{List, Map, Value, json};
 
 use crate::{
     hooks::{Hooks, Reply, patch},
+    metrics::sum,
     world::{World, config_map},
 };
 
@@ -118,6 +119,32 @@ async fn what_is_asked() {
     forget(&w, "validating", "all").await;
     w.post(MAPS, config_map("b", &[])).await.ok();
     assert_eq!(hooks.asked(), []);
+}
+
+#[tokio::test]
+async fn the_service_level_is_judged_without_them() {
+    let hooks = Hooks::new(|_, _| allow()).await;
+    for kind in ["mutating", "validating"] {
+        let w = World::new().await;
+        let both = async |part: &str, verb: &str| {
+            let labels = format!("resource=configmaps verb={verb}");
+            let all = sum(&w, &format!("apiserver_request_duration_seconds_{part}"), &labels).await;
+            (all, sum(&w, &format!("apiserver_request_sli_duration_seconds_{part}"), &labels).await)
+        };
+        configure(&w, kind, "w", vec![hook(hooks.url("w"), json!({"timeoutSeconds": 30}))].into()).await;
+        w.post(MAPS, config_map("a", &[])).await.ok();
+        w.patch("merge", &format!("{MAPS}/a"), json!({"data": {"k": "w"}})).await.ok();
+        let (all, sli) = both("sum", "PATCH").await;
+        assert!(0.0 < sli && sli < all, "{kind}: {sli} of {all}");
+        forget(&w, kind, "w").await;
+        w.delete(&format!("{MAPS}/a")).await.ok();
+        let (all, sli) = both("sum", "DELETE").await;
+        assert_eq!(sli, all);
+        // Nor by dry runs.
+        w.post(MAPS, config_map("b", &[])).await.ok();
+        w.delete(&format!("{MAPS}/b?dryRun=All")).await.ok();
+        assert_eq!(both("count", "DELETE").await, (2.0, 1.0));
+    }
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ pub mod process;
 mod requests;
 mod store;
 mod tally;
+mod waits;
 pub mod webhooks;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ pub use self::pod_security::PodSecurity;
 pub use self::requests::{NotLetIn, Terminated, finish, start};
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
+pub use self::waits::{Waiting, with_waits};
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};

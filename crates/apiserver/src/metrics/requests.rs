@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use apimachinery::schema::ResourceRef;
 use http::{HeaderMap, Response, header};
@@ -22,6 +23,8 @@ pub(super) const SECONDS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
     20.0, 30.0, 45.0, 60.0,
 ];
+/// Those of the service level indicator begin at 50 ms.
+const SLI_SECONDS: &[f64] = SECONDS.split_at(2).1;
 const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
 /// So many sorts of requests are told apart by their resources: definitions come and go, and an extension server may answer to any name.
@@ -57,6 +60,8 @@ struct Counters {
     requests: Counter,
     /// Durations and sizes. What was not let in has none, as upstream, which does not even count it.
     served: Option<(Histogram, Histogram)>,
+    /// The durations without [waits](super::waits). A dry run has none.
+    sli: Option<Histogram>,
     /// Of what stays open: how many are.
     open: Gauge,
 }
@@ -65,6 +70,7 @@ pub(super) struct Requests {
     requests: Family<Labels, Counter>,
     terminations: Family<Labels, Counter>,
     durations: Durations,
+    sli: Durations,
     sizes: Durations,
     open: Family<Labels, Gauge>,
     mutating: Gauge,
@@ -112,9 +118,11 @@ pub fn start(server: &ApiServer, info: &RequestInfo, query: &Query, headers: &He
 }
 
 /// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
+/// `waited` is of [`super::with_waits`].
 pub fn finish(
     server: &ApiServer,
     measured: Measured,
+    waited: Duration,
     info: &RequestInfo,
     response: Response<Body>,
 ) -> Response<Body> {
@@ -134,7 +142,11 @@ pub fn finish(
         return response.map(|body| body.map_frame(keep).boxed_unsync());
     }
     if let Some((durations, sizes)) = &counters.served {
-        durations.observe(measured.began.elapsed().as_secs_f64());
+        let took = measured.began.elapsed();
+        durations.observe(took.as_secs_f64());
+        if let Some(sli) = &counters.sli {
+            sli.observe(took.saturating_sub(waited).as_secs_f64());
+        }
         if let Some(size) = http_body::Body::size_hint(response.body()).exact() {
             sizes.observe(size as f64);
         }
@@ -150,6 +162,7 @@ impl Requests {
             requests: Family::default(),
             terminations: Family::default(),
             durations: Durations::new_with_constructor(|| Histogram::new(SECONDS)),
+            sli: Durations::new_with_constructor(|| Histogram::new(SLI_SECONDS.iter().copied())),
             sizes: Durations::new_with_constructor(|| Histogram::new(SIZES)),
             open: Family::default(),
             mutating: kind("mutating"),
@@ -167,8 +180,8 @@ impl Requests {
             ("apiserver_request_duration_seconds", "How long requests took", &this.durations),
             (
                 "apiserver_request_sli_duration_seconds",
-                "How long requests took; unlike upstream, with the time of webhooks and queues",
-                &this.durations,
+                "How long requests took, without the time of admission webhooks and queues",
+                &this.sli,
             ),
             ("apiserver_response_sizes", "How many bytes answers had", &this.sizes),
         ] {
@@ -199,9 +212,10 @@ impl Requests {
                 let durations = self.durations.get_or_create(&sort.labels(&["code"])).clone();
                 (durations, self.sizes.get_or_create(&fewer).clone())
             });
+            let sli = (served.is_some() && !sort.dry_run).then(|| self.sli.get_or_create(&fewer).clone());
             let open = (sort.let_in && sort.long_running).then(|| self.open.get_or_create(&fewer).clone());
             let requests = self.requests.get_or_create(&sort.labels(&[])).clone();
-            Arc::new(Counters { requests, served, open: open.unwrap_or_default() })
+            Arc::new(Counters { requests, served, sli, open: open.unwrap_or_default() })
         };
         known.entry(self.hasher.hash_one(sort)).or_insert_with(make).clone()
     }

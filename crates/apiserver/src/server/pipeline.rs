@@ -45,11 +45,10 @@ impl ApiServer {
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) => {
                 let measured = metrics::start(self, &info, &query, request.headers());
-                let response = match self.answer(peer, &info, &query, request, output, &audit_id).await {
-                    Ok(response) => response,
-                    Err(status) => response::status(&status, output),
-                };
-                metrics::finish(self, measured, &info, response)
+                let answer = std::pin::pin!(self.answer(peer, &info, &query, request, output, &audit_id));
+                let (answer, waited) = metrics::with_waits(answer).await;
+                let response = answer.unwrap_or_else(|status| response::status(&status, output));
+                metrics::finish(self, measured, waited, &info, response)
             }
             // Before there is anything to negotiate: upstream's `InternalError`.
             Err(why) => {

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     apart,
-    metrics::webhooks::Call,
+    metrics::{Waiting, webhooks::Call},
     registry::{authentication::user_info, generic::Scope, meta},
     request::UserInfo,
     webhook::{Error as CallError, Limits},
@@ -395,7 +395,10 @@ impl<'a> Asking<'a> {
         let limits = Limits { timeout: patience(hook.timeout, scope.deadline), bytes: LARGEST_ANSWER };
         let credentials = scope.server.admission.configuration().credentials(mutating);
         let answer = match hook.target(scope.server, credentials) {
-            Ok(target) => scope.server.webhooks.post(target, body, limits).await,
+            Ok(target) => {
+                let _waiting = Waiting::begin();
+                scope.server.webhooks.post(target, body, limits).await
+            }
             Err(error) => Err(error),
         };
         let answer = answer.map_err(|error: CallError| failed(error.to_string(), error.code()))?;

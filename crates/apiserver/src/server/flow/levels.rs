@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::classify::{Level, Limited};
 use super::dump::heads;
 use super::queues::{Queues, Waiter};
+use crate::metrics::Waiting;
 
 /// Why a request was refused; upstream's `reason` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +125,7 @@ impl Levels {
         // A request whose client goes away while it waits leaves a waiter that is skipped, or seats that were
         // just given to it: `abandoned` gives those back.
         let mut abandoned = Abandoned { levels: self, level, width, turn: &mut turn, late: false };
-        let began = Instant::now();
+        let (began, _waiting) = (Instant::now(), Waiting::begin());
         let waited = timeout(patience, &mut *abandoned.turn).await;
         if let Some(room) = self.lock().levels.get_mut(level) {
             room.has_waited(schema, matches!(waited, Ok(Ok(()))), began.elapsed());
@@ -411,6 +412,19 @@ mod tests {
         let state = levels.lock();
         let room = &state.levels[name];
         (room.executing, room.waiting)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_is_a_wait() {
+        let levels = Levels::new(1);
+        let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
+        levels.set([&only].into_iter());
+        let enter = || {
+            let claim = Claim { level: &only.name, schema: &only.name, flow: String::new(), width: 1 };
+            crate::metrics::with_waits(levels.enter(claim, PATIENCE))
+        };
+        let (_seat, first) = enter().await;
+        assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
     }
 
     #[tokio::test(start_paused = true)]
