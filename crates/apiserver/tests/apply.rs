@@ -44,7 +44,6 @@ impl World {
 
     /// Whether an apply that changes nothing is remembered if `meanwhile` happens between its admission and its answer. No
     /// request can be held there, so this takes the handler's steps.
-    #[allow(clippy::result_large_err, reason = "the error is the answer itself")]
     async fn remembers_despite(&self, name: &str, meanwhile: impl Future<Output = ()>) -> bool {
         let (resource, options) = (api::resource("apps", "v1", "deployments").unwrap(), Default::default());
         let scope = Scope {
@@ -64,11 +63,16 @@ impl World {
         let live = self.server.storage.get(resource, "default", name).unwrap().unwrap();
         let come = || scope.repeated(&options, b"{}", &live).unwrap();
         let first = come();
-        let (outcome, _) = scope.apply(&options, &|old| Ok(old.unwrap().clone())).await.unwrap();
+        let (outcome, _) = scope.apply(&options, &unchanged).await.unwrap();
         meanwhile.await;
         scope.remember(&first, &outcome);
         scope.answer_again(&come()).is_some()
     }
+}
+
+/// The change that leaves an object as it is. It never fails.
+fn unchanged<E>(old: Option<&Value>) -> Result<Value, E> {
+    Ok(old.unwrap().clone())
 }
 
 fn map(name: &str, data: Value) -> Value {
