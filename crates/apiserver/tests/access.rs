@@ -11,8 +11,8 @@ use tree::{Value, json};
 
 use crate::world::{Answer, World};
 
-const KEY: &str = include_str!("../src/authentication/testdata/ec-sec1.pem");
-const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+pub const KEY: &str = include_str!("../src/authentication/testdata/ec-sec1.pem");
+pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 pub fn config(anonymous: bool) -> Config {
     let keys = jwt::VerifyingKey::from_pem(KEY.as_bytes()).unwrap();

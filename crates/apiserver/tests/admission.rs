@@ -266,3 +266,44 @@ async fn a_claim_in_a_beta_version_counts_against_a_quota() {
     w.post(claims, claim.clone()).await.ok();
     assert!(w.post(claims, claim).await.fault().2.contains("exceeded quota"));
 }
+
+#[tokio::test]
+async fn a_claim_counts_as_the_extended_resource_of_its_class() {
+    let (w, group) = (World::new().await, "/apis/resource.k8s.io/v1");
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+    w.post(&format!("{group}/deviceclasses"), class).await.ok();
+    quota(&w, "q", json!({"hard": {"requests.example.com/gpu": "2"}})).await;
+    let container = json!({"name": "c", "image": "i", "resources": {"limits": {"example.com/gpu": "1"}}});
+    let pod =
+        w.post(PODS, json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}})).await.ok();
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod["metadata"]["uid"], "controller": true});
+    // The pod has paid for its first.
+    for (name, code, expect) in [("a", 201, "1"), ("b", 201, "2"), ("c", 403, "2")] {
+        let claim = json!({"spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}},
+            "metadata": {"name": name, "ownerReferences": [owner], "annotations": {"resource.kubernetes.io/extended-resource-claim": "true"}}});
+        assert_eq!(w.post(&format!("{group}/namespaces/default/resourceclaims"), claim).await.code, code);
+        assert_eq!(used(&w, "q").await["requests.example.com/gpu"], expect);
+    }
+}
+
+#[tokio::test]
+async fn a_runtime_class_without_tolerations_has_a_pods_own_merged() {
+    let w = World::new().await;
+    let class =
+        json!({"metadata": {"name": "r"}, "handler": "h", "scheduling": {"nodeSelector": {"a": "b"}}});
+    w.post("/apis/node.k8s.io/v1/runtimeclasses", class).await.ok();
+    let mut pod = pod("p", "1");
+    pod["spec"]["runtimeClassName"] = "r".into();
+    pod["spec"]["tolerations"] = json!([{"operator": "Exists"}, {"key": "a", "operator": "Exists"}]);
+    assert_eq!(w.post(PODS, pod).await.ok()["spec"]["tolerations"], json!([{"operator": "Exists"}]));
+}
+
+#[tokio::test]
+async fn a_limit_range_does_not_see_the_huge_pages_of_a_whole_pod() {
+    let w = World::new().await;
+    let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [{"type": "Pod", "max": {"hugepages-2Mi": "100Mi"}}]}});
+    w.post("/api/v1/namespaces/default/limitranges", range).await.ok();
+    let mut pod = pod("p", "1");
+    pod["spec"]["resources"] = json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "50Mi"}});
+    assert!(w.post(PODS, pod).await.fault().2.contains("No limit is specified"));
+}

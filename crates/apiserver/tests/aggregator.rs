@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use apiserver::aggregator;
+use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::request::UserInfo;
 use apiserver::response;
 use apiserver::server::{Body, Peer, tls};
@@ -221,6 +222,13 @@ impl Extension {
         let identity = SingleCertAndKey::from(front_proxy.sign("front-proxy-client", &[]));
         config.aggregator = aggregator::Config { identity: Some(Arc::new(identity)), ..Default::default() };
         config.request_timeout = Duration::from_secs(3);
+        let names = Names {
+            group: vec!["X-Groups".into()],
+            extra_prefix: vec!["X-More-".into()],
+            ..Names::default()
+        };
+        config.authentication.request_header =
+            Some(Verifier::new(names, Vec::new(), front_proxy.pem.as_bytes()).unwrap());
         let world = World::with(config);
         boot(&world).await;
 
@@ -467,6 +475,9 @@ async fn an_extension_server() {
     let url = index["paths"]["apis/ext.test/v1"]["serverRelativeURL"].as_str().unwrap();
     assert_ne!(index["paths"]["apis/apps/v1"]["serverRelativeURL"], "/openapi/v3/apis/apps/v1?hash=mine");
     assert_eq!(e.get(url).await.ok()["query"], "hash=AB");
+    assert!(
+        !failure(&e.get("/openapi/v3/apis/ext.test/v1/../../../../../apis").await).1.contains("none of mine")
+    );
     let older = loop {
         let answer = e.send("GET", "/openapi/v2", &[("accept", "application/json")], Vec::new()).await;
         if answer.text.contains("test.ext.Thing") {
@@ -523,6 +534,25 @@ async fn an_extension_server() {
 }
 
 /// Its OpenAPI v3 is made of its v2.
+#[tokio::test]
+async fn what_goes_on_is_what_was_authorized() {
+    let e = Extension::new().await;
+    e.register().await;
+    e.until("Passed").await;
+    let mut request = Request::get(format!("{V1}/o%74her?fieldSelector=a%3Db;%zz"));
+    let unsaid = ["x-groups", "x-more-scopes", "proxy-authorization"];
+    for name in unsaid {
+        request = request.header(name, "x");
+    }
+    let request = request.header("authorization", "Bearer root-token").header("x-forwarded-for", "192.0.2.1");
+    let peer = Peer::Tls { address: ([192, 0, 2, 2], 1).into(), certificates: [].into() };
+    let answer = e.world.server.handle(peer, request.body(apiserver::server::body("")).unwrap()).await;
+    let headers = e.last(&format!("GET {V1}/other?fieldSelector=a%3Db%3B%25zz"));
+    assert!(!unsaid.iter().any(|name| headers.contains_key(*name)), "{headers:?}");
+    assert_eq!(headers["x-forwarded-for"], "192.0.2.1, 192.0.2.2");
+    assert_eq!(headers["audit-id"], answer.headers()["audit-id"]);
+}
+
 #[tokio::test]
 async fn an_older_server() {
     let e = Extension::new().await;

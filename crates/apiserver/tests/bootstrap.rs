@@ -87,7 +87,7 @@ async fn several_servers() {
 }
 
 /// Waits until a GET says what is expected.
-async fn until(world: &World, path: &str, good: impl Fn(&Value) -> bool) {
+pub async fn until(world: &World, path: &str, good: impl Fn(&Value) -> bool) {
     for _ in 0..400 {
         let answer = world.get(path).await;
         if answer.code == 200 && good(&answer.json()) {
@@ -220,4 +220,40 @@ async fn another_range_of_services_hinders_no_start() {
     apiserver::bootstrap::run(&world.server).await.unwrap();
     let service = world.get("/api/v1/namespaces/default/services/kubernetes").await.ok();
     assert_eq!((world.get("/readyz").await.code, &service["spec"]["clusterIP"]), (200, &json!("10.96.0.1")));
+}
+
+/// Each would undo the other's writes for ever.
+#[tokio::test]
+async fn servers_that_differ_come_to_rest() {
+    let authorities = [(); 2].map(|()| crate::tls::Authority::new().pem());
+    let of = |at: usize| {
+        let mut config = config(true);
+        config.advertise = Some(([192, 0, 2, 7 + at as u8].into(), 6443 + at as u16));
+        let verifier = apiserver::authentication::x509::Verifier::new(authorities[at].as_bytes());
+        config.authentication.x509 = Some(verifier.unwrap().into());
+        config
+    };
+    let world = World::with(of(0));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    let other = world.another(of(1));
+    apiserver::bootstrap::run(&other).await.unwrap();
+    // Who mends this has gone through the Service and its endpoints before.
+    let trust = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+    world.delete(trust).await.ok();
+    let has = |map: &Value, pem: &String| map["data"]["client-ca-file"].as_str().unwrap().contains(pem);
+    until(&world, trust, |map| authorities.iter().all(|pem| has(map, pem))).await;
+    let service = world.get("/api/v1/namespaces/default/services/kubernetes").await.ok();
+    let endpoints = world.get("/api/v1/namespaces/default/endpoints/kubernetes").await.ok();
+    assert_eq!(service["spec"]["ports"][0]["targetPort"], 6444);
+    assert_eq!(endpoints["subsets"][0]["ports"][0]["port"], 6444);
+    other.stop();
+}
+
+#[tokio::test]
+async fn since_when_old_tokens_are_tracked_stays_a_day() {
+    let world = cluster(true).await;
+    let path =
+        "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking";
+    world.patch("merge", path, json!({"data": {"since": "x"}})).await.ok();
+    until(&world, path, |map| map["data"]["since"] == "2023-11-14").await;
 }

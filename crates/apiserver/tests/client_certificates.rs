@@ -156,3 +156,20 @@ async fn a_handshake_names_the_authorities_that_count_now() {
         assert_eq!(*told.0.lock().unwrap(), named[..expect]);
     }
 }
+
+#[test]
+fn an_authority_that_has_expired_vouches_for_nobody() {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(2028, 1, 1);
+    let old = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+    let new = Authority::new();
+    let is_known = |by: &rcgen::Issuer<'_, rcgen::KeyPair>, trusted: &str, year| {
+        let certificate =
+            rcgen::CertificateParams::default().signed_by(&rcgen::KeyPair::generate().unwrap(), by);
+        who(trusted.as_bytes(), certificate.unwrap().der(), year).is_some()
+    };
+    let both = old.pem() + &new.pem();
+    assert!(is_known(&old, &both, 2027) && is_known(&new.issuer, &both, 2029));
+    assert!(!is_known(&old, &both, 2029) && !is_known(&old, &old.pem(), 2029));
+}

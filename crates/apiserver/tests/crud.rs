@@ -262,3 +262,13 @@ async fn owners_are_checked_and_deduplicated() {
         fault.2
     );
 }
+
+#[tokio::test]
+async fn a_patch_without_a_version_never_conflicts() {
+    let (w, one) = (World::new().await, format!("{MAPS}/a"));
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let patch = |n: u32| w.patch("merge", &one, json!({"data": {"k": n.to_string()}}));
+    for answer in futures::future::join_all((0..150).map(patch)).await {
+        answer.ok();
+    }
+}

@@ -135,3 +135,12 @@ async fn deleting_what_finalizers_hold_once_more_writes_nothing() {
         assert_eq!(w.get(&format!("{all}/a")).await.ok(), marked);
     }
 }
+
+#[tokio::test]
+async fn one_of_those_who_delete_at_once_has_done_it() {
+    let (w, one) = (World::new().await, format!("{MAPS}/a"));
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let answers = futures::future::join_all((0..20).map(|_| w.delete(&one))).await;
+    let count = |code| answers.iter().filter(|answer| answer.code == code).count();
+    assert_eq!((count(200), count(404)), (1, 19));
+}

@@ -141,10 +141,9 @@ async fn turning_it_on_changing_a_key_and_turning_it_off() {
     running.change("resources: [".into()).await;
     w.get(A).await.ok();
     let metrics = w.get("/metrics").await.text;
-    for line in
-        ["automatic_reloads_total{status=\"success\"} 5\n", "automatic_reloads_total{status=\"failure\"} 1\n"]
-    {
-        assert!(metrics.contains(line), "{line}");
+    for line in [",status=\"success\"} 5", ",status=\"failure\"} 1"] {
+        let name = "apiserver_encryption_config_controller_automatic_reloads_total{apiserver_id_hash=";
+        assert!(metrics.lines().any(|it| it.starts_with(name) && it.ends_with(line)), "{line}");
     }
 }
 

@@ -141,3 +141,14 @@ async fn what_admission_refuses_was_let_in() {
     assert_eq!(count(&world, timed, "resource=namespaces verb=DELETE").await, 1);
     assert_eq!(count(&world, timed, "resource=namespaces verb=GET").await, 0);
 }
+
+#[tokio::test]
+async fn a_streaming_list_is_timed_until_its_bookmark() {
+    let w = World::new().await;
+    let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    assert_eq!(w.watch(&format!("{MAPS}?{query}")).await.next().await.unwrap()["type"], "BOOKMARK");
+    assert_eq!(
+        count(&w, "apiserver_watch_list_duration_seconds_count", "resource=configmaps scope=namespace").await,
+        1
+    );
+}

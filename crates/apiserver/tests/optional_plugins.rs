@@ -195,3 +195,28 @@ fn wrong_configurations() {
         assert!(why.contains(expect), "{why}, not {expect}");
     }
 }
+
+#[tokio::test]
+async fn an_owner_of_a_custom_kind_may_be_blocked() {
+    let mut config = crate::access::config(true);
+    config.admission = Chain::new(&["OwnerReferencesPermissionEnforcement"], &[], Configuration::default());
+    let w = World::with(config);
+    apiserver::bootstrap::run(&w.server).await.unwrap();
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"metadata": {"name": "widgets.a.test"}, "spec": {"group": "a.test", "scope": "Namespaced",
+        "names": {"plural": "widgets", "kind": "Widget"}, "versions": [version]}});
+    w.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.ok();
+    crate::bootstrap::until(&w, "/apis/a.test/v1/widgets", |_| true).await;
+    let rule = |group: &str, resource: &str, verb: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": [verb]});
+    crate::bypasses::let_jane(
+        &w,
+        json!([rule("", "configmaps", "*"), rule("a.test", "widgets/finalizers", "update")]),
+    )
+    .await;
+    let owner = json!({"apiVersion": "a.test/v1", "kind": "Widget", "name": "w", "uid": "u", "blockOwnerDeletion": true});
+    let (maps, map) = (
+        "/api/v1/namespaces/default/configmaps",
+        json!({"metadata": {"name": "m", "ownerReferences": [owner]}}),
+    );
+    w.server.call(crate::bypasses::jane(), http::Method::POST, maps, Some(&map)).await.unwrap();
+}

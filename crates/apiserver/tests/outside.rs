@@ -179,6 +179,7 @@ const ISSUER: &str = "jwt:
     extra: [{key: example.org/tenant, valueExpression: 'claims.tenant__dot__id'}]
   userValidationRules:
   - {expression: '!user.username.startsWith(\"system:\")', message: 'reserved'}
+  - {expression: '!(\"banned\" in user.extra.?example__dot__org__slash__tenant.orValue([]))'}
 ";
 
 #[tokio::test]
@@ -214,12 +215,14 @@ async fn issuers() {
         (json!({"aud": ["x"]}), None),
         (json!({"exp": 1_700_000_000}), None),
         (json!({"exp": null}), None),
-        (json!({"nbf": 1_700_000_200}), Some("jane")),
-        (json!({"nbf": 1_700_000_400}), None),
+        (json!({"nbf": 1_700_000_050}), Some("jane")),
+        (json!({"nbf": 1_700_000_070}), None),
         (json!({"iss": "https://elsewhere"}), None),
         (json!({"hd": "example.com"}), None),
         (json!({"kind": "machine"}), None),
         (json!({"sub": "system:admin"}), None),
+        (json!({"tenant.id": ["banned"]}), None),
+        (json!({"tenant.id": ["banned"], "tenant__dot__id": ["t"]}), None),
         (json!({"sub": ""}), None),
         (json!({"sub": 7}), None),
         (json!({"roles": 7}), None),
@@ -341,6 +344,17 @@ async fn tokens_that_a_webhook_knows() {
     world.advance(121);
     assert!(who(&world, "outsider").await.is_some());
     assert_eq!(outside.asked().len(), 1);
+    assert_eq!(asked[0].1["spec"]["audiences"], json!(["api"]));
+    assert_eq!(who(&world, "other").await, None, "it is for somebody else");
+    // Nor does it become good by a review, and an audience put before it.
+    let both = json!({"spec": {"token": "other", "audiences": ["api", "elsewhere"]}});
+    send(&world, "POST", "/apis/authentication.k8s.io/v1/tokenreviews", "outsider", both).await.ok();
+    let protocol = "base64url.bearer.authorization.k8s.io.ZWxzZXdoZXJlCm90aGVy";
+    let request = http::Request::get("/version")
+        .header("upgrade", "websocket")
+        .header("sec-websocket-protocol", protocol);
+    let answer = world.server.handle(Peer::Plain, request.body(apiserver::server::body("")).unwrap()).await;
+    assert_eq!(answer.status(), 401);
     let review = |token: &str, audience: &str| json!({"spec": {"token": token, "audiences": [audience]}});
     for (token, audience, authenticated) in [
         ("outsider", "api", true),

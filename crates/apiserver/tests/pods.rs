@@ -290,4 +290,9 @@ async fn privileged_containers() {
     }
     w.post(deployments, deployment(false)).await.ok();
     assert_eq!(w.put(&format!("{deployments}/d"), deployment(true)).await.code, 422);
+    // Containers inherit it.
+    let mut hosted = deployment(false);
+    hosted["spec"]["template"]["spec"]["securityContext"] = json!({"windowsOptions": {"hostProcess": true}});
+    let message = w.put(&format!("{deployments}/d"), hosted).await.fault().2;
+    assert!(message.contains("spec.template.spec: Forbidden: hostProcess containers are"), "{message}");
 }

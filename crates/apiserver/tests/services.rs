@@ -270,3 +270,14 @@ async fn keys_of_node_ports_are_mended_at_the_start() {
     assert_eq!(w.post(SERVICES, on_ports("b", [30007])).await.code, 422);
     w.post(SERVICES, on_ports("b", [30008])).await.ok();
 }
+
+#[tokio::test]
+async fn endpoints_go_with_their_service_unless_they_are_held() {
+    let (w, endpoints) = (World::new().await, "/api/v1/namespaces/default/endpoints");
+    for (name, finalizers, expect) in [("a", json!([]), 404), ("b", json!(["a.b/c"]), 200)] {
+        w.post(SERVICES, service(name, json!({"ports": [{"port": 80}]}))).await.ok();
+        w.post(endpoints, json!({"metadata": {"name": name, "finalizers": finalizers}})).await.ok();
+        w.delete(&format!("{SERVICES}/{name}")).await.ok();
+        assert_eq!(w.get(&format!("{endpoints}/{name}")).await.code, expect);
+    }
+}

@@ -1,6 +1,6 @@
 //! Over the wire: TLS, both versions of HTTP, and the way to a kubelet and back.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use apiserver::server::{serve, tls};
 use bytes::Bytes;
@@ -17,6 +17,8 @@ use rustls::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    task::JoinHandle,
+    time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
@@ -88,13 +90,18 @@ async fn kubelet(authority: &Authority) -> SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
             tokio::spawn(async move {
-                let stream = acceptor.accept(stream).await.unwrap();
+                let Ok(stream) = acceptor.accept(stream).await else { return };
                 let service = service_fn(|mut request: Request<Incoming>| async move {
-                    assert!(request.headers().get(header::AUTHORIZATION).is_none());
+                    assert!(
+                        ![header::AUTHORIZATION, header::COOKIE]
+                            .iter()
+                            .any(|name| request.headers().contains_key(name))
+                    );
                     let path = request.uri().path_and_query().unwrap().to_string();
                     let text = |code: u16, text: &str| {
                         Response::builder()
                             .status(code)
+                            .header(header::SET_COOKIE, "a=c")
                             .body(Full::new(Bytes::from(text.to_owned())))
                             .unwrap()
                     };
@@ -143,6 +150,56 @@ async fn prepare(w: &World, kubelet: SocketAddr) {
     w.post(&format!("{pods}/p/binding"), binding).await.ok();
 }
 
+async fn listen(
+    w: &World,
+    authority: &Authority,
+    shutdown: &CancellationToken,
+) -> (SocketAddr, JoinHandle<()>) {
+    let (chain, key) = authority.certificate();
+    let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+    let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    let acceptor = tls::Acceptor::new(resolver, &tls::Agreement::default()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    (
+        listener.local_addr().unwrap(),
+        tokio::spawn(serve(w.server.clone(), listener, acceptor, shutdown.clone())),
+    )
+}
+
+#[tokio::test]
+async fn strangers_keep_no_connection() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let stream = TokioIo::new(connect(&authority, address, "h2").await);
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let nobody = Request::get("https://127.0.0.1/api").body(Full::<Bytes>::default()).unwrap();
+    assert_eq!(sender.send_request(nobody).await.unwrap().status(), StatusCode::UNAUTHORIZED);
+    timeout(Duration::from_secs(20), connection).await.unwrap().unwrap().unwrap();
+
+    // Nor does who says nothing.
+    let mut silent = connect(&authority, address, "http/1.1").await;
+    tokio::time::pause();
+    let _ = timeout(Duration::from_secs(3600), silent.read_u8()).await.unwrap();
+}
+
+#[tokio::test]
+async fn logs_of_a_kubelet_that_nobody_vouches_for() {
+    let mut config = access::config(false);
+    config.kubelet_tls = Arc::new(Authority::new().client(&[]));
+    let w = World::with(config);
+    prepare(&w, kubelet(&Authority::new()).await).await;
+    let log = "/api/v1/namespaces/default/pods/p/log";
+    let answer = w
+        .send("GET", &format!("{log}?insecureSkipTLSVerifyBackend=true"), &[("cookie", "a=b")], Vec::new())
+        .await;
+    assert_eq!((&*answer.text, answer.headers.get("set-cookie")), ("one line\n", None));
+    assert_eq!(answer.headers["content-type"], "text/plain");
+    assert_eq!(w.get(log).await.code, 500);
+}
+
 #[tokio::test]
 async fn the_wire() {
     let authority = Authority::new();
@@ -151,18 +208,8 @@ async fn the_wire() {
     let w = World::with(config);
     prepare(&w, kubelet(&authority).await).await;
 
-    let (chain, key) = authority.certificate();
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
-    let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
     let shutdown = CancellationToken::new();
-    let serving = tokio::spawn(serve(
-        w.server.clone(),
-        listener,
-        tls::Acceptor::new(resolver, &tls::Agreement::default()).unwrap(),
-        shutdown.clone(),
-    ));
+    let (address, serving) = listen(&w, &authority, &shutdown).await;
 
     // HTTP/2: many requests and a watch on one connection.
     let stream = connect(&authority, address, "h2").await;
@@ -182,10 +229,6 @@ async fn the_wire() {
     w.post("/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": "a"}})).await.ok();
     let frame = watch.frame().await.unwrap().unwrap().into_data().unwrap();
     assert!(frame.starts_with(b"{\"type\":\"ADDED\""));
-
-    // Nobody without a token.
-    let nobody = Request::get("https://127.0.0.1/api").body(Full::default()).unwrap();
-    assert_eq!(sender.send_request(nobody).await.unwrap().status(), StatusCode::UNAUTHORIZED);
 
     // The answer to HEAD has a length, and no body.
     let head =

@@ -98,12 +98,15 @@ async fn what_is_asked() {
     // One connection has carried all of it.
     assert_eq!(hooks.connections(), 1);
 
-    // A collection is asked about one by one. Neither its objects' names nor a generated one are the request's.
+    // A collection is asked about one by one. Its objects' names are not the request's; a generated one is.
     for _ in 0..2 {
         w.post(MAPS, json!({"metadata": {"generateName": "g-"}})).await.ok();
     }
     let names: List = hooks.asked().into_iter().map(|(_, r)| r["name"].clone()).collect();
-    assert_eq!(names, [Value::Null, Value::Null]);
+    assert_eq!(
+        names.iter().filter(|name| name.as_str().is_some_and(|name| name.starts_with("g-"))).count(),
+        2
+    );
     w.delete(MAPS).await.ok();
     let deleted = hooks.asked();
     assert_eq!(deleted.len(), 2);
@@ -682,4 +685,111 @@ async fn turns_are_audited() {
         let key = format!("{sort}.webhook.admission.k8s.io/round_0_index_{index}");
         assert_eq!(event["annotations"][key.as_str()], said, "{key}");
     }
+}
+
+#[tokio::test]
+async fn what_is_asked_of_a_connection_is_what_would_be_done() {
+    let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": false}))).await;
+    let w = World::new().await;
+    let rules =
+        json!([{"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/*"]}]);
+    configure(
+        &w,
+        "validating",
+        "v",
+        vec![hook(hooks.url("v"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
+    )
+    .await;
+    for (path, field, expect) in [
+        ("nodes/n/proxy/pods?path=/healthz", "path", json!("/pods")),
+        ("nodes/n/proxy/healthz/../pods/", "path", json!("/pods/")),
+        ("nodes/n%2Fproxy%2Fhealthz/pods", "path", json!("/healthz/pods")),
+        ("namespaces/default/pods/p/proxy?path=/x", "path", Value::Null),
+        ("namespaces/default/pods/p/portforward?ports=22,80&ports=443", "ports", json!([22, 80, 443])),
+    ] {
+        w.get(&format!("/api/v1/{path}")).await;
+        assert_eq!(hooks.asked()[0].1["object"][field], expect, "{path}");
+    }
+    assert_eq!(w.get("/api/v1/namespaces/default/pods/p/portforward?ports=22,x").await.code, 400);
+    assert_eq!(hooks.asked().len(), 0);
+}
+
+#[tokio::test]
+async fn a_deletion_is_asked_about_once_with_its_grace() {
+    let hooks = Hooks::new(|_, _| allow()).await;
+    let (w, pods) = (World::new().await, "/api/v1/namespaces/default/pods");
+    w.post(pods, json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]}})).await.ok();
+    let rules =
+        json!([{"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
+    configure(
+        &w,
+        "validating",
+        "v",
+        vec![hook(hooks.url("v"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
+    )
+    .await;
+    for _ in 0..2 {
+        w.delete(&format!("{pods}/p")).await.ok();
+    }
+    let graces: Vec<Value> =
+        hooks.asked().iter().map(|(_, asked)| asked["options"]["gracePeriodSeconds"].clone()).collect();
+    assert_eq!(graces, [30]);
+}
+
+#[tokio::test]
+async fn the_audit_event_of_a_slow_request_tells_whom_it_waited_for() {
+    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let policy =
+        "rules: [{level: Metadata, omitStages: [RequestReceived], resources: [{resources: [configmaps]}]}]";
+    let (w, mut entries) = crate::audit::world(policy, apiserver::audit::Mode::Batch);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({"failurePolicy": "Ignore"}))].into())
+        .await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let event = crate::audit::next(&mut entries);
+    let keys = event["annotations"].as_object().unwrap().keys();
+    let waits: Vec<&str> = keys.filter_map(|key| key.strip_prefix("apiserver.latency.k8s.io/")).collect();
+    assert_eq!(waits, ["etcd", "mutating-webhook", "total"]);
+}
+
+#[tokio::test]
+async fn a_scale_has_no_labels_to_opt_out_by() {
+    let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": false}))).await;
+    let (w, controllers) = (World::new().await, "/api/v1/namespaces/default/replicationcontrollers");
+    let template =
+        json!({"metadata": {"labels": {"skip": "x"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    w.post(
+        controllers,
+        json!({"metadata": {"name": "r", "labels": {"skip": "x"}}, "spec": {"template": template}}),
+    )
+    .await
+    .ok();
+    let rules =
+        json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/scale"]}]);
+    let selector = json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]});
+    let more = json!({"rules": rules, "objectSelector": selector, "timeoutSeconds": 30});
+    configure(&w, "validating", "v", vec![hook(hooks.url("v"), more)].into()).await;
+    assert_eq!(
+        w.patch("merge", &format!("{controllers}/r/scale"), json!({"spec": {"replicas": 9}})).await.code,
+        400
+    );
+}
+
+#[tokio::test]
+async fn a_hook_changes_the_grace_of_an_eviction() {
+    let longer = patch(json!([{"op": "replace", "path": "/deleteOptions/gracePeriodSeconds", "value": 60}]));
+    let hooks = Hooks::new(move |_, _| Reply::Response(longer.clone())).await;
+    let (w, pods) = (World::new().await, "/api/v1/namespaces/default/pods");
+    w.post(pods, json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]}})).await.ok();
+    let rules = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/eviction"]}]);
+    configure(
+        &w,
+        "mutating",
+        "m",
+        vec![hook(hooks.url("m"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
+    )
+    .await;
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}, "deleteOptions": {"gracePeriodSeconds": 1}});
+    w.post(&format!("{pods}/p/eviction"), eviction).await.ok();
+    assert_eq!(w.get(&format!("{pods}/p")).await.ok()["metadata"]["deletionGracePeriodSeconds"], 60);
 }

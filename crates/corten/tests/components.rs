@@ -831,3 +831,49 @@ fn the_api_server_finds_or_makes_its_certificate() {
     };
     assert_eq!(serves(), serves());
 }
+
+#[test]
+fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_has() {
+    if !able() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+    write("sa.key", &issue::service_account_key().unwrap().0);
+    let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n";
+    write("who", head);
+    write("tokens", "t,root,0,system:masters");
+    let (port, log) = (free_port([127, 0, 0, 1].into()), dir.path().join("log"));
+    let command = || {
+        let flags = "kube-apiserver --cert-dir=certs --data-dir=store --service-account-signing-key-file=sa.key \
+                     --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --authentication-config=who --token-auth-file=tokens";
+        let mut command = Command::new(CORTEN);
+        command.args(flags.split(' ')).arg(format!("--secure-port={port}")).current_dir(&dir);
+        command
+    };
+    let child = command().stderr(File::create(&log).unwrap()).spawn().unwrap();
+    let _program = Program { name: "kube-apiserver", child, log };
+    let series = |name: &str, label: &str| {
+        let ask = ["-fsSk", "-H", "Authorization: Bearer t", &format!("https://127.0.0.1:{port}/metrics")];
+        let name = format!("apiserver_authentication_config_controller_{name}{{apiserver_id_hash=");
+        eventually(&name, || {
+            let text = run(Command::new("curl").args(ask))?;
+            let line = text.lines().find(|line| line.starts_with(&name) && line.contains(label));
+            line.map(str::to_owned).ok_or_else(|| format!("none with {label}"))
+        })
+    };
+    let first = series("last_config_info", "");
+    for (text, status, stays) in
+        [("nonsense", "failure", true), (&format!("{head}jwt: []"), "success", false)]
+    {
+        write("next", text);
+        std::fs::rename(dir.path().join("next"), dir.path().join("who")).unwrap();
+        assert!(series("automatic_reloads_total", status).ends_with(" 1"));
+        assert_eq!(series("last_config_info", "") == first, stays);
+    }
+
+    // Its port is taken, so it ends in any case.
+    let same = ["--client-ca-file=certs/apiserver.crt", "--requestheader-client-ca-file=certs/apiserver.crt"];
+    let said = run(command().args(same)).unwrap_err();
+    assert!(said.contains("have a certificate in common"), "{said}");
+}

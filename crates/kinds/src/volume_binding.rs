@@ -11,6 +11,31 @@ use apimachinery::quantity::Quantity;
 use crate::pod::AnyPod;
 use crate::pod::scheduling::{Labels, selector_matches};
 
+/// A driver that was part of Kubernetes once (KEP-625).
+pub struct Migrated {
+    /// Its field in a volume.
+    pub source: &'static str,
+    pub provisioner: &'static str,
+    /// The CSI driver that has taken its place.
+    pub driver: &'static str,
+}
+
+/// All that have a successor.
+pub const MIGRATED: [Migrated; 7] = {
+    const fn of(source: &'static str, provisioner: &'static str, driver: &'static str) -> Migrated {
+        Migrated { source, provisioner, driver }
+    }
+    [
+        of("awsElasticBlockStore", "kubernetes.io/aws-ebs", "ebs.csi.aws.com"),
+        of("azureDisk", "kubernetes.io/azure-disk", "disk.csi.azure.com"),
+        of("azureFile", "kubernetes.io/azure-file", "file.csi.azure.com"),
+        of("cinder", "kubernetes.io/cinder", "cinder.csi.openstack.org"),
+        of("gcePersistentDisk", "kubernetes.io/gce-pd", "pd.csi.storage.gke.io"),
+        of("portworxVolume", "kubernetes.io/portworx-volume", "pxd.portworx.com"),
+        of("vsphereVolume", "kubernetes.io/vsphere-volume", "csi.vsphere.vmware.com"),
+    ]
+};
+
 /// On a claim: it has been bound once. The value does not matter, here and in the next.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// On a claim or a volume: its half of the binding was not the user's.

@@ -73,7 +73,7 @@ fn token(bytes: &[u8]) {
         headers.insert(name, value);
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         let found = RUNTIME.block_on(CHAIN.identify(&Peer::Plain, &headers, "/", &lookup, now));
-        if let Ok(user) = found {
+        if let Ok(user) = found.user {
             assert!(known(&user), "{user:?} by {text:?}");
         }
     }

@@ -5,9 +5,8 @@
 use apimachinery::field::quote;
 use apimachinery::status::Status;
 use base64::Engine as _;
+use kinds::certificates::Subject;
 use tree::{List, Value};
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer;
 
 use super::{AdmissionAttributes, Operation, View, forbidden, is_about, text};
 use crate::authorization::{self, PRIVILEGED_GROUP};
@@ -54,25 +53,19 @@ pub fn subject_restriction(_: &View<'_>, a: &AdmissionAttributes<'_>, request: &
     {
         return Ok(());
     }
-    let pem = base64::engine::general_purpose::STANDARD.decode(text(request, "/spec/request"));
-    let groups = organizations(&pem.unwrap_or_default())
-        .map_err(|why| forbidden(a, request, format!("failed to parse CSR: {why}")))?;
-    if groups.iter().any(|group| group == PRIVILEGED_GROUP) {
+    let subject =
+        subject(request).map_err(|why| forbidden(a, request, format!("failed to parse CSR: {why}")))?;
+    if subject.organizations.iter().any(|group| group == PRIVILEGED_GROUP) {
         let why = format!("use of {CLIENT_SIGNER} signer with {PRIVILEGED_GROUP} group is not allowed");
         return Err(forbidden(a, request, why));
     }
     Ok(())
 }
 
-/// The groups that a certificate of this request would have.
-fn organizations(pem: &[u8]) -> Result<Vec<String>, String> {
-    const LABEL: &str = "CERTIFICATE REQUEST";
-    let block = x509_parser::pem::parse_x509_pem(pem).ok().map(|(_, block)| block);
-    let block = block.filter(|block| block.label == LABEL);
-    let block = block.ok_or_else(|| format!("PEM block type must be {LABEL}"))?;
-    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|e| e.to_string())?;
-    let subject = &request.certification_request_info.subject;
-    Ok(subject.iter_organization().filter_map(|group| Some(group.as_str().ok()?.to_owned())).collect())
+/// Whom a CertificateSigningRequest asks for.
+pub(super) fn subject(request: &Value) -> Result<Subject, String> {
+    let pem = base64::engine::general_purpose::STANDARD.decode(text(request, "/spec/request"));
+    Subject::of_request(&pem.unwrap_or_default())
 }
 
 fn is_update(a: &AdmissionAttributes<'_>, subresource: &str) -> bool {

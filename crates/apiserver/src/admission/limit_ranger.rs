@@ -123,7 +123,10 @@ fn of_pod(range: &Value, pod: &Value) -> Result<Vec<String>, serde_json::Error> 
                 }
             }
             kind @ "Pod" => {
-                let spec = PodSpec::deserialize(&pod["spec"])?;
+                let mut spec = PodSpec::deserialize(&pod["spec"])?;
+                // Of huge pages, upstream counts only the containers' here.
+                let whole = spec.resources.iter_mut().flat_map(|all| [&mut all.requests, &mut all.limits]);
+                whole.flatten().for_each(|amounts| amounts.retain(|name, _| !name.starts_with("hugepages-")));
                 let requests = resources::requests_of_containers(&spec);
                 let limits = resources::limits_of_containers(&spec);
                 bounds(limit, &Measure { kind, requests: &requests, limits: &limits }, &mut faults);

@@ -163,7 +163,11 @@ impl Criteria {
         if !self.exclude.is_empty() && self.find(&self.exclude, request, facts).is_some() {
             return Ok(None);
         }
-        let has = |object: &Value| object["metadata"].is_object() && self.objects.matches_object(object);
+        // A Scale has no labels, whatever is scaled.
+        let has = |object: &Value| {
+            let labelled = if request.subresource == "scale" { &Value::Null } else { object };
+            object["metadata"].is_object() && self.objects.matches_object(labelled)
+        };
         if !self.objects.is_everything() && !has(facts.object) && !facts.old.is_some_and(has) {
             return Ok(None);
         }

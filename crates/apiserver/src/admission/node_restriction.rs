@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use apimachinery::status::Status;
+use kinds::volume_binding::MIGRATED;
 use tree::{Text, Value};
-use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
 use super::{AdmissionAttributes, Operation, View, forbidden, has_annotation, items, text};
 use crate::authorization::{self, node};
@@ -148,17 +148,33 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     let mut plain = tree::json!({ "spec": pod["spec"] });
     plain["metadata"] = tree::json!({});
     let references = node::references(&plain, a.namespace, text(pod, "/metadata/name"));
-    if let Some((kind, _, _)) = references.first() {
-        let what = match kind {
-            node::Kind::Secret => "secrets",
-            node::Kind::ConfigMap => "configmaps",
-            node::Kind::Claim => "persistentvolumeclaims",
-            node::Kind::ServiceAccount => "serviceaccounts",
-            node::Kind::ResourceClaim => "resourceclaims",
-        };
-        return no(format!("node {node:?} can not create pods that reference {what}"));
+    let named = references.first().map(|(kind, ..)| match kind {
+        node::Kind::Secret => "secrets",
+        node::Kind::ConfigMap => "configmaps",
+        node::Kind::Claim => "persistentvolumeclaims",
+        node::Kind::ServiceAccount => "serviceaccounts",
+        node::Kind::ResourceClaim => "resourceclaims",
+    });
+    let claims = || items(pod, "/spec/resourceClaims").next().map(|_| "resourceclaims");
+    match named.or_else(claims).or_else(|| items(pod, "/spec/volumes").find_map(needs_the_api)) {
+        Some(what) => no(format!("node {node:?} can not create pods that reference {what}")),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// What a volume needs of the API without naming it. The authorizer would let the node have that.
+fn needs_the_api(volume: &Value) -> Option<&'static str> {
+    const SOURCES: [(&str, &str); 5] = [
+        ("csi", "csidrivers (via CSI volumes)"),
+        ("glusterfs", "endpoints (via glusterFS volumes)"),
+        ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+        ("clusterTrustBundle", "clustertrustbundles"),
+        ("podCertificate", "podcertificates"),
+    ];
+    let mut sources = std::iter::once(volume).chain(items(volume, "/projected/sources"));
+    sources
+        .find_map(|source| SOURCES.into_iter().find(|(key, _)| source[*key].is_object()))
+        .map(|(_, what)| what)
 }
 
 fn pod_status(a: &AdmissionAttributes<'_>, node: &str, pod: &Value) -> Result<(), Status> {
@@ -216,6 +232,11 @@ fn own_node(a: &AdmissionAttributes<'_>, node: &str, new: &Value) -> Result<(), 
         }
         Operation::Update => {
             let old = a.old.unwrap_or(&Value::Null);
+            if new["spec"]["configSource"].is_object() && differs(old, new, "/spec/configSource") {
+                return no(format!(
+                    "node {node:?} is not allowed to update configSource to a new non-nil configSource"
+                ));
+            }
             if differs(old, new, "/spec/taints") {
                 return no(format!("node {node:?} is not allowed to modify taints"));
             }
@@ -347,17 +368,22 @@ fn token(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, request: &Val
 
 /// Whether the CSI driver behind a volume asks for tokens of this audience.
 fn driver_wants(view: &View<'_>, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> bool {
+    // Of a pod's volume, and of the spec of a persistent one.
+    let own_driver = |source: &Value| {
+        let migrated = MIGRATED.iter().find(|old| source[old.source].is_object());
+        migrated.map_or(text(source, "/csi/driver"), |old| old.driver).to_owned()
+    };
     let driver = |claim: &str| {
         let claim = (view.get)("", "persistentvolumeclaims", namespace, claim)?;
         let volume = (view.get)("", "persistentvolumes", "", text(&claim, "/spec/volumeName"))?;
-        Some(text(&volume, "/spec/csi/driver").to_owned())
+        Some(own_driver(&volume["spec"]))
     };
     let name = if volume.get("ephemeral").is_some() {
         driver(&format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")))
     } else if volume.get("persistentVolumeClaim").is_some() {
         driver(text(volume, "/persistentVolumeClaim/claimName"))
     } else {
-        Some(text(volume, "/csi/driver").to_owned())
+        Some(own_driver(volume))
     };
     let Some(name) = name.filter(|n| !n.is_empty()) else { return false };
     (view.get)("storage.k8s.io", "csidrivers", "", &name)
@@ -365,25 +391,15 @@ fn driver_wants(view: &View<'_>, namespace: &str, pod: &Value, volume: &Value, a
 }
 
 fn signing_request(a: &AdmissionAttributes<'_>, node: &str, request: &Value) -> Result<(), Status> {
-    use base64::Engine as _;
     let signer = text(request, "/spec/signerName");
     if !matches!(signer, "kubernetes.io/kubelet-serving" | "kubernetes.io/kube-apiserver-client-kubelet") {
         return Ok(());
     }
-    let pem =
-        base64::engine::general_purpose::STANDARD.decode(text(request, "/spec/request")).unwrap_or_default();
-    let name = common_name(&pem);
-    let Some(name) = name else { return Err(forbidden(a, request, "unable to parse csr")) };
-    if name != format!("system:node:{node}") {
+    let subject = super::certificates::subject(request)
+        .map_err(|why| forbidden(a, request, format!("unable to parse csr: {why}")))?;
+    if subject.common_name != format!("system:node:{node}") {
         let why = format!("can only create a node CSR with CN=system:node:{node}");
         return Err(forbidden(a, request, why));
     }
     Ok(())
-}
-
-fn common_name(pem: &[u8]) -> Option<String> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).ok()?;
-    let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
-    let subject = &request.certification_request_info.subject;
-    Some(subject.iter_common_name().last().and_then(|n| n.as_str().ok()).unwrap_or_default().to_owned())
 }

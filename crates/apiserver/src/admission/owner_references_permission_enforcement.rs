@@ -59,9 +59,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
     for owner in newly {
         let (api_version, kind) = (text(owner, "/apiVersion"), text(owner, "/kind"));
         let (group, version) = gvk::split(api_version).unwrap_or((api_version, ""));
-        let found = api::resources()
-            .iter()
-            .find(|r| r.group == group && r.version == version && r.kind == kind && r.storage.is_some());
+        let found = (view.policies.kind)(group, version, kind).filter(|it| it.storage.is_some());
         let Some(resource) = found else {
             return Err(forbidden(
                 a,

@@ -112,7 +112,7 @@ impl Ledger {
             }
             let object =
                 Object::read(a.group, a.resource, &value).map_err(|e| Status::bad_request(e.to_string()))?;
-            Ok::<_, Status>(object.into_owned())
+            Ok::<_, Status>(with_extended(scope, object.into_owned()))
         };
         let (new, old) = (read(object)?, a.old.map(read).transpose()?);
         if !new.is_charged(write, a.subresource, old.as_ref()) {
@@ -162,6 +162,25 @@ impl Ledger {
         lock(&line.waiting).push(charge.clone());
         Place { ledger: self, namespace, line, charge }
     }
+}
+
+/// A claim of devices with the extended resources that it uses; anything else as it is.
+fn with_extended(scope: &Scope<'_>, object: Object<'static>) -> Object<'static> {
+    const GROUP: &str = "resource.k8s.io";
+    let Object::ResourceClaim(claim, _) = &object else { return object };
+    let (server, resource) = (scope.server, |plural| api::resource(GROUP, "v1", plural));
+    let mut all = Vec::new();
+    if let Some(pod) =
+        quota::paying_pod(claim).and_then(|(name, _)| server.read_core("pods", scope.namespace, name))
+    {
+        let claims = resource("resourceclaims").map(|it| server.storage.read_all(it, scope.namespace));
+        all.extend(claims.iter().flatten().filter_map(|it| Object::read(GROUP, "resourceclaims", it).ok()));
+        all.extend(Object::read("", "pods", &pod));
+    }
+    all.push(object);
+    let classes = resource("deviceclasses").map(|it| server.storage.kept_all(it, "")).unwrap_or_default();
+    quota::charge_extended(&mut all, classes.iter().map(|class| &**class), server.clock.now());
+    all.swap_remove(all.len() - 1)
 }
 
 /// A place in a line, left when dropped.

@@ -57,9 +57,10 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
             selector.insert(key.clone(), value.clone());
         }
     }
-    if let Some(more) = scheduling["tolerations"].as_array().filter(|more| !more.is_empty()) {
-        let own = pod["spec"]["tolerations"].as_array().into_iter().flatten();
-        pod["spec"]["tolerations"] = merged(&own.chain(more).cloned().collect::<Vec<_>>()).into();
+    let all = [&pod["spec"], scheduling].into_iter().filter_map(|of| of["tolerations"].as_array()).flatten();
+    let all: Vec<Value> = all.cloned().collect();
+    if scheduling.is_object() && !all.is_empty() {
+        pod["spec"]["tolerations"] = merged(&all).into();
     }
     Ok(())
 }

@@ -158,7 +158,7 @@ fn with_view<T>(
             storage: None,
             metrics: None,
             resource: None,
-            kind: &|_, _, _| None,
+            kind: &|group, version, kind| api::resources().by_kind(group, version, kind).map(Into::into),
             equivalents: &Vec::new,
             conversions: &policy::conversions::Conversions::default(),
             decide: &|_, _| authorization::Decision::NoOpinion(authorization::Reason::None),

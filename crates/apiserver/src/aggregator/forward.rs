@@ -15,8 +15,9 @@ use super::service::Reference;
 use super::{Aggregator, Remote, Service};
 use crate::connection::Address;
 use crate::proxy::backend::{clean_request, clean_response, is_upgrade};
+use crate::proxy::location::{escape, escape_path};
 use crate::proxy::service::locate;
-use crate::request::{RequestInfo, UserInfo};
+use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::server::{ApiServer, Body, BoxError, Upgrade, body};
 use crate::storage::scan;
@@ -96,7 +97,8 @@ pub(crate) async fn forward(
     service: &Service,
     user: &UserInfo,
     info: &RequestInfo,
-    request: Request<Body>,
+    query: &Query,
+    mut request: Request<Body>,
 ) -> Response<Body> {
     let Some(remote) = &service.remote else { return response::not_found() };
     if !service.description.available {
@@ -113,10 +115,23 @@ pub(crate) async fn forward(
             return response::text(503, "service unavailable");
         }
     };
+    *request.uri_mut() = match as_authorized(info, query) {
+        Ok(uri) => uri,
+        Err(error) => return response::text(400, &error.to_string()),
+    };
     match passed_on(server, remote, &address, user, info, request).await {
         Ok(answer) => answer,
         Err((code, why)) => response::text(code, &why),
     }
+}
+
+/// Path and query, written anew from how they were read here. Go drops a parameter with a `;` or a broken escape, and with it a
+/// selector by which the request was allowed.
+fn as_authorized(info: &RequestInfo, query: &Query) -> Result<http::Uri, http::uri::InvalidUri> {
+    let pairs: Vec<String> =
+        query.iter().map(|(key, value)| format!("{}={}", escape(key), escape(value))).collect();
+    let mark = if pairs.is_empty() { "" } else { "?" };
+    format!("{}{mark}{}", escape_path(&info.path), pairs.join("&")).parse()
 }
 
 async fn passed_on(
@@ -164,9 +179,6 @@ async fn passed_on(
         return Ok(refusal);
     }
     clean_response(answer.headers_mut());
-    for name in ["credentials", "headers", "methods"] {
-        answer.headers_mut().remove(format!("access-control-allow-{name}"));
-    }
     match info.is_long_running() {
         true => Ok(answer),
         false => Ok(answer.map(|content| bounded(content, server.settings.request_timeout))),

@@ -199,7 +199,7 @@ impl Aggregator {
 
     /// The APIService whose server has the OpenAPI v3 document at this path.
     pub(crate) fn document_elsewhere(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
-        let path = path.strip_prefix("/openapi/v3")?;
+        let path = path.strip_prefix("/openapi/v3").filter(|path| path.split('/').count() == 4)?;
         let (group, version) = group_version(path).filter(|(group, _)| !group.is_empty())?;
         let service = self.service(store, &name_of(group, version))?;
         let has = service.remote.as_ref().is_some_and(|remote| remote.documents().newer.is_some());

@@ -28,7 +28,8 @@ pub fn authenticate(token: &str, lookup: &Lookup, now: Timestamp) -> Result<Opti
         && is("token-secret", secret)
         && is("token-id", id)
         && is("usage-bootstrap-authentication", "true")
-        && data("expiration").is_none_or(|at| at.parse::<Timestamp>().is_ok_and(|at| now < at));
+        && data("expiration")
+            .is_none_or(|at| at.is_empty() || at.parse::<Timestamp>().is_ok_and(|at| now < at));
     if !good {
         return Ok(None);
     }
@@ -42,6 +43,7 @@ pub fn authenticate(token: &str, lookup: &Lookup, now: Timestamp) -> Result<Opti
             user.groups.push(group.to_owned());
         }
     }
+    user.groups.sort_unstable();
     Ok(Some(authenticated(user)))
 }
 

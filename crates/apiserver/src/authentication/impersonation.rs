@@ -112,7 +112,8 @@ fn node(name: &str) -> Option<&str> {
 
 fn account(name: &str) -> Option<(&str, &str)> {
     let (namespace, name) = name.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
+    (names::is_dns1123_label(namespace).is_empty() && names::is_dns1123_subdomain(name).is_empty())
+        .then_some((namespace, name))
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -251,6 +252,9 @@ fn fault(key: &str, values: &[String]) -> Option<String> {
             "impersonating an invalid key in extra is not allowed: extra.key: Invalid value: {key:?}: must be a \
              domain-prefixed path (such as \"acme.io/foo\")"
         ));
+    }
+    if key != key.to_lowercase() {
+        return Some(format!("impersonating a non-lowercase key in extra is not allowed: {key:?}"));
     }
     if values.iter().any(String::is_empty) {
         return Some("impersonating the empty string value in extra is not allowed".into());

@@ -9,7 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use tree::Value;
 
-use super::{Lookup, UserInfo, authenticated, jwt, same, service_account};
+use super::remarks::{Remark, Uses};
+use super::{Authenticated, Lookup, UserInfo, authenticated, jwt, same, service_account};
 
 pub const ISSUER: &str = "kubernetes/serviceaccount";
 /// A Secret with this label is not taken any more.
@@ -48,7 +49,8 @@ pub fn authenticate(
     keys: &[Arc<jwt::VerifyingKey>],
     lookup: Option<&Lookup>,
     used: &Used,
-) -> Result<Arc<UserInfo>, String> {
+    uses: &Uses,
+) -> Result<Authenticated, String> {
     let claims: Claims = jwt::verify(token, keys).map_err(|e| e.to_string())?;
     for (claim, name) in [
         (&claims.sub, "sub"),
@@ -64,18 +66,38 @@ pub fn authenticate(
     if claims.sub != service_account::user_name(&claims.namespace, &claims.account) {
         return Err("sub claim is invalid".into());
     }
+    let mut remarks = vec![Remark::Legacy(claims.sub.clone())];
+    uses.count(&remarks);
     if let Some(lookup) = lookup {
-        check(token, &claims, lookup)?;
-        let mut used = used.0.lock().unwrap_or_else(PoisonError::into_inner);
-        used.insert((claims.namespace.clone(), claims.secret.clone()));
+        let Claims { namespace, secret: secret_name, account: name, .. } = &claims;
+        let (secret, account) = objects(token, &claims, lookup)?;
+        // Also if it is refused below: the cleaner deletes a marked Secret only if nobody tries it any more.
+        used.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert((namespace.clone(), secret_name.clone()));
+        if secret["metadata"]["labels"][INVALID_SINCE].as_str().is_some_and(|since| !since.is_empty()) {
+            uses.invalidated();
+            return Err(format!(
+                "the token in secret {namespace}/{secret_name} for service account {namespace}/{name} has been marked \
+                 invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the \
+                 '{INVALID_SINCE}' label from the secret to temporarily allow use of this token"
+            ));
+        }
+        let is_listed =
+            account["secrets"].as_array().into_iter().flatten().any(|it| it["name"] == secret_name.as_str());
+        let origin = [if is_listed { Remark::Generated } else { Remark::Manual }(secret_name.clone())];
+        uses.count(&origin);
+        remarks.extend(origin);
     }
     let mut user = UserInfo::new(claims.sub, &[]);
     user.uid = claims.uid;
     user.groups.extend(service_account::groups(&claims.namespace));
-    Ok(authenticated(user))
+    Ok(Authenticated { remarks, ..authenticated(user).into() })
 }
 
-fn check(token: &str, claims: &Claims, lookup: &Lookup) -> Result<(), String> {
+/// The token's Secret and its service account, if they are still the same.
+fn objects(token: &str, claims: &Claims, lookup: &Lookup) -> Result<(Value, Value), String> {
     let Claims { namespace, secret: secret_name, account: name, uid: claimed, .. } = claims;
     let deleted = |object: &Value| object["metadata"].get("deletionTimestamp").is_some_and(Value::is_string);
     let secret = lookup("secrets", namespace, secret_name)
@@ -95,14 +117,7 @@ fn check(token: &str, claims: &Claims, lookup: &Lookup) -> Result<(), String> {
     if uid != claimed {
         return Err(format!("ServiceAccount UID ({uid}) does not match claim ({claimed})"));
     }
-    if secret["metadata"]["labels"][INVALID_SINCE].as_str().is_some_and(|since| !since.is_empty()) {
-        return Err(format!(
-            "the token in secret {namespace}/{secret_name} for service account {namespace}/{name} has been marked \
-             invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the \
-             '{INVALID_SINCE}' label from the secret to temporarily allow use of this token"
-        ));
-    }
-    Ok(())
+    Ok((secret, account))
 }
 
 #[cfg(test)]
@@ -157,16 +172,16 @@ mod tests {
                 (!found.is_null()).then(|| found.clone())
             };
             let used = Used::default();
-            let got = authenticate(token, &keys, Some(&lookup), &used);
+            let got = authenticate(token, &keys, Some(&lookup), &used, &Uses::default());
+            assert_eq!(used.take().len(), usize::from(["good", "marked"].contains(&case)), "{case}");
             match got {
-                Ok(user) => {
+                Ok(found) => {
                     assert_eq!((case, expect), ("good", "ok"));
-                    assert_eq!(user.name, own);
-                    assert_eq!(used.take().len(), 1);
+                    assert_eq!(found.user.name, own);
                 }
                 Err(why) => assert!(why.starts_with(expect), "{case}: {why}"),
             }
         }
-        assert!(authenticate(&good, &keys, None, &Used::default()).is_ok());
+        assert!(authenticate(&good, &keys, None, &Used::default(), &Uses::default()).is_ok());
     }
 }

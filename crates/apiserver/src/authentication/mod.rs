@@ -12,6 +12,7 @@ pub mod impersonation;
 pub mod issuer;
 pub mod legacy_token;
 pub mod oidc;
+mod remarks;
 pub mod request_header;
 pub mod service_account;
 pub mod token_file;
@@ -33,6 +34,8 @@ pub use kinds::jwt;
 use sha2::{Digest, Sha256};
 use tree::Value;
 
+pub use self::remarks::Remark;
+use crate::metrics::{Wait, Waiting};
 pub use crate::request::UserInfo;
 use crate::server::Peer;
 
@@ -51,6 +54,27 @@ pub struct Authenticated {
     pub user: Arc<UserInfo>,
     /// The audiences that the credential and the server share. Empty where credentials have none.
     pub audiences: Vec<String>,
+    pub remarks: Vec<Remark>,
+}
+
+impl From<Arc<UserInfo>> for Authenticated {
+    fn from(user: Arc<UserInfo>) -> Self {
+        Self { user, audiences: Vec::new(), remarks: Vec::new() }
+    }
+}
+
+/// Who has sent a request.
+pub struct Sender {
+    /// 401 with upstream's body if what they offer is not good, or if they offer nothing and anonymous requests are off
+    /// there. Why a credential failed is logged and not told.
+    pub user: Result<Arc<UserInfo>, Status>,
+    pub remarks: Vec<Remark>,
+}
+
+impl From<Status> for Sender {
+    fn from(refusal: Status) -> Self {
+        Self { user: Err(refusal), remarks: Vec::new() }
+    }
 }
 
 /// How users prove who they are. Absent parts are off.
@@ -100,9 +124,7 @@ impl Authenticator {
         self.cache.clear();
     }
 
-    /// Finds out who sent these headers over a connection with this peer certificate, for this path. 401 with upstream's
-    /// body if what they offer is not good, or if they offer nothing and anonymous requests are off there. Why a
-    /// credential failed is logged and not told.
+    /// Finds out who sent these headers over a connection with this peer certificate, for this path.
     pub fn identify<'a>(
         &'a self,
         peer: &Peer,
@@ -110,25 +132,28 @@ impl Authenticator {
         path: &'a str,
         lookup: &Lookup,
         now: Timestamp,
-    ) -> impl Future<Output = Result<Arc<UserInfo>, Status>> + Send + use<'a> {
+    ) -> impl Future<Output = Sender> + Send + use<'a> {
         let mut offered = self.offered(peer, headers, lookup, now);
         async move {
             if let Offered::Token(token, faults) = offered {
                 offered = match crate::apart(|| self.ask(&token, None, faults, now)).await {
-                    Ok(Some(found)) => Offered::User(found.user),
+                    Ok(Some(found)) => Offered::Good(found),
                     Ok(None) => Offered::Bad("invalid bearer token".into()),
                     Err(why) => Offered::Bad(why),
                 };
             }
+            let unauthorized = || Status::unauthorized("Unauthorized");
             match offered {
-                Offered::User(user) => return Ok(user),
-                Offered::Nothing if self.anonymous.load().allows(path) => {
-                    return Ok(Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED])));
+                Offered::Good(found) => return Sender { user: Ok(found.user), remarks: found.remarks },
+                Offered::Nothing(remark) => {
+                    let anonymous = || Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED]));
+                    let user = self.anonymous.load().allows(path).then(anonymous).ok_or_else(unauthorized);
+                    return Sender { user, remarks: Vec::from_iter(remark) };
                 }
                 Offered::Bad(why) => tracing::warn!(error = %why, "could not authenticate a request"),
-                Offered::Nothing | Offered::Token(..) => {}
+                Offered::Token(..) => {}
             }
-            Err(Status::unauthorized("Unauthorized"))
+            unauthorized().into()
         }
     }
 
@@ -136,14 +161,14 @@ impl Authenticator {
     fn offered(&self, peer: &Peer, headers: &HeaderMap, lookup: &Lookup, now: Timestamp) -> Offered {
         let mut failure = None;
         match peer {
-            Peer::Identity(user) => return Offered::User(user.clone()),
+            Peer::Identity(user) => return Offered::Good(user.clone().into()),
             Peer::Tls { certificates, .. } if !certificates.is_empty() => {
                 let proxy =
                     || Some(self.config.request_header.as_ref()?.authenticate(certificates, headers, now));
                 let own = || Some(self.config.x509.as_ref()?.authenticate(certificates, now));
                 for ask in [&proxy as &dyn Fn() -> Option<Result<_, String>>, &own] {
                     match ask() {
-                        Some(Ok(Some(user))) => return Offered::User(user),
+                        Some(Ok(Some(user))) => return Offered::Good(user.into()),
                         Some(Err(e)) => failure = Some(e),
                         Some(Ok(None)) | None => {}
                     }
@@ -153,11 +178,11 @@ impl Authenticator {
         }
         if let Some(token) = bearer_token(headers) {
             return match self.known(&token, None, lookup, now) {
-                Ok(found) => Offered::User(found.user),
+                Ok(found) => Offered::Good(found),
                 Err(faults) => Offered::Token(token, faults),
             };
         }
-        failure.map_or(Offered::Nothing, Offered::Bad)
+        failure.map_or_else(|| Offered::Nothing(has_blank(headers).then_some(Remark::Blank)), Offered::Bad)
     }
 
     /// Checks a bearer token, for `audiences` if given and else for the server's own. `None`: nobody knows this
@@ -211,13 +236,14 @@ impl Authenticator {
         mut faults: Vec<String>,
         now: Timestamp,
     ) -> Result<Option<Authenticated>, String> {
+        let _waiting = Waiting::begin(Wait::Authentication);
         let issuers = self.issuers.load_full();
         let mut next = 0;
         while let Some(issuer) = issuers.get(next).cloned() {
             next += 1;
             match issuer.authenticate(token, now).await {
                 Ok(Some(found)) => {
-                    let authenticated = Authenticated { user: found.user, audiences: Vec::new() };
+                    let authenticated = Authenticated::from(found.user);
                     if audiences.is_none() {
                         let until = found.expires.min(now + TOKEN_CACHE);
                         self.cache.put(token, now, until, authenticated.clone());
@@ -250,7 +276,7 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Option<(Authenticated, Option<Timestamp>)>, String> {
         if let Some(user) = self.config.token_file.as_ref().and_then(|t| t.get(token)) {
-            return Ok(Some((Authenticated { user, audiences: Vec::new() }, None)));
+            return Ok(Some((user.into(), None)));
         }
         let mut fault = None;
         if let Some(verifier) = &self.config.service_accounts {
@@ -263,7 +289,7 @@ impl Authenticator {
         if self.config.bootstrap_tokens
             && let Some(user) = bootstrap_token::authenticate(token, lookup, now)?
         {
-            return Ok(Some((Authenticated { user, audiences: Vec::new() }, None)));
+            return Ok(Some((user.into(), None)));
         }
         fault.map_or(Ok(None), Err)
     }
@@ -295,6 +321,9 @@ impl Authenticator {
         if let Some(verifier) = &self.config.x509 {
             verifier.write_metrics(out);
         }
+        if let Some(verifier) = &self.config.service_accounts {
+            verifier.uses.write_metrics(out);
+        }
     }
 
     /// What verifies service account tokens, if they are on.
@@ -320,11 +349,11 @@ impl Authenticator {
 
 /// What a request offers to prove who sent it, as far as is known here.
 enum Offered {
-    User(Arc<UserInfo>),
+    Good(Authenticated),
     /// A token that nobody here knows, with what is wrong with it.
     Token(String, Vec<String>),
     Bad(String),
-    Nothing,
+    Nothing(Option<Remark>),
 }
 
 /// Makes a user one of `system:authenticated`, as every authenticator but the anonymous one does.
@@ -377,6 +406,12 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
         .flat_map(|v| v.split(','))
         .find_map(|p| p.trim().strip_prefix("base64url.bearer.authorization.k8s.io."))?;
     String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok().filter(|t| !t.is_empty())
+}
+
+/// Whether a token may have been meant, and [`bearer_token`] has found none because of a blank too many.
+fn has_blank(headers: &HeaderMap) -> bool {
+    let value = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
+    value.and_then(|value| value.get(..8)).is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  "))
 }
 
 /// What was found out about tokens, or other texts, a moment ago, by their hash. Full, it forgets all.

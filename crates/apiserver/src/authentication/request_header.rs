@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use jiff::Timestamp;
+use kinds::certificates::pem;
 
 use super::{UserInfo, authenticated, unescape, x509};
 
@@ -99,6 +100,25 @@ impl Verifier {
             return Err(format!("x509: subject with cn={name} is not in the allowed list"));
         }
         Ok(Some(authenticated(user)))
+    }
+
+    /// Whether who has a certificate of these authorities of clients (PEM) would be believed as a proxy, too.
+    pub fn takes_for_proxies(&self, clients: &[u8]) -> bool {
+        let own = pem::blocks(self.ca_pem().as_bytes());
+        let is_own = |block: &pem::Block| own.iter().any(|own| own.content == block.content);
+        self.allowed.is_empty() && pem::blocks(clients).iter().any(is_own)
+    }
+
+    /// Takes away all that a proxy could have said. Extension servers believe these headers of a request that we pass on.
+    pub fn strip(&self, headers: &mut HeaderMap) {
+        let Names { username, uid, group, extra_prefix } = &self.names;
+        let prefixes: Vec<String> = extra_prefix.iter().map(|prefix| prefix.to_ascii_lowercase()).collect();
+        let extra =
+            headers.keys().filter(|name| prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)));
+        let extra: Vec<String> = extra.map(ToString::to_string).collect();
+        for name in [username, uid, group, &extra].into_iter().flatten() {
+            headers.remove(name);
+        }
     }
 
     fn read(&self, headers: &HeaderMap) -> Option<UserInfo> {

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize};
 use tree::Value;
 
+use super::remarks::{Remark, Uses};
 use super::{Authenticated, CREDENTIAL_ID, Lookup, UserInfo, authenticated, jwt, legacy_token};
 
 /// A requested life of exactly this many seconds, bound to a pod, comes from an old client's projected volume;
@@ -203,10 +204,11 @@ pub struct Verifier {
     issuers: Vec<String>,
     audiences: Vec<String>,
     keys: ArcSwap<Vec<Arc<jwt::VerifyingKey>>>,
-    /// `--service-account-lookup`: whether the objects behind a token must still exist.
+    /// `--service-account-lookup`: whether the objects behind a token of old must still exist. Those of a bound one always must.
     lookup: bool,
     /// Secrets whose tokens were used.
     pub legacy_used: legacy_token::Used,
+    pub(super) uses: Uses,
 }
 
 impl Verifier {
@@ -218,7 +220,14 @@ impl Verifier {
     ) -> Self {
         let keys = keys.into_iter().map(Arc::new).collect();
         let keys = ArcSwap::from_pointee(keys);
-        Self { issuers, audiences, keys, lookup, legacy_used: legacy_token::Used::default() }
+        Self {
+            issuers,
+            audiences,
+            keys,
+            lookup,
+            legacy_used: legacy_token::Used::default(),
+            uses: Uses::default(),
+        }
     }
 
     /// Verifies with other keys from now on.
@@ -260,8 +269,9 @@ impl Verifier {
                 return Err(format!("token is for {:?} and not for {wanted:?}", self.audiences));
             }
             let lookup = self.lookup.then_some(lookup);
-            let user = legacy_token::authenticate(token, &self.keys.load(), lookup, &self.legacy_used)?;
-            let authenticated = Authenticated { user, audiences: shared };
+            let found =
+                legacy_token::authenticate(token, &self.keys.load(), lookup, &self.legacy_used, &self.uses)?;
+            let authenticated = Authenticated { audiences: shared, ..found };
             return Ok(Some(Verified { authenticated, expires: Timestamp::MAX }));
         }
         if !self.issuers.contains(&claimed.iss) {
@@ -278,11 +288,26 @@ impl Verifier {
             return Err(format!("token audiences {own:?} is invalid for the target audiences {wanted:?}"));
         }
         check_times(&claims, now)?;
-        if self.lookup {
-            check_objects(&claims.kubernetes, lookup, now)?;
-        }
+        check_objects(&claims.kubernetes, lookup, now)?;
         let expires = claims.exp.map_or(Timestamp::MAX, Seconds::time);
-        Ok(Some(Verified { authenticated: Authenticated { user: user(claims), audiences: shared }, expires }))
+        let remarks = self.remarks(&claims, now);
+        let authenticated = Authenticated { user: user(claims), audiences: shared, remarks };
+        Ok(Some(Verified { authenticated, expires }))
+    }
+
+    /// What is to be told of a good token, which is counted.
+    fn remarks(&self, claims: &Claims, now: Timestamp) -> Vec<Remark> {
+        let mut remarks = Vec::from_iter(claims.aud.is_empty().then(|| Remark::Legacy(claims.sub.clone())));
+        match claims.kubernetes.warnafter.map(Seconds::time) {
+            Some(after) if now > after => {
+                let seconds = now.as_second() - after.as_second();
+                remarks.push(Remark::Stale { subject: claims.sub.clone(), seconds });
+            }
+            Some(_) => self.uses.fresh(),
+            None => {}
+        }
+        self.uses.count(&remarks);
+        remarks
     }
 }
 

@@ -75,7 +75,7 @@ fn identify(
     now: Timestamp,
 ) -> Result<Arc<UserInfo>, Status> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(a.identify(peer, headers, "/", lookup, now))
+    runtime.block_on(a.identify(peer, headers, "/", lookup, now)).user
 }
 
 fn authenticator(keys: Vec<jwt::VerifyingKey>, anonymous: bool) -> Authenticator {

@@ -50,7 +50,10 @@ impl Webhook {
         audiences: Option<&[String]>,
         now: Timestamp,
     ) -> Result<Option<Authenticated>, String> {
-        let key = format!("{}\n{token}", audiences.map(|names| names.join("\n")).unwrap_or_default());
+        // A token for somebody else is no credential here.
+        let audiences = audiences.or((!self.own.is_empty()).then_some(&self.own));
+        // Quoted, since a token may have any character: no part of it can pass for an audience.
+        let key = format!("{audiences:?}{token}");
         if let Some(known) = self.cache.get(&key, now) {
             return known;
         }
@@ -105,7 +108,7 @@ impl Webhook {
             .collect();
         let user =
             UserInfo { name: text("username"), uid: text("uid"), groups: strings(&user["groups"]), extra };
-        Ok(Some(Authenticated { user: authenticated(user), audiences: shared }))
+        Ok(Some(Authenticated { audiences: shared, ..authenticated(user).into() }))
     }
 }
 

@@ -106,14 +106,23 @@ impl Verifier {
         let intermediates: Vec<_> =
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
+        // To webpki a root is a name and a key, without an end.
+        let is_valid = |der: &&CertificateDer<'_>| {
+            let times = X509Certificate::from_der(der).map(|(_, root)| root.validity().clone());
+            times.is_ok_and(|it| {
+                (it.not_before.timestamp()..=it.not_after.timestamp()).contains(&now.as_second())
+            })
+        };
+        let valid: Vec<_> = trust.authorities.iter().filter(is_valid).cloned().collect();
+        let verifier = match valid.len() {
+            0 => return Err("every authority of clients has expired or is not yet valid".into()),
+            all if all == trust.authorities.len() => trust.verifier.clone(),
+            _ => verifier(&valid).map_err(|e| e.to_string())?,
+        };
         let direct = x509_direct::Certificate::of_version_1(leaf);
         let verified = match direct.or_else(|| x509_direct::Certificate::of_an_authority(leaf)) {
-            Some(direct) => {
-                direct.verify(&trust.authorities, &provider().signature_verification_algorithms, now)
-            }
-            None => {
-                trust.verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time).map(drop)
-            }
+            Some(direct) => direct.verify(&valid, &provider().signature_verification_algorithms, now),
+            None => verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time).map(drop),
         };
         verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
         let (_, cert) =
@@ -141,23 +150,22 @@ impl Verifier {
 }
 
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
-    let (mut roots, mut authorities) = (RootCertStore::empty(), Vec::new());
-    for certificate in CertificateDer::pem_slice_iter(ca_pem) {
-        let certificate = certificate.map_err(|e| Error(e.to_string()))?;
-        authorities.push(certificate.clone());
-        roots.add(certificate).map_err(|e| Error(e.to_string()))?;
+    let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(ca_pem).collect();
+    let authorities = authorities.map_err(|e| Error(e.to_string()))?;
+    let (pem, verifier) = (String::from_utf8_lossy(ca_pem).into_owned(), verifier(&authorities)?);
+    Ok(Trust { pem, authorities, verifier, known: RwLock::default() })
+}
+
+fn verifier(authorities: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let mut roots = RootCertStore::empty();
+    for certificate in authorities {
+        roots.add(certificate.clone()).map_err(|e| Error(e.to_string()))?;
     }
     if roots.is_empty() {
         return Err(Error("no certificate in it".into()));
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-    let verifier = verifier.build().map_err(|e| Error(e.to_string()))?;
-    Ok(Trust {
-        pem: String::from_utf8_lossy(ca_pem).into_owned(),
-        authorities,
-        verifier,
-        known: RwLock::default(),
-    })
+    verifier.build().map_err(|e| Error(e.to_string()))
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.

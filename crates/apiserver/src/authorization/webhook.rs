@@ -12,6 +12,7 @@ use tree::{List, Map, Value, json};
 
 use super::configuration::WebhookSettings;
 use super::{Attributes, Decision, Reason};
+use crate::metrics::{Wait, Waiting};
 use crate::remote::{Endpoint, Error};
 use crate::request::UserInfo;
 
@@ -215,6 +216,7 @@ impl Webhook {
             "status": {"allowed": false},
         });
         let patience = Duration::from_nanos(u64::try_from(self.settings.timeout).unwrap_or_default());
+        let _waiting = Waiting::begin(Wait::Authorization);
         let answer = self.endpoint.post(&review, patience).await?;
         let status = &answer["status"];
         let flag = |key: &str| status[key].as_bool().unwrap_or_default();

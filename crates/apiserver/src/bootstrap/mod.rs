@@ -7,9 +7,10 @@
 
 pub(crate) mod flow_control;
 pub mod policy;
-mod presence;
+pub(crate) mod presence;
 pub mod reconcile;
 mod system;
+mod trust;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -149,26 +150,36 @@ async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
     }
     keep_endpoints(server).await?;
+    keep_trust(server).await
+}
+
+/// Extension servers believe whom this one does.
+async fn keep_trust(server: &Arc<ApiServer>) -> Result<(), Status> {
     ensure_all(server, system::authentication(server), reconcile::contain).await
 }
 
 /// The `kubernetes` Service leads to every server that lives.
 async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
-    match ensure_all(server, system::kubernetes_service(server), reconcile::contain).await {
+    // A server may have got another port since its last start. But two that differ must not take turns for ever.
+    let starts =
+        !server.has_told_its_port.load(Ordering::Acquire) && !server.terminating.load(Ordering::Acquire);
+    let reconcile = if starts { reconcile::ports } else { reconcile::leave };
+    match ensure_all(server, system::kubernetes_service(server), reconcile).await {
         // The range of addresses is being changed: the Service keeps its own until somebody deletes it.
         Err(status) if status.code == 422 => {
             tracing::warn!(error = %status, "the kubernetes Service stays as it is")
         }
         other => other?,
     }
-    match ensure_all(server, system::endpoints(server), reconcile::endpoints).await {
+    match ensure_all(server, system::endpoints(server, starts), reconcile::endpoints).await {
         // Told to be found where nobody else can find it (on a loopback address): as upstream, it serves all the same.
         Err(status) if status.code == 422 => {
-            tracing::warn!(error = %status, "the kubernetes Service does not lead here");
-            Ok(())
+            tracing::warn!(error = %status, "the kubernetes Service does not lead here")
         }
-        other => other,
+        other => other?,
     }
+    server.has_told_its_port.store(true, Ordering::Release);
+    Ok(())
 }
 
 /// What a start sees to; some of it again, whenever an event may have put it wrong.
@@ -205,7 +216,7 @@ impl Duty {
             Self::PriorityClasses => ensure_all(server, system::priority_classes(), reconcile::leave).await,
             Self::FlowControl => ensure_all(server, flow_control::objects(), reconcile::automatic).await,
             Self::FlowSchemas => judge_flow_schemas(server).await,
-            Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::leave).await,
+            Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::since).await,
             Self::Objects => keep(server).await,
             Self::ApiServices => crate::aggregator::follow::register(server).await,
             Self::Allocations => repair::once(server).await,
@@ -232,6 +243,11 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
         let range = resource(group, plural)
             .and_then(|r| crate::storage::range(r, "default", Some("kubernetes")).ok());
         ranges.extend(range.map(|range| (Duty::Objects, range)));
+    }
+    for (duty, name) in [(Duty::Objects, trust::NAME), (Duty::LegacyTokens, system::LEGACY_TOKENS)] {
+        let range =
+            resource("", "configmaps").and_then(|r| crate::storage::range(r, "kube-system", Some(name)).ok());
+        ranges.extend(range.map(|range| (duty, range)));
     }
     ranges.push((Duty::Objects, presence::range()));
     let watch = |(duty, range)| (duty, store.watch(Watch::new(range).start_revision(from)));

@@ -94,6 +94,8 @@ impl Presence {
                 vec![self.keep_address(&server).await.err(), note_legacy_tokens(&server).await.err()];
             if beat % RENEW == 0 {
                 faults.push(self.renew(&server).await.err());
+                // An authority may have been read again, or have expired.
+                faults.push(super::keep_trust(&server).await.err());
             }
             if beat % COLLECT == 0 {
                 faults.push(collect(&server).await.err());
@@ -137,7 +139,7 @@ impl Presence {
 }
 
 /// `apiserver-` and the hash of the host's name and of what the server is, each after its length, as upstream makes it.
-fn identity(hostname: &str) -> String {
+pub(crate) fn identity(hostname: &str) -> String {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let mut hash = Sha256::new();
     for part in [hostname, IDENTITY] {

@@ -33,6 +33,19 @@ pub fn contain(existing: &Value, expected: &Value) -> Change {
     Change::Update(new)
 }
 
+/// Of a Service only the ports are put right.
+pub fn ports(existing: &Value, expected: &Value) -> Change {
+    contain(existing, &tree::json!({"spec": {"ports": expected["spec"]["ports"]}}))
+}
+
+/// Any day is good as `data.since`.
+pub fn since(existing: &Value, expected: &Value) -> Change {
+    match existing["data"]["since"].as_str().map(|day| jiff::civil::Date::strptime("%Y-%m-%d", day)) {
+        Some(Ok(_)) => Change::Nothing,
+        _ => contain(existing, expected),
+    }
+}
+
 /// A ServiceCIDR of one family may get a second one; all else is somebody's decision.
 pub fn service_cidr(existing: &Value, expected: &Value) -> Change {
     let list = |object: &Value| object["spec"]["cidrs"].as_array().cloned().unwrap_or_default();

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use tree::{Value, json};
 
+use super::trust;
 use crate::registry::core::service::Cidr;
 use crate::registry::core::service::addresses::{DEFAULT, cidrs, resources};
 use crate::registry::meta;
@@ -97,10 +98,13 @@ fn service(cluster_ip: IpAddr, port: u16) -> Value {
     })
 }
 
-/// Where that Service leads: to every server that lives.
-pub fn endpoints(server: &ApiServer) -> tree::List {
+/// Where that Service leads: to every server that lives. Unless this one `starts`, the port stays what it is.
+pub fn endpoints(server: &ApiServer, starts: bool) -> tree::List {
     match server.settings.advertise {
         Some((own, port)) if server.settings.publish_endpoints => {
+            let stored = server.read_core("endpoints", "default", "kubernetes").filter(|_| !starts);
+            let kept = stored.and_then(|it| it.pointer("/subsets/0/ports/0/port")?.as_u64()?.try_into().ok());
+            let port = kept.unwrap_or(port);
             leads_to(&super::presence::addresses(server), own.is_ipv4(), port).into()
         }
         _ => tree::List::new(),
@@ -142,45 +146,30 @@ fn leads_to(addresses: &[IpAddr], ipv4: bool, port: u16) -> [Value; 2] {
     ]
 }
 
+pub const LEGACY_TOKENS: &str = "kube-apiserver-legacy-service-account-token-tracking";
+
 /// Since when the use of service account tokens in Secrets is noted on them.
 pub fn legacy_tokens(server: &ApiServer) -> tree::List {
     vec![json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"},
+        "metadata": {"name": LEGACY_TOKENS, "namespace": "kube-system"},
         "data": {"since": server.clock.now().strftime("%Y-%m-%d").to_string()},
-    })].into()
+    })]
+    .into()
 }
 
 /// Which client CA the server trusts, and which proxy, for extension servers that trust the same.
 pub fn authentication(server: &ApiServer) -> tree::List {
-    let mut data = tree::Map::new();
-    if let Some(ca) = server.authenticator.client_ca() {
-        data.insert("client-ca-file".into(), ca.into());
-    }
-    if let Some(proxy) = server.authenticator.request_header() {
-        let names = proxy.names();
-        data.insert("requestheader-client-ca-file".into(), proxy.ca_pem().into());
-        for (key, list) in [
-            ("requestheader-allowed-names", proxy.allowed()),
-            ("requestheader-extra-headers-prefix", &names.extra_prefix),
-            ("requestheader-group-headers", &names.group),
-            ("requestheader-uid-headers", &names.uid),
-            ("requestheader-username-headers", &names.username),
-        ] {
-            data.insert(key.into(), json!(list).to_string().into());
-        }
-        if names.uid.is_empty() {
-            data.remove("requestheader-uid-headers");
-        }
-    }
+    let stored = server.read_core("configmaps", "kube-system", trust::NAME).unwrap_or_default();
+    let data = trust::data(&server.authenticator, &stored["data"], server.clock.now());
     if data.is_empty() {
         return tree::List::new();
     }
     vec![json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "metadata": {"name": trust::NAME, "namespace": "kube-system"},
         "data": data,
     })]
     .into()

@@ -8,11 +8,11 @@ use std::time::Duration;
 use apimachinery::clock::Entropy;
 use client::exposition::Samples;
 use etcd::KeyValue;
-use sha2::{Digest as _, Sha256};
 
 use super::found::{Found, is_needed_to_start};
 use super::providers::Providers;
 use super::{Config, Encryption, configuration, is_rule, lock, objects};
+use crate::metrics::Reloads;
 
 /// Between two rounds, at most and at least.
 const ROUND: Duration = Duration::from_secs(5);
@@ -25,17 +25,14 @@ pub(super) struct Upkeep {
     reread: Option<Reread>,
     root: String,
     entropy: Arc<dyn Entropy>,
+    reloads: Reloads,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Of the configuration in use; empty without one.
-    hash: String,
-    /// Why the one in the file is not.
+    /// Why the configuration in the file is not in use.
     refused: Option<String>,
-    /// Of configurations that were taken, and that were not: how many, and when the last, in seconds since 1970.
-    reloads: [(u64, i64); 2],
     /// `None` when the store has to be looked at.
     found: Option<Found>,
     /// All that [`is_needed_to_start`] could be read at some time.
@@ -45,17 +42,11 @@ struct State {
     mended: u64,
 }
 
-fn hash(text: &str) -> String {
-    format!("sha256:{:x}", Sha256::digest(text))
-}
-
 impl Upkeep {
     pub(super) fn new(config: Config, root: String, entropy: Arc<dyn Entropy>) -> Self {
-        let state = Mutex::new(State {
-            hash: config.text.as_deref().map(hash).unwrap_or_default(),
-            ..State::default()
-        });
-        Self { reread: config.reread, root, entropy, state }
+        let reloads = Reloads::default();
+        config.text.as_deref().inspect(|text| reloads.begin(text));
+        Self { reread: config.reread, root, entropy, reloads, state: Mutex::default() }
     }
 }
 
@@ -89,21 +80,20 @@ impl Encryption {
     async fn reload(&self) {
         let Some(reread) = &self.upkeep.reread else { return };
         let text = reread();
-        if text.as_ref().is_ok_and(|text| hash(text) == lock(&self.upkeep.state).hash) {
+        if text.as_ref().is_ok_and(|text| self.upkeep.reloads.is_in_use(text)) {
             lock(&self.upkeep.state).refused = None;
             return;
         }
         let taken = match text {
-            Ok(text) => self.take(&text).await.map(|()| hash(&text)),
+            Ok(text) => self.take(&text).await.map(|()| text),
             Err(why) => Err(why),
         };
+        self.upkeep.reloads.tried(taken.as_deref().ok(), self.lens.clock.now());
         let mut state = lock(&self.upkeep.state);
-        let (count, last) = &mut state.reloads[usize::from(taken.is_err())];
-        (*count, *last) = (*count + 1, self.lens.clock.now().as_second());
         match taken {
-            Ok(hash) => {
+            Ok(_) => {
                 tracing::info!("the encryption configuration was read again");
-                (state.hash, state.refused, state.found) = (hash, None, None);
+                (state.refused, state.found) = (None, None);
             }
             Err(why) if state.refused.as_ref() == Some(&why) => {}
             Err(why) => {
@@ -198,23 +188,11 @@ impl Encryption {
         state.found.as_ref().filter(|_| !state.has_started).and_then(Found::example).map_or(Ok(()), Err)
     }
 
-    pub(crate) fn write_metrics(&self, out: &mut String) {
+    /// `server`: the name of the server's Lease.
+    pub(crate) fn write_metrics(&self, server: &str, out: &mut String) {
         let state = lock(&self.upkeep.state);
         Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")
             .sample(&[], state.found.as_ref().map_or(0, Found::count));
-        if state.hash.is_empty() {
-            return;
-        }
-        let name = |end: &str| format!("apiserver_encryption_config_controller_{end}");
-        Samples::gauge(out, &name("last_config_info"), "The configuration in use, by its hash.")
-            .sample(&[("hash", &state.hash)], 1);
-        let reloads =
-            || ["success", "failure"].into_iter().zip(state.reloads).filter(|(_, (count, _))| *count > 0);
-        let (total, last) =
-            (name("automatic_reloads_total"), name("automatic_reload_last_timestamp_seconds"));
-        let mut family = Samples::counter(out, &total, "Tries to take a changed configuration.");
-        reloads().for_each(|(status, (count, _))| family.sample(&[("status", status)], count));
-        let mut family = Samples::gauge(out, &last, "When the last of these was.");
-        reloads().for_each(|(status, (_, at))| family.sample(&[("status", status)], at));
+        self.upkeep.reloads.write("encryption", server, out);
     }
 }

@@ -2,7 +2,7 @@
 
 use apimachinery::status::Status;
 use client::streaming::{NODE_SPEAKS_WEBSOCKET, remote_command, tunnel, websocket};
-use http::{Request, Response, header};
+use http::{HeaderValue, Request, Response, header};
 use tree::{Value, json};
 
 use super::Call;
@@ -52,7 +52,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
 
 /// Asks admission. The query that holds instead, if it has changed what is asked for.
 async fn admit(call: &Call<'_>) -> Result<Option<Query>, Status> {
-    let (scope, asked) = (call.scope(), connect_options(call));
+    let (scope, asked) = (call.scope(), connect_options(call)?);
     let mut options = asked.clone();
     scope.admit(Operation::Connect, &mut options, None, Options::None).await?;
     scope.check(Operation::Connect, &options, None, Options::None).await?;
@@ -73,28 +73,27 @@ async fn admit(call: &Call<'_>) -> Result<Option<Query>, Status> {
 }
 
 /// What is asked of the connection, as the object that admission looks at: `PodExecOptions` and the like.
-fn connect_options(call: &Call<'_>) -> Value {
-    let Some(sub) = call.subresource else { return Value::Null };
+fn connect_options(call: &Call<'_>) -> Result<Value, Status> {
+    let Some(sub) = call.subresource else { return Ok(Value::Null) };
     let mut options = json!({"kind": *sub.kind.kind, "apiVersion": sub.kind.group_version().to_string()});
-    for flag in ["stdin", "stdout", "stderr", "tty"] {
-        if matches!(&*sub.name, "exec" | "attach") && call.query.flag(flag) {
-            options[flag] = true.into();
+    let mut set = |key: &str, value: Value| {
+        if value != "" && value != false && value != json!([]) {
+            options[key] = value;
+        }
+    };
+    // Each must be what is acted on, or a client could show admission one thing and get another.
+    match &*sub.name {
+        "proxy" => set("path", super::proxied::path(call).1.into()),
+        "portforward" => set("ports", json!(location::ports(call.query)?)),
+        name => {
+            ["stdin", "stdout", "stderr", "tty"]
+                .into_iter()
+                .for_each(|flag| set(flag, call.query.flag(flag).into()));
+            set("container", call.query.get("container").unwrap_or_default().into());
+            set("command", json!(call.query.all("command").filter(|_| name == "exec").collect::<Vec<_>>()));
         }
     }
-    for key in ["container", "path"] {
-        if let Some(value) = call.query.get(key).filter(|value| !value.is_empty()) {
-            options[key] = value.into();
-        }
-    }
-    let command: Vec<&str> = call.query.all("command").collect();
-    if !command.is_empty() {
-        options["command"] = json!(command);
-    }
-    let ports: Vec<i64> = call.query.all("ports").filter_map(|port| port.parse().ok()).collect();
-    if !ports.is_empty() {
-        options["ports"] = json!(ports);
-    }
-    options
+    Ok(options)
 }
 
 /// exec, attach and port-forward. Newer clients' WebSockets are turned into SPDY here, unless the kubelet says that
@@ -141,13 +140,16 @@ async fn stream(
 async fn log(call: &Call<'_>, route: &Route, mut request: Request<Body>) -> Result<Response<Body>, Status> {
     let is_websocket = websocket::is_request(request.headers());
     let upgrade = is_websocket.then(|| Upgrade::of(request.extensions_mut()));
-    for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_PROTOCOL] {
-        request.headers_mut().remove(name);
-    }
-    let answer = call.server.kubelets.forward(route, request).await?;
+    // Neither way does a header get through: a node is to see no cookie, and to show no page under this server's name.
+    let request = Request::new(crate::server::body(""));
+    let (kubelets, unverified) = (&call.server.kubelets, call.query.flag("insecureSkipTLSVerifyBackend"));
+    let unverified = unverified.then(|| kubelets.unverified());
+    let mut answer = unverified.as_ref().unwrap_or(kubelets).forward(route, request).await?;
     if !answer.status().is_success() {
         return Err(log_failure(call, answer).await);
     }
+    *answer.headers_mut() =
+        [(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"))].into_iter().collect();
     match upgrade {
         Some(upgrade) => Ok(streaming::log(&call.method, &call.headers, upgrade, answer)),
         None => Ok(answer),

@@ -43,19 +43,18 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     warn_of_orphans(call, &options);
     let name = wanted.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let found = list::find(call, name.as_deref(), &wanted).await?;
-    let mut running = FuturesUnordered::new();
-    for kv in &found.items {
-        if running.len() == AT_ONCE
-            && let Some(done) = running.next().await
-        {
-            done?;
-        }
-        running.push(delete_found(call, &options, kv));
-    }
-    while let Some(done) = running.next().await {
-        done?;
+    let (mut waiting, mut running, mut refusal) = (found.items.iter(), FuturesUnordered::new(), None);
+    loop {
+        // After a refusal no more are begun, and those that are come to their end: half of one would leak what it holds.
+        let room = if refusal.is_none() { AT_ONCE - running.len() } else { 0 };
+        running.extend(waiting.by_ref().take(room).map(|kv| delete_found(call, &options, kv)));
+        let Some(done) = running.next().await else { break };
+        refusal = refusal.or(done.err());
     }
     drop(running);
+    if let Some(status) = refusal {
+        return Err(status);
+    }
     // As they were listed, which is what upstream answers.
     list::respond(call, shape, output, found)
 }

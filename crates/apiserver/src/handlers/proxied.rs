@@ -22,6 +22,14 @@ use crate::{
 /// A page larger than this is not looked through for links.
 const LARGEST_PAGE: usize = 16 << 20;
 
+/// The path up to `/proxy`, and what is asked of the other side: decoded, and without dots. A `path` in the query means nothing.
+pub(super) fn path<'a>(call: &Call<'a>) -> (&'a str, String) {
+    // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
+    let (whole, segments) = (&*call.info.path, if call.resource.namespaced { 7 } else { 5 });
+    let rest = target::rest(whole, segments);
+    (&whole[..whole.len() - rest.len()], target::cleaned(rest))
+}
+
 pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result<Response<Body>, Status> {
     let id = &*call.info.name;
     let kind = call.resource.kind.to_lowercase();
@@ -29,23 +37,15 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
         .ok_or_else(|| Status::bad_request(format!("invalid {kind} request {}", quote(id))))?;
     let (backend, address) = backend(call, &target).await?;
 
-    // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
-    let segments = if call.resource.namespaced { 7 } else { 5 };
     let uri = request.uri().clone();
-    let rest = target::rest(uri.path(), segments);
-    let prefix = &uri.path()[..uri.path().len() - rest.len()];
+    let (prefix, rest) = path(call);
+    let (prefix, rest) = (&*location::escape_path(prefix), &*location::escape_path(&rest));
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let path = match (rest, call.query.get("path").unwrap_or_default()) {
-        ("", "") if matches!(*request.method(), Method::GET | Method::HEAD) => {
-            // Links of the page would lead elsewhere (kubernetes issue 4958).
-            return redirect(&format!("{prefix}/{query}"));
-        }
-        ("", path) => {
-            let path: Vec<String> = path.trim_start_matches('/').split('/').map(location::escape).collect();
-            format!("/{}", path.join("/"))
-        }
-        (rest, _) => rest.to_owned(),
-    };
+    if rest.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
+        // Links of the page would lead elsewhere (kubernetes issue 4958).
+        return redirect(&format!("{prefix}/{query}"));
+    }
+    let path = if rest.is_empty() { "/" } else { rest };
     let to = connection::Address { host: address.host, port: address.port };
     let route = Route { to, path_and_query: format!("{path}{query}") };
     if let Ok(uri) = HeaderValue::try_from(format!("{prefix}{path}")) {
@@ -149,7 +149,7 @@ async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Res
     Ok(Response::from_parts(parts, body(content)))
 }
 
-/// The page with its links mended, packed as it came; `None` for what cannot be read.
+/// The page with its links mended, packed as it came; `None` for what cannot be read, or would be too large.
 fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<Vec<u8>> {
     if content.is_empty() {
         return None;
@@ -162,6 +162,10 @@ fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<
         _ => { content }.read_to_string(&mut text),
     }
     .ok()?;
+    // Every link grows by the prefix, which a client can make long.
+    if text.matches('=').count().saturating_mul(page.prefix.len()) > 2 * LARGEST_PAGE {
+        return None;
+    }
     let html = page.html(&text);
     match encoding {
         "gzip" => {

@@ -27,7 +27,8 @@ pub(super) fn built_in<'a>(
     }
     let verbs = subresource.map_or(&resource.verbs, |s| &s.verbs);
     // What is proxied may be asked with any of these; OPTIONS is no verb of ours.
-    let proxied = &*info.subresource == "proxy" && *request.method() == Method::OPTIONS;
+    let proxied =
+        &*info.subresource == "proxy" && *request.method() == Method::OPTIONS && info.verb.is_empty();
     let named = info.parts.len() > 1;
     let everywhere = resource.namespaced && info.namespace.is_empty();
     let misplaced = match &*info.verb {

@@ -15,7 +15,7 @@ use etcd::{KeyValue, Watch};
 use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt;
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -44,6 +44,7 @@ const UNBROKEN: u32 = 64;
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
+    let began = Instant::now();
     let output = match custom::of(call.resource) {
         Some(_) => negotiation::custom_stream(&call.headers)?,
         None => negotiation::stream(&call.headers)?,
@@ -60,7 +61,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let with_state = options.send_initial_events == Some(true);
     let mut out = Out::default();
     let mut initial = Vec::new();
-    let mut initial_end = false;
+    let mut initial_end = None;
     let mut start = i64::try_from(from).unwrap_or(i64::MAX - 1);
     let mut ended = false;
     if with_state {
@@ -72,7 +73,8 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
             let found = store.range(&etcd::Range::new(keys.clone())).map_err(|e| storage::store_error(&e))?;
             start = found.revision;
             initial = call.server.all_in_version(call.resource, found.kvs).await?;
-            initial_end = options.allow_bookmarks;
+            let durations = || call.server.metrics.watch_lists(call.resource, call.info);
+            initial_end = options.allow_bookmarks.then(|| (durations(), began));
         }
     } else if from == 0 {
         start = store.revision();
@@ -227,8 +229,8 @@ struct WatchBody {
     out: Out,
     /// The state at the start, as far as it is not sent yet.
     initial: vec::IntoIter<Arc<KeyValue>>,
-    /// The end of the state is to be told.
-    initial_end: bool,
+    /// The end of the state is to be told, and the time since the beginning to be counted.
+    initial_end: Option<(Histogram, Instant)>,
     /// `None`: over, once everything before is sent.
     stream: Option<Source>,
     start: i64,
@@ -268,14 +270,15 @@ impl WatchBody {
                     }
                     Err(status) => {
                         self.initial = Vec::new().into_iter();
-                        self.initial_end = false;
+                        self.initial_end = None;
                         self.fail(&status);
                     }
                 }
             }
             return true;
         }
-        if std::mem::take(&mut self.initial_end) {
+        if let Some((durations, began)) = self.initial_end.take() {
+            durations.observe(began.elapsed().as_secs_f64());
             self.out.push(self.view.bookmark(self.start, true));
             return true;
         }

@@ -5,6 +5,7 @@
 pub mod conversions;
 mod pod_security;
 pub mod process;
+mod reloads;
 mod requests;
 mod store;
 mod tally;
@@ -26,10 +27,11 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 pub use self::pod_security::PodSecurity;
+pub use self::reloads::Reloads;
 pub use self::requests::{NotLetIn, Terminated, finish, start};
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
-pub use self::waits::{Waiting, with_waits};
+pub use self::waits::{Wait, Waiting, latencies, with_waits};
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
@@ -40,6 +42,10 @@ type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 /// Counters whose names are older than the rule that they end in `_total`.
 const WITHOUT_TOTAL: [&str; 2] = ["authentication_attempts", "authenticated_user_requests"];
 
+/// Upstream's buckets of streaming lists, in seconds.
+const WATCH_LISTS: [f64; 17] =
+    [0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
+
 /// How a health check went last, and how often well and badly.
 type Checked = (bool, u64, u64);
 
@@ -49,6 +55,7 @@ pub struct Metrics {
     requests: requests::Requests,
     deprecated: Family<Labels, Gauge>,
     watch_events: Family<Labels, Counter>,
+    watch_lists: Durations,
     /// By code: commands that were translated, and port-forwards that were tunnelled.
     translated: Family<Labels, Counter>,
     tunnelled: Family<Labels, Counter>,
@@ -61,6 +68,9 @@ pub struct Metrics {
     pub webhooks: webhooks::Webhooks,
     pub conversions: conversions::Conversions,
     pub pod_security: PodSecurity,
+    /// Of `--authentication-config` and `--authorization-config`.
+    pub authentication_config: Reloads,
+    pub authorization_config: Reloads,
     /// By page and check: how it went last, and how often well and badly.
     checks: Mutex<BTreeMap<(String, String), Checked>>,
 }
@@ -77,6 +87,12 @@ impl Default for Metrics {
         );
         let watch_events = Family::<Labels, Counter>::default();
         registry.register("apiserver_watch_events", "Events that watches have sent", watch_events.clone());
+        let watch_lists = Durations::new_with_constructor(|| Histogram::new(WATCH_LISTS));
+        registry.register(
+            "apiserver_watch_list_duration_seconds",
+            "How long it took until a streaming list had sent its objects",
+            watch_lists.clone(),
+        );
         let [translated, tunnelled, websockets] = [
             (
                 "apiserver_stream_translator_requests",
@@ -127,6 +143,7 @@ impl Default for Metrics {
             requests,
             deprecated,
             watch_events,
+            watch_lists,
             translated,
             tunnelled,
             websockets,
@@ -138,6 +155,8 @@ impl Default for Metrics {
             webhooks,
             conversions,
             pod_security: PodSecurity::default(),
+            authentication_config: Reloads::default(),
+            authorization_config: Reloads::default(),
             checks: Mutex::default(),
         }
     }
@@ -157,6 +176,22 @@ impl Metrics {
             ("version", resource.version.to_string()),
         ];
         self.watch_events.get_or_create(&labels).clone()
+    }
+
+    /// What takes the seconds of streaming lists like this one.
+    pub fn watch_lists(&self, resource: &Resource, info: &RequestInfo) -> Histogram {
+        let scope = match () {
+            () if !info.name.is_empty() => "resource",
+            () if !info.namespace.is_empty() => "namespace",
+            () => "cluster",
+        };
+        let labels = vec![
+            ("group", resource.group.to_string()),
+            ("resource", resource.plural.to_string()),
+            ("scope", scope.to_owned()),
+            ("version", resource.version.to_string()),
+        ];
+        self.watch_lists.get_or_create(&labels).clone()
     }
 
     /// Something deprecated was asked for.
@@ -275,8 +310,11 @@ pub fn handle(
     if let Some(auditor) = &server.auditor {
         auditor.write_metrics(&mut out);
     }
+    let identity = crate::bootstrap::presence::identity(&server.settings.hostname);
+    server.metrics.authentication_config.write("authentication", &identity, &mut out);
+    server.metrics.authorization_config.write("authorization", &identity, &mut out);
     if let Some(encryption) = &server.storage.encryption {
-        encryption.write_metrics(&mut out);
+        encryption.write_metrics(&identity, &mut out);
     }
     stored(server, &mut out);
     let help = "Encodings made of stored objects; readers share those that are kept.";

@@ -9,6 +9,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Hi
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
+use super::waits::{Wait, has_waited};
 use super::{Durations, Labels, requests::SECONDS};
 
 /// By operation (`get`, `list`, `create`, `update`, `delete`) and resource. Cheap to clone; all clones count together.
@@ -43,7 +44,9 @@ impl StoreTimes {
     /// An operation is over.
     pub fn observe(&self, operation: &'static str, resource: &Resource, began: Instant, good: bool) {
         let known = self.known(operation, resource);
-        known.durations.observe(began.elapsed().as_secs_f64());
+        let now = Instant::now();
+        known.durations.observe((now - began).as_secs_f64());
+        has_waited(Wait::Store, began, now);
         known.requests.inc();
         if !good {
             known.errors.inc();

@@ -44,6 +44,17 @@ impl Backend {
         Self { way, tls: Some(tls), kubelet: true }
     }
 
+    /// The same for who takes any certificate: so that the logs of a node whose own has expired can be read (KEP-1295).
+    pub fn unverified(&self) -> Self {
+        let tls = self.tls.as_deref().cloned().map(|mut tls| {
+            tls.dangerous().set_certificate_verifier(crate::server::tls::any_server());
+            // Or who does verify could resume a session that began here.
+            tls.resumption = rustls::client::Resumption::disabled();
+            Arc::new(tls)
+        });
+        Self { tls, ..self.clone() }
+    }
+
     /// For pods and the like: nobody vouches for their certificates, if they have any.
     ///
     /// # Errors
@@ -210,6 +221,7 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
         headers.remove(name);
     }
     headers.remove(header::AUTHORIZATION);
+    headers.remove(header::PROXY_AUTHORIZATION);
     // A browser's token is among the protocols of its WebSocket.
     if headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL) {
         let protocols = websocket::protocols(headers).join(", ");
@@ -227,7 +239,9 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
 pub(crate) fn clean_response(headers: &mut HeaderMap) {
     hop_by_hop(headers);
     // Whoever serves the proxied page does not speak for the API server.
-    headers.remove(HeaderName::from_static("access-control-allow-origin"));
+    for name in ["origin", "credentials", "headers", "methods"] {
+        headers.remove(format!("access-control-allow-{name}"));
+    }
 }
 
 fn hop_by_hop(headers: &mut HeaderMap) {

@@ -65,6 +65,19 @@ pub fn of_pod(pod: &Value, subresource: &str, query: &Query) -> Result<Option<St
     Ok(Some(out))
 }
 
+/// The ports of a port-forward; each `ports` of the query may list several.
+///
+/// # Errors
+/// 400 for what is no port.
+pub fn ports(query: &Query) -> Result<Vec<u16>, Status> {
+    let wrong = |port| Status::bad_request(format!("cannot convert to []int32: {port:?} is no port"));
+    query
+        .all("ports")
+        .flat_map(|list| list.split(','))
+        .map(|port| port.parse().map_err(|_| wrong(port)))
+        .collect()
+}
+
 /// The node that a pod is bound to; empty for none.
 pub fn node_of(pod: &Value) -> &str {
     pod["spec"]["nodeName"].as_str().unwrap_or_default()
@@ -116,6 +129,10 @@ pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<
             found.join(" ")
         )));
     };
+    // A node says it itself, and it goes into the first line of a request to a proxy.
+    if !address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte)) {
+        return Err(Status::internal(format_args!("the node's address {address:?} is no host")));
+    }
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
     let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(default_port);
     Ok((address.to_owned(), port))
@@ -123,9 +140,18 @@ pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<
 
 /// Percent-encoding for one path segment or query part.
 pub fn escape(text: &str) -> String {
+    escape_but(text, b"")
+}
+
+/// The same for a whole path.
+pub fn escape_path(path: &str) -> String {
+    escape_but(path, b"/$&+,:;=@")
+}
+
+fn escape_but(text: &str, kept: &[u8]) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') {
+        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') || kept.contains(&byte) {
             out.push(byte as char);
         } else {
             out.push_str(&format!("%{byte:02X}"));

@@ -29,13 +29,11 @@ pub fn policy(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
     ErrorList::from(Error::forbidden(&path.child("paramKind"), why))
 }
 
-/// Of a binding: the user may read the object that it names, or all if it selects.
-pub fn binding(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
+/// Of a binding: the user may read the object that it names, or all if it selects. At every write, as upstream: what else
+/// changes decides whom the policy tells of its parameters.
+pub fn binding(scope: &Scope<'_>, new: &Value, _: Option<&Value>) -> ErrorList {
     let (spec, reference) = (&new["spec"], &new["spec"]["paramRef"]);
-    let is_known = old.is_some_and(|old| {
-        old["spec"]["paramRef"] == *reference && old["spec"]["policyName"] == spec["policyName"]
-    });
-    if !reference.is_object() || is_known {
+    if !reference.is_object() {
         return ErrorList::new();
     }
     let text = |field: &str| reference[field].as_str().unwrap_or_default();

@@ -5,7 +5,7 @@ use apimachinery::status::{Details, Status};
 use tree::Value;
 
 use super::{
-    generic::{Outcome, RACES, Scope},
+    generic::{Outcome, Scope},
     hooks, meta, strategy,
 };
 use crate::{
@@ -42,7 +42,7 @@ impl Scope<'_> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         let hooks = hooks(self.resource);
         let mut options = options.clone();
-        for _ in 0..RACES {
+        for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
             let old = self.decode(&kv).await?;
             let (uid, version) = (options.uid.as_deref(), options.resource_version.as_deref());
@@ -51,10 +51,12 @@ impl Scope<'_> {
                 Some(_) => meta::early_preconditions(&old, group, &self.resource.plural, uid, version)?,
                 None => meta::preconditions(&old, group, &self.resource.kind, uid, version)?,
             }
-            if asks {
+            // Admission sees the grace period that holds, and is not asked about what is under way already.
+            let plan = self.plan_deletion(&old, &mut options, hooks);
+            if asks && !matches!(plan, Deletion::Nothing) {
                 self.check_deletion(&old, (&options).into()).await?;
             }
-            let plan = self.plan_deletion(&old, &mut options, hooks);
+            let is_ours = matches!(plan, Deletion::MarkAndRemove(_));
             let marked = match plan {
                 Deletion::Nothing => return Ok((self.after(old, false), false)),
                 Deletion::Remove => None,
@@ -96,15 +98,16 @@ impl Scope<'_> {
             if options.dry_run {
                 return Ok((self.after(last, true), true));
             }
-            let beside = (hooks.beside_delete)(&last);
+            let beside = (hooks.beside_delete)(self.server, &last);
             match self.server.storage.delete_with(self.resource, key.clone(), revision, beside).await? {
                 Ok(deleted_at) => {
                     (hooks.after_delete)(self.server, &last);
                     meta::set(&mut last, "resourceVersion", Some(deleted_at.to_string().into()));
                     return Ok((self.after(last, true), true));
                 }
-                // Gone between our two steps: as wanted.
-                Err(None) => return Ok((self.after(last, true), true)),
+                // Gone between our two steps, because of the first.
+                Err(None) if is_ours => return Ok((self.after(last, true), true)),
+                Err(None) => return Err(self.not_found()),
                 Err(Some(_)) => {}
             }
         }

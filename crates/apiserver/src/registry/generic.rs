@@ -34,7 +34,7 @@ use crate::{
 
 /// How often a generated name is drawn anew when it is taken (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
-/// How often a write that lost a race is tried again before it gives up.
+/// How often a write without a deadline is tried again after a lost race.
 pub(super) const RACES: usize = 100;
 
 /// How long a pod waits for the service account of a namespace that was just made.
@@ -509,7 +509,8 @@ impl Scope<'_> {
         owners: Owners,
     ) -> Result<(Outcome, bool), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
-        for _ in 0..RACES {
+        let mut creations = 0..RACES;
+        for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 let creates = owners == Owners::Given || strategy::allow_create_on_update(self.resource);
                 if !creates || !self.subresource.is_empty() {
@@ -521,7 +522,7 @@ impl Scope<'_> {
                 self.server.authorize_create(self)?;
                 match self.create_as(object, options, owners).await {
                     // Somebody was faster: then it is an update after all.
-                    Err(status) if status.is_already_exists() => continue,
+                    Err(status) if status.is_already_exists() && creations.next().is_some() => continue,
                     done => return done.map(|outcome| (outcome, true)),
                 }
             };
@@ -534,11 +535,16 @@ impl Scope<'_> {
         Err(self.conflict("the object is being modified too often; please apply your changes again"))
     }
 
+    /// How often a write may lose a race. Of many that begin together only one wins in each round, so a client's goes on until its deadline.
+    pub(super) fn races(&self) -> usize {
+        if self.deadline.is_some() { usize::MAX } else { RACES }
+    }
+
     /// Changes an object on the server's own account: a binding, a budget. No strategy, no admission of the
     /// object; whoever calls has seen to both.
     pub async fn put(&self, dry_run: bool, change: Change<'_>) -> Result<(), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
-        for _ in 0..RACES {
+        for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
             let old = self.decode(&kv).await?;
             let mut new = change(Some(&old))?;
@@ -622,7 +628,7 @@ impl Scope<'_> {
         let _charged = self.check(Operation::Update, &new, Some(&old), options.into()).await?;
         if meta::deletes_itself(&new, &old) && (hooks.may_delete_on_update)(&new) {
             if !options.dry_run {
-                let beside = (hooks.beside_delete)(&old);
+                let beside = (hooks.beside_delete)(self.server, &old);
                 match self
                     .server
                     .storage

@@ -46,7 +46,7 @@ pub struct Hooks {
     /// What is written together with the object, for what was reserved: all of it or none.
     pub beside_write: BesideWrite,
     /// What goes together with the object.
-    pub beside_delete: fn(&Value) -> Vec<Bytes>,
+    pub beside_delete: fn(&ApiServer, &Value) -> Vec<Bytes>,
     /// Faults that only the server can find, since they depend on other objects: `(scope, new, old)`.
     pub faults: Faults,
     /// An update may not delete an object that this refuses, even if its last finalizer is gone.
@@ -72,7 +72,7 @@ const NONE: Hooks = Hooks {
     begin_write: None,
     reserves: false,
     beside_write: |_, _, _| Ok(Beside::default()),
-    beside_delete: |_| Vec::new(),
+    beside_delete: |_, _| Vec::new(),
     faults: |_, _, _| ErrorList::new(),
     may_delete_on_update: |_| true,
     looks_around: false,

@@ -28,8 +28,8 @@ fn below(fields: &[&str], path: Option<&Path<'_>>, value: &Value, errors: &mut E
 }
 
 fn containers(spec_path: &Path<'_>, spec: &Value, errors: &mut ErrorList) {
-    let hosts = |context: &Value| context["windowsOptions"]["hostProcess"].as_bool() == Some(true);
-    let host = "hostProcess containers are disallowed by cluster policy";
+    let hosts = |of: &Value| of["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
+    let mut has_host_process = false;
     for field in ["initContainers", "containers", "ephemeralContainers"] {
         let path = spec_path.child(field);
         for (i, container) in spec[field].as_array().into_iter().flatten().enumerate() {
@@ -39,10 +39,10 @@ fn containers(spec_path: &Path<'_>, spec: &Value, errors: &mut ErrorList) {
             if context["privileged"].as_bool() == Some(true) {
                 errors.push(Error::forbidden(&path.child("privileged"), "disallowed by cluster policy"));
             }
-            if hosts(context) {
-                let path = path.child("windowsOptions");
-                errors.push(Error::forbidden(&path.child("hostProcess"), host));
-            }
+            has_host_process |= hosts(container).or(hosts(spec)) == Some(true);
         }
+    }
+    if has_host_process {
+        errors.push(Error::forbidden(spec_path, "hostProcess containers are disallowed by cluster policy"));
     }
 }

@@ -141,7 +141,9 @@ fn admin_access(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorLis
 fn asked(object: &Value) -> Option<(&'static str, usize)> {
     let requests =
         object.pointer("/spec/devices/requests").or_else(|| object.pointer("/spec/spec/devices/requests"));
-    first(requests?, |request| &request["exactly"]).map(|index| ("spec.devices.requests", index))
+    // In `v1beta1` a request says it itself.
+    first(requests?, |request| request.get("exactly").unwrap_or(request))
+        .map(|index| ("spec.devices.requests", index))
 }
 
 /// The first result of an allocation that has it.

@@ -8,14 +8,13 @@ const TABLE: &str = include_str!("features.txt");
 
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
 /// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`).
-const CHANGEABLE: [&str; 8] = [
+const CHANGEABLE: [&str; 7] = [
     "ClusterTrustBundle",
     "ComponentFlagz",
     "ComponentStatusz",
     "GenericWorkload",
     "HPAScaleToZero",
     "MaxUnavailableStatefulSet",
-    "PodCertificateRequest",
     "StorageVersionMigrator",
 ];
 

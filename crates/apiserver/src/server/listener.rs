@@ -1,6 +1,6 @@
 //! Connections: accept, TLS, HTTP/1.1 or HTTP/2, and an orderly end.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use client::Head;
 use etcd::http::{Begun, Turns, Wire};
@@ -21,13 +21,19 @@ use tokio_util::{
     task::{AbortOnDropHandle, TaskTracker},
 };
 
-use super::{ApiServer, Peer, tls::Acceptor};
+use super::{
+    ApiServer, Peer,
+    conduct::{Conduct, Stranger},
+    tls::Acceptor,
+};
 use crate::response;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long an HTTP/1.1 client may take for its request head.
 const HEADER: Duration = Duration::from_secs(32);
+/// A connection over which nothing was asked by then is dropped.
+const SILENCE: Duration = Duration::from_secs(90);
 /// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
 /// several connections; here a watch costs little.
 const MAX_STREAMS: u32 = 1024;
@@ -132,12 +138,14 @@ async fn connection(
         .map(|certificate| certificate.as_ref().to_vec())
         .collect();
     let peer = Peer::Tls { address, certificates };
-    let goaway = shutdown.child_token();
-    let asked = goaway.clone();
+    let conduct = Conduct::new(shutdown.child_token());
+    let noted = conduct.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        if request.version() == http::Version::HTTP_2 && server.wants_goaway() {
-            asked.cancel();
+        let is_http2 = request.version() == http::Version::HTTP_2;
+        if is_http2 && server.wants_goaway() {
+            noted.goaway.cancel();
         }
+        let unanswered = noted.asks(is_http2);
         let (long, head) = (takes_long(&request), Head::of(&request));
         let answer = server.handle(peer.clone(), request.map(response::incoming));
         async move {
@@ -147,6 +155,8 @@ async fn connection(
             } else {
                 Ok(answer.await)
             };
+            unanswered
+                .answered(answered.as_ref().is_ok_and(|it| it.extensions().get::<Stranger>().is_some()));
             answered
                 .map(|answer| head.fit(answer))
                 .inspect_err(|error| tracing::error!(%error, "a request panicked"))
@@ -170,9 +180,19 @@ async fn connection(
         .keep_alive_timeout(Duration::from_secs(30));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
     // What is in flight is still answered.
-    let ended = Turns::new(connection, wire, begun)
-        .until(goaway.cancelled(), |connection| connection.graceful_shutdown())
-        .await;
+    let turns = Turns::new(connection, wire, begun);
+    let mut served =
+        pin!(turns.until(conduct.goaway.cancelled(), |connection| connection.graceful_shutdown()));
+    // More than can have been under way when the first of them was told to go.
+    let mut served = poll_fn(|cx| match conduct.strangers() > MAX_STREAMS {
+        true => Poll::Ready(Ok(())),
+        false => served.as_mut().poll(cx),
+    });
+    let ended = match timeout(SILENCE, &mut served).await {
+        Ok(ended) => ended,
+        Err(_) if conduct.has_spoken() => served.await,
+        Err(_) => return,
+    };
     if let Err(error) = ended {
         tracing::debug!(%address, error = %error, "connection ended");
     }

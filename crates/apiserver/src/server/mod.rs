@@ -2,6 +2,7 @@
 //!
 //! [`ApiServer::handle`] (in `pipeline`) is the whole way of a request; [`serve`] feeds it from connections.
 
+mod conduct;
 mod drain;
 pub mod features;
 pub mod flow;
@@ -195,6 +196,8 @@ pub struct ApiServer {
     pub shutdown: CancellationToken,
     /// Set once what must exist before the first request exists.
     pub ready: AtomicBool,
+    /// The `kubernetes` Service has been given this server's port, which is done once.
+    pub(crate) has_told_its_port: AtomicBool,
     /// Set when the end was asked for: `/readyz` says so, requests are still answered.
     pub terminating: AtomicBool,
     /// The steps of `bootstrap::run` that are done.
@@ -274,6 +277,7 @@ impl ApiServer {
             kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
             shutdown,
             ready: AtomicBool::new(false),
+            has_told_its_port: AtomicBool::new(false),
             terminating: AtomicBool::new(false),
             hooks: Mutex::default(),
             flow: flow::FlowControl::new(config.fair, config.max_in_flight, config.request_timeout),

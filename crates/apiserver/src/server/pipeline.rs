@@ -1,21 +1,31 @@
 //! The way of a request, in one function: what is asked → who asks → may they → answer.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use apimachinery::{field, status::Status};
 use futures::future::BoxFuture;
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use tokio::time::{Instant, timeout_at};
 use tree::Value;
 
-use super::{ApiServer, Body, Peer, flow, headers};
+use super::{ApiServer, Body, Peer, conduct::Stranger, flow, headers};
 use crate::{
-    aggregator, apart, audit, authentication, authorization, discovery, handlers, health, metrics,
-    metrics_api, negotiation, openapi,
+    aggregator, apart, audit,
+    authentication::{self, Remark, Sender},
+    authorization, discovery, handlers, health, metrics, metrics_api, negotiation, openapi,
     registry::generic::Scope,
     request::{Query, RequestInfo, UserInfo},
     response, storage, zpages,
 };
+
+/// From where a request came, and how long it may take.
+struct Arrived<'a> {
+    address: Option<IpAddr>,
+    audit_id: &'a HeaderValue,
+    /// `None` for what stays open.
+    patience: Option<Duration>,
+    deadline: Option<Instant>,
+}
 
 impl ApiServer {
     /// Answers one request. Never fails: every fault is an answer.
@@ -75,30 +85,41 @@ impl ApiServer {
         output: negotiation::Output,
         audit_id: &HeaderValue,
     ) -> Result<Response<Body>, Status> {
-        let patience = match info.is_long_running() {
-            true => None,
-            false => Some(deadline(query, self.settings.request_timeout)?),
+        let began = Instant::now();
+        let patience = (!info.is_long_running()).then(|| patience(query, self.settings.request_timeout));
+        let address = match &peer {
+            Peer::Tls { address, .. } => Some(address.ip()),
+            Peer::Identity(_) | Peer::Plain => None,
         };
-        let sender = self.authenticate(&peer, info, request.headers()).await;
+        let (arrived, Sender { user: sender, remarks }) = match patience.transpose() {
+            Ok(patience) => {
+                let deadline = patience.and_then(|patience| began.checked_add(patience));
+                let sender = std::pin::pin!(self.authenticate(&peer, info, request.headers()));
+                let sender = until(deadline, sender).await;
+                (Arrived { address, audit_id, patience, deadline }, sender.unwrap_or_else(Sender::from))
+            }
+            Err(status) => (Arrived { address, audit_id, patience: None, deadline: None }, status.into()),
+        };
+        let is_stranger = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
         let trail = self.auditor.as_ref().and_then(|auditor| {
-            let address = match &peer {
-                Peer::Tls { address, .. } => Some(address.ip()),
-                Peer::Identity(_) | Peer::Plain => None,
-            };
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());
             auditor.begin(&audit::Arrival { audit_id, info, address, user }, &request, &self.clock)
         });
         if let Some(trail) = &trail {
+            remarks.iter().filter_map(Remark::annotation).for_each(|(key, value)| trail.annotate(key, value));
             request = apart(|| trail.received(request, info.has_object())).await?;
         }
-        let answer = self.serve(sender, info, query, request, output, patience).await;
-        match trail {
-            None => answer,
-            Some(trail) => {
-                let response = answer.unwrap_or_else(|status| response::status(&status, output));
-                Ok(apart(|| trail.answered(response, info.is_long_running())).await)
-            }
+        let answer = self.serve(sender, info, query, request, output, &arrived).await;
+        let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
+        if is_stranger {
+            response.extensions_mut().insert(Stranger);
         }
+        for warning in remarks.iter().filter_map(Remark::warning) {
+            response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
+        }
+        let Some(trail) = trail else { return Ok(response) };
+        metrics::latencies(began.elapsed()).into_iter().for_each(|(key, value)| trail.annotate(key, value));
+        Ok(apart(|| trail.answered(response, info.is_long_running())).await)
     }
 
     async fn serve(
@@ -108,26 +129,21 @@ impl ApiServer {
         query: &Query,
         request: Request<Body>,
         output: negotiation::Output,
-        patience: Option<Duration>,
+        arrived: &Arrived<'_>,
     ) -> Result<Response<Body>, Status> {
         let user = match self.act_as(sender?, info, &request) {
             Ok(user) => user,
             Err(status) => return Ok(refusal(&status, output)),
         };
-        let admitted = match self.flow.admit(self.storage.store(), &user, info, query).await {
+        let admitted = match self.flow.admit(self.storage.store(), &user, info, query, arrived.patience).await
+        {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
         };
-        let deadline = patience.and_then(|patience| Instant::now().checked_add(patience));
         // Pinned where it is made: each move would copy it, and take its room once more.
-        let answer = std::pin::pin!(self.dispatch(&user, info, query, request, deadline));
-        let answer = match deadline {
-            None => answer.await,
-            Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| {
-                let why = "request did not complete within the requested timeout - context deadline exceeded";
-                Ok(terminated(response::status(&Status::timeout(why, 0), output)))
-            }),
-        };
+        let answer = std::pin::pin!(self.dispatch(&user, info, query, request, arrived));
+        let answer = until(arrived.deadline, answer).await;
+        let answer = answer.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
         admitted.mark(response.headers_mut());
         Ok(response)
@@ -138,8 +154,8 @@ impl ApiServer {
         user: &Arc<UserInfo>,
         info: &RequestInfo,
         query: &Query,
-        request: Request<Body>,
-        deadline: Option<Instant>,
+        mut request: Request<Body>,
+        arrived: &Arrived<'_>,
     ) -> Result<Response<Body>, Status> {
         // Others may write to the same store: what somebody has seen there must be seen here. Who names a version takes
         // it from here, or waits for it.
@@ -148,29 +164,41 @@ impl ApiServer {
         }
         let attributes = authorization::Attributes::from(info);
         let decision = self.authorizer.ask(user, &attributes).await;
-        if let Some(trail) = request.extensions().get::<audit::Trail>() {
-            let said = if decision.is_allowed() { "allow" } else { "forbid" };
-            trail.annotate("authorization.k8s.io/decision", said);
-            trail.annotate("authorization.k8s.io/reason", decision.reason().to_string());
-        }
+        let trail = request.extensions().get::<audit::Trail>();
         if let (false, Some(why)) = (decision.is_allowed(), decision.reason().failure()) {
+            trail.inspect(|trail| trail.annotate("authorization.k8s.io/reason", "internal error"));
             self.metrics.authorized(false);
             let path = field::quote(request.uri().path());
             return Ok(response::text(500, &format!("Internal Server Error: {path}: {why}")));
         }
+        if let Some(trail) = trail {
+            let said = if decision.is_allowed() { "allow" } else { "forbid" };
+            trail.annotate("authorization.k8s.io/decision", said);
+            trail.annotate("authorization.k8s.io/reason", decision.reason().to_string());
+        }
         if let Err(status) = self.check(user, &attributes, &decision) {
             return Ok(refusal(&status, negotiation::for_error(request.headers(), query)));
+        }
+        // A filter in front, like that of `kubectl proxy`, does not know these for the paths that they would be taken for.
+        if info.path.starts_with("//") || info.path.starts_with("/apis//") {
+            return Ok(response::not_found());
         }
         let store = self.storage.store();
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
-            return Ok(apart(|| aggregator::forward(self, &service, user, info, request)).await);
+            self.sign_over(request.headers_mut(), arrived);
+            // So that both servers' audit events of it have one name.
+            request.headers_mut().insert(audit::ids::HEADER, arrived.audit_id.clone());
+            return Ok(apart(|| aggregator::forward(self, &service, user, info, query, request)).await);
         }
         if metrics_api::serves(self, &info.path) {
             return apart(|| metrics_api::handle(self, info, query, request)).await;
         }
         if info.is_resource_request {
-            return handlers::resource(self, user, info, query, request, deadline).await;
+            if info.is_long_running() && !info.subresource.is_empty() {
+                self.sign_over(request.headers_mut(), arrived);
+            }
+            return handlers::resource(self, user, info, query, request, arrived.deadline).await;
         }
         let special = apart(|| health::handle(self, info, query))
             .await
@@ -187,6 +215,18 @@ impl ApiServer {
         }
     }
 
+    /// For a request that goes on to another server: what only a proxy may say is gone, and where it came from is added.
+    fn sign_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
+        const WAY: &str = "x-forwarded-for";
+        self.authenticator.request_header().inspect(|proxies| proxies.strip(headers));
+        let Some(address) = arrived.address.map(|address| address.to_canonical().to_string()) else { return };
+        let way: Vec<&[u8]> =
+            headers.get_all(WAY).iter().map(HeaderValue::as_bytes).chain([address.as_bytes()]).collect();
+        if let Ok(way) = HeaderValue::try_from(way.join(&b", "[..])) {
+            headers.insert(WAY, way);
+        }
+    }
+
     /// Whether upstream would look for a route below this path.
     fn has_routes(&self, path: &str) -> bool {
         let parts: Vec<&str> = path.split('/').skip(1).collect();
@@ -197,16 +237,11 @@ impl ApiServer {
         }
     }
 
-    async fn authenticate(
-        self: &Arc<Self>,
-        peer: &Peer,
-        info: &RequestInfo,
-        headers: &http::HeaderMap,
-    ) -> Result<Arc<UserInfo>, Status> {
+    async fn authenticate(self: &Arc<Self>, peer: &Peer, info: &RequestInfo, headers: &HeaderMap) -> Sender {
         let now = self.clock.now();
         let found = self.authenticator.identify(peer, headers, &info.path, &self.lookup(), now);
         let found = found.await;
-        self.metrics.authenticated(found.as_deref().ok());
+        self.metrics.authenticated(found.user.as_deref().ok());
         found
     }
 
@@ -273,10 +308,12 @@ impl ApiServer {
         self: &Arc<Self>,
     ) -> impl Fn(&str, &str, &str) -> Option<Value> + Send + Sync + 'static {
         let server = self.clone();
-        move |plural, namespace, name| {
-            let resource = api::resource("", "v1", plural)?;
-            server.storage.read(resource, namespace, name).ok().flatten()
-        }
+        move |plural, namespace, name| server.read_core(plural, namespace, name)
+    }
+
+    /// One of them, if it is there and can be read.
+    pub(crate) fn read_core(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
+        self.storage.read(api::resource("", "v1", plural)?, namespace, name).ok().flatten()
     }
 
     /// A request of the server itself or of its tests: the whole chain, with JSON in and out.
@@ -325,8 +362,15 @@ fn terminated(mut answer: Response<Body>) -> Response<Body> {
     answer
 }
 
+/// 504 if the work is not done by then.
+async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
+    let Some(deadline) = deadline else { return Ok(work.await) };
+    let why = "request did not complete within the requested timeout - context deadline exceeded";
+    timeout_at(deadline, work).await.map_err(|_| Status::timeout(why, 0))
+}
+
 /// How long a request may take: `?timeout=`, but not longer than the server allows.
-fn deadline(query: &Query, most: Duration) -> Result<Duration, Status> {
+fn patience(query: &Query, most: Duration) -> Result<Duration, Status> {
     let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else { return Ok(most) };
     let bad = |why: &dyn std::fmt::Display| {
         Status::bad_request(format!("invalid timeout specified in the request URL - {why}"))

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kinds::certificates::pem;
+use kinds::certificates::{attribute_text, request_der};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
@@ -34,11 +34,8 @@ pub(super) struct Asked {
 impl Asked {
     /// Reads the first block of PEM, whose signature must be good.
     pub(super) fn parse(text: &[u8]) -> Result<Asked, String> {
-        let blocks = pem::blocks(text);
-        let block = blocks.first().filter(|block| block.label == "CERTIFICATE REQUEST");
-        let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
-        let (_, request) =
-            X509CertificationRequest::from_der(&block.content).map_err(|error| error.to_string())?;
+        let der = request_der(text)?;
+        let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
         request.verify_signature().map_err(|_| "unable to verify certificate request signature")?;
         let info = &request.certification_request_info;
         let mut asked = Asked {
@@ -77,16 +74,18 @@ impl Asked {
 fn subject(name: &X509Name<'_>) -> Vec<(u8, String)> {
     let mut found: Vec<(u8, String)> = Vec::new();
     for attribute in name.iter_attributes() {
-        let id = attribute.attr_type().to_id_string();
-        let kind = id.strip_prefix("2.5.4.").and_then(|last| last.parse().ok());
-        let (Some(kind), Ok(text)) = (kind, attribute.as_str()) else { continue };
+        // By its bytes, as admission has read it: there are longer ways to write the same numbers.
+        let (&[0x55, 0x04, kind], Some(text)) = (attribute.attr_type().as_bytes(), attribute_text(attribute))
+        else {
+            continue;
+        };
         if !ATTRIBUTES.contains(&kind) {
             continue;
         }
         if [COMMON_NAME, SERIAL_NUMBER].contains(&kind) {
             found.retain(|(other, _)| *other != kind);
         }
-        found.push((kind, text.to_owned()));
+        found.push((kind, text));
     }
     found
 }
@@ -160,7 +159,21 @@ fn client_fault(usages: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use kinds::certificates::pem;
+
     use super::*;
+
+    #[test]
+    fn an_attribute_that_admission_does_not_know_is_not_signed() {
+        let name = |id: &[u8]| {
+            let attribute = kinds::der::sequence(&[&[&[0x06, id.len() as u8], id].concat(), b"\x0c\x01g"]);
+            subject(
+                &X509Name::from_der(&kinds::der::sequence(&[&kinds::der::set(vec![attribute])])).unwrap().1,
+            )
+        };
+        assert_eq!(name(&[0x55, 0x04, 0x0a]), [(ORGANIZATION, "g".to_owned())]);
+        assert_eq!(name(&[0x55, 0x04, 0x80, 0x0a]), []);
+    }
 
     /// `O=system:nodes,CN=system:node:a,dns=a,ip,email=x,uri=x`.
     fn asked(text: &str) -> Asked {

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
+use api::dynamic_resources::v1::DeviceClass;
 use client::{
     ApiResource, Client, Event, Key, ListParams, PartialObject, SharedInformers, Store, WorkQueue, key_of,
 };
-use kinds::quota::{Object, is_ignored, recount};
+use kinds::quota::{Object, charge_extended, is_ignored, recount};
 use tree::Value;
 
 use crate::context::{Context, namespace};
@@ -142,6 +143,12 @@ impl Controller {
                 let one = Object::read(group, name, &Value::Null).ok().map(Object::into_owned);
                 objects.extend(one.iter().cycle().take(count * usize::from(one.is_some())).cloned());
             }
+        }
+        if objects.iter().any(|object| matches!(object, Object::ResourceClaim(..))) {
+            let classes = self.client.list::<DeviceClass>("", &ListParams::default()).await;
+            let classes = classes.doing(|| format!("reading the classes of devices for quota {key}"))?.items;
+            let classes: Vec<Value> = classes.iter().filter_map(|class| tree::to_value(class).ok()).collect();
+            charge_extended(&mut objects, classes.iter(), self.context.clock.now());
         }
         let counted: Vec<_> = limited.iter().map(|r| (&*r.gvr.group, &*r.gvr.resource)).collect();
         if let Some(status) = recount::status(&value, &counted, &objects, self.context.clock.now()) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::PersistentVolume;
-use kinds::volume_binding::{PROVISIONED_BY, PROVISIONER_FINALIZER, annotation};
+use kinds::volume_binding::{MIGRATED, PROVISIONED_BY, PROVISIONER_FINALIZER, annotation};
 
 /// On a claim or a volume: the CSI driver that has taken over.
 pub(super) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
@@ -12,16 +12,7 @@ const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 /// The CSI driver behind a provisioner's old name.
 pub(super) fn driver(provisioner: &str) -> Option<&'static str> {
-    Some(match provisioner {
-        "kubernetes.io/aws-ebs" => "ebs.csi.aws.com",
-        "kubernetes.io/azure-disk" => "disk.csi.azure.com",
-        "kubernetes.io/azure-file" => "file.csi.azure.com",
-        "kubernetes.io/cinder" => "cinder.csi.openstack.org",
-        "kubernetes.io/gce-pd" => "pd.csi.storage.gke.io",
-        "kubernetes.io/portworx-volume" => "pxd.portworx.com",
-        "kubernetes.io/vsphere-volume" => "csi.vsphere.vmware.com",
-        _ => return None,
-    })
+    MIGRATED.iter().find(|old| old.provisioner == provisioner).map(|old| old.driver)
 }
 
 /// The old name that a volume's source goes by; `None` for every other source.

@@ -47,6 +47,8 @@ const KINDS: &[(&str, &str, &str, &str, bool)] = &[
     ("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass", false),
     ("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false),
     ("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole", false),
+    ("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true),
+    ("resource.k8s.io", "v1", "deviceclasses", "DeviceClass", false),
     ("example.com", "v1", "widgets", "Widget", true),
     ("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true),
     ("resource.k8s.io", "v1", "resourceclaimtemplates", "ResourceClaimTemplate", true),

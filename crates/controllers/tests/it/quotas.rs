@@ -30,3 +30,24 @@ async fn what_is_deleted_is_given_back() {
     assert_eq!(used()["configmaps"], "1");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_counts_as_the_extended_resource_of_its_class() {
+    let (fake, name) = (World::cluster(), "requests.example.com/gpu");
+    fake.put(
+        "deviceclasses",
+        json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}}),
+    );
+    let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 3}});
+    fake.put(
+        "resourceclaims",
+        json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {"devices": {"requests": [request]}}}),
+    );
+    fake.put(
+        "resourcequotas",
+        json!({"metadata": {"name": "q", "namespace": "n"}, "spec": {"hard": {name: "5"}}}),
+    );
+    let world = World::over(fake, &["resourcequota-controller"]).await;
+    assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"][name], "3");
+    world.stop().await;
+}

@@ -49,8 +49,8 @@ pub fn facts(pem: &str) -> Option<Facts> {
 
 /// The names and addresses that a PEM text of a request for a certificate asks for.
 pub fn asked(pem: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).ok()?;
-    let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
+    let der = kinds::certificates::request_der(pem).ok()?;
+    let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
     let mut all = (Vec::new(), Vec::new());
     for extension in request.requested_extensions()? {
         if let ParsedExtension::SubjectAlternativeName(names) = extension {

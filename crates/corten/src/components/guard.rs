@@ -44,7 +44,7 @@ impl Delegation {
         Ok(Guard {
             given: Authorities {
                 certificates: verifier(&self.client_ca_file)?,
-                proxies: self.proxies.verifier()?,
+                proxies: self.proxies.or_usual().verifier()?,
             },
             look_up: !self.authentication_skip_lookup,
             clock: world.clock.clone(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use apiserver::authorization::{Asked, Mode};
 use apiserver::connection::egress;
+use apiserver::metrics::{Metrics, Reloads};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
@@ -312,19 +313,23 @@ fn watched(
     }
     let (authentication, authorization) = who.access.files();
     if let Some(file) = authentication {
-        let (server, access, own) = (server.clone(), who.access.clone(), who.service_account_issuer.clone());
-        all.push(Watched::new(vec![file.into()], move |texts| {
-            let (issuers, anonymous) = access.believed(&texts.concat(), &own)?;
-            server.authenticator.reconfigure(issuers, anonymous);
-            Ok(())
-        }));
+        let (access, own) = (who.access.clone(), who.service_account_issuer.clone());
+        all.push(configuration(
+            file,
+            server,
+            |metrics| &metrics.authentication_config,
+            move |server, text| {
+                let (issuers, anonymous) = access.believed(text, &own)?;
+                server.authenticator.reconfigure(issuers, anonymous);
+                Ok(())
+            },
+        ));
     }
     if let Some(file) = authorization {
-        let server = server.clone();
         // What the store is followed for must stay.
         let modes: Vec<Mode> = server.authorizer.modes();
-        all.push(Watched::new(vec![file.into()], move |texts| {
-            let asked = kube_apiserver_access::asked(&texts.concat(), &modes)?;
+        all.push(configuration(file, server, |metrics| &metrics.authorization_config, move |server, text| {
+            let asked = kube_apiserver_access::asked(text, &modes)?;
             let added = asked.iter().find_map(|one| match one {
                 Asked::Mode(mode) if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) => {
                     Some(mode)
@@ -342,6 +347,23 @@ fn watched(
         }));
     }
     all
+}
+
+/// A file of which `/metrics` tells which text is in use.
+fn configuration(
+    file: &Path,
+    server: &Arc<ApiServer>,
+    reloads: fn(&Metrics) -> &Reloads,
+    apply: impl Fn(&ApiServer, &str) -> Result<()> + Send + 'static,
+) -> Watched {
+    reloads(&server.metrics).begin(&read(file).unwrap_or_default());
+    let server = server.clone();
+    Watched::new(vec![file.into()], move |texts| {
+        let text = texts.concat();
+        let taken = apply(&server, &text);
+        reloads(&server.metrics).tried(taken.is_ok().then_some(&text), server.clock.now());
+        taken
+    })
 }
 
 /// What only this program can set.
@@ -428,9 +450,19 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
     if longest != 0 && !(3600..=1 << 32).contains(&longest) {
         bail!("--service-account-max-token-expiration must be set to a value longer or equal to 1 hour");
     }
+    let (client_authority, request_header) =
+        (who.client_ca_file.as_deref().map(read).transpose()?, who.proxies.verifier()?);
+    if let (Some(clients), Some(proxies)) = (&client_authority, &request_header)
+        && proxies.takes_for_proxies(clients.as_bytes())
+    {
+        bail!(
+            "--client-ca-file and --requestheader-client-ca-file have a certificate in common, so that every client could \
+             speak for anybody: name the proxies by --requestheader-allowed-names"
+        );
+    }
     Ok(api_server::Options {
-        client_authority: who.client_ca_file.as_deref().map(read).transpose()?,
-        request_header: who.proxies.verifier()?,
+        client_authority,
+        request_header,
         issuers: who.service_account_issuer.clone(),
         audiences: who.api_audiences.clone(),
         service_account_signing_key: signing_key,

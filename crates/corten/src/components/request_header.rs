@@ -16,17 +16,34 @@ pub struct RequestHeaderFlags {
     /// The names in such a certificate; without any, every name is good
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-user")]
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_username_headers: Vec<String>,
     #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_uid_headers: Vec<String>,
-    #[arg(long, value_name = "HEADERS", value_delimiter = ',', default_value = "x-remote-group")]
+    #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_group_headers: Vec<String>,
-    #[arg(long, value_name = "PREFIXES", value_delimiter = ',', default_value = "x-remote-extra-")]
+    #[arg(long, value_name = "PREFIXES", value_delimiter = ',')]
     pub requestheader_extra_headers_prefix: Vec<String>,
 }
 
 impl RequestHeaderFlags {
+    /// With the usual headers where none are named. An API server has no such defaults: it believes only those that
+    /// somebody has named, and whose proxy therefore takes them from its clients.
+    pub fn or_usual(&self) -> Self {
+        let or = |given: &[String], usual: &str| {
+            if given.is_empty() { vec![usual.to_owned()] } else { given.to_vec() }
+        };
+        Self {
+            requestheader_username_headers: or(&self.requestheader_username_headers, "x-remote-user"),
+            requestheader_group_headers: or(&self.requestheader_group_headers, "x-remote-group"),
+            requestheader_extra_headers_prefix: or(
+                &self.requestheader_extra_headers_prefix,
+                "x-remote-extra-",
+            ),
+            ..self.clone()
+        }
+    }
+
     /// The proxies in front that are believed.
     pub fn verifier(&self) -> Result<Option<Verifier>> {
         let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };

@@ -76,16 +76,7 @@ async fn begin(
     let identities = Identities::new(&bundle)?;
     let kubeconfigs = kubeconfig_paths(directory, settings);
     write_kubeconfigs(&kubeconfigs, settings, &bundle)?;
-    let renewed = (kubeconfigs, settings.clone());
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
-    parts.spawn(rotate::rotate(
-        pki,
-        wanted,
-        identities.clone(),
-        world.clock.clone(),
-        move |bundle| write_kubeconfigs(&renewed.0, &renewed.1, bundle),
-        shutdown.clone(),
-    ));
 
     let opened = store::of_cluster(directory, settings, &world).await?;
     let options = api_server::Options {
@@ -130,6 +121,21 @@ async fn begin(
         config.aggregator.identity = Some(identities.front_proxy_client.clone());
         Ok(())
     })?;
+    let (trusting, cluster) = (server.clone(), settings.clone());
+    let renewed = move |bundle: &Bundle| {
+        // The authorities are renewed too, and one that has expired vouches for nobody.
+        trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
+        trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
+        write_kubeconfigs(&kubeconfigs, &cluster, bundle)
+    };
+    parts.spawn(rotate::rotate(
+        pki,
+        wanted,
+        identities.clone(),
+        world.clock.clone(),
+        renewed,
+        shutdown.clone(),
+    ));
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, settings.secure_port));
     let serving = api_server::start(server.clone(), address, identities.api_server.clone());
     let serving = opened.during(serving).await?;

@@ -172,5 +172,14 @@ mod tests {
         check("system:node:b", SERVING, None, csr(&["b"], &["192.0.2.2", "10.96.0.1"]), false);
         check("system:node:b", SERVING, None, csr(&[], &[]), false);
         check("system:node:b", SERVING, None, b"junk".to_vec(), false);
+        // The signer passes over a block that ends with another label.
+        let broken = String::from_utf8(own()).unwrap().replace("END CERTIFICATE REQUEST", "END X");
+        check(
+            "system:node:b",
+            SERVING,
+            None,
+            [broken.into_bytes(), csr(&["kubernetes"], &[])].concat(),
+            false,
+        );
     }
 }

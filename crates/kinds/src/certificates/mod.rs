@@ -3,9 +3,11 @@
 mod bundle;
 pub mod pem;
 mod request;
+mod subject;
 
 use apimachinery::field::Path;
 
+pub use self::subject::{Subject, attribute_text, request_der};
 use crate::meta::{keep_for_status, unchanged};
 use crate::strategy::{GENERIC, Strategy};
 

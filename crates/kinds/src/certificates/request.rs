@@ -249,11 +249,11 @@ pub fn request_update(new: &Value, old: &Value, subresource: &str, errors: &mut 
 /// SHA-1 is good enough for a request, as it is to Go. ECDSA with it or over P-521 is refused: the library at hand cannot
 /// check them.
 fn request_fault(encoded: &str) -> Option<String> {
-    let blocks = pem::blocks(&STANDARD.decode(encoded).unwrap_or_default());
-    let Some(block) = blocks.first().filter(|block| block.label == "CERTIFICATE REQUEST") else {
-        return Some("PEM block type must be CERTIFICATE REQUEST".to_owned());
+    let der = match super::request_der(&STANDARD.decode(encoded).unwrap_or_default()) {
+        Ok(der) => der,
+        Err(why) => return Some(why),
     };
-    let request = match X509CertificationRequest::from_der(&block.content) {
+    let request = match X509CertificationRequest::from_der(&der) {
         Ok(([], request)) => request,
         Ok(_) => return Some("asn1: syntax error: trailing data".to_owned()),
         Err(_) => return Some("asn1: structure error: malformed certificate request".to_owned()),

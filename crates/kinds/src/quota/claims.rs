@@ -11,7 +11,7 @@ use super::{Amounts, Scope, add, parsed, whole};
 const CLASS: &str = ".storageclass.storage.k8s.io/";
 const CLAIMS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
-const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+pub const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 const DEVICE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
 /// Devices that a claim for all of them counts as.
 const ALL_DEVICES: i64 = 32;

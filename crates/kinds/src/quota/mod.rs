@@ -7,6 +7,7 @@
 
 mod claims;
 mod count;
+mod extended;
 mod pods;
 pub mod recount;
 mod services;
@@ -22,6 +23,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use tree::{Text, Value, json};
 
+pub use self::extended::{charge_extended, paying_pod};
 pub use crate::pod::resources::Amounts;
 use crate::pod::resources::{add, parsed};
 
@@ -48,7 +50,8 @@ pub enum Object<'a> {
     Pod(Box<Pod>),
     Service(Box<Service>),
     PersistentVolumeClaim(Box<PersistentVolumeClaim>),
-    ResourceClaim(Box<ResourceClaim>),
+    /// With what [`charge_extended`] has found.
+    ResourceClaim(Box<ResourceClaim>, Amounts),
     /// Only their number counts: group and resource.
     Other(Cow<'a, str>, Cow<'a, str>),
 }
@@ -80,7 +83,7 @@ impl<'a> Object<'a> {
                 Self::PersistentVolumeClaim(Box::new(PersistentVolumeClaim::deserialize(value)?))
             }
             ("resource.k8s.io", "resourceclaims") => {
-                Self::ResourceClaim(Box::new(ResourceClaim::deserialize(value)?))
+                Self::ResourceClaim(Box::new(ResourceClaim::deserialize(value)?), Amounts::new())
             }
             _ => Self::Other(group.into(), resource.into()),
         })
@@ -92,7 +95,7 @@ impl<'a> Object<'a> {
             Self::Pod(pod) => Object::Pod(pod),
             Self::Service(service) => Object::Service(service),
             Self::PersistentVolumeClaim(claim) => Object::PersistentVolumeClaim(claim),
-            Self::ResourceClaim(claim) => Object::ResourceClaim(claim),
+            Self::ResourceClaim(claim, extended) => Object::ResourceClaim(claim, extended),
             Self::Other(group, resource) => {
                 Object::Other(Cow::Owned(group.into_owned()), Cow::Owned(resource.into_owned()))
             }
@@ -120,7 +123,9 @@ impl<'a> Object<'a> {
             Self::Pod(_) => &pods::is_counted,
             Self::Service(_) => &services::is_counted,
             Self::PersistentVolumeClaim(_) => &claims::is_counted,
-            Self::ResourceClaim(_) => &claims::is_counted_device,
+            Self::ResourceClaim(..) => {
+                &|name| claims::is_counted_device(name) || pods::is_extended_request(name)
+            }
             Self::Other(group, resource) => &|name| count::names(group, resource).any(|own| own == name),
         };
         names.into_iter().filter(|name| is_ours(name)).collect()
@@ -152,7 +157,9 @@ impl<'a> Object<'a> {
             Self::Pod(pod) => pods::usage(pod, now),
             Self::Service(service) => services::usage(service),
             Self::PersistentVolumeClaim(claim) => claims::usage(claim),
-            Self::ResourceClaim(claim) => claims::device_usage(claim),
+            Self::ResourceClaim(claim, extended) => {
+                claims::device_usage(claim).into_iter().chain(extended.clone()).collect()
+            }
             Self::Other(group, resource) => {
                 count::names(group, resource).map(|name| (name, whole(1))).collect()
             }

@@ -10,8 +10,8 @@ use crate::core::pod::qos_class_of;
 use crate::pod::resources;
 
 const COUNT: &str = "count/pods";
-const REQUESTS: &str = "requests.";
-const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
+pub const REQUESTS: &str = "requests.";
+pub const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 const PLAIN: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
 pub fn is_counted(name: &str) -> bool {
@@ -19,7 +19,12 @@ pub fn is_counted(name: &str) -> bool {
     PLAIN.contains(&plain)
         || matches!(name, COUNT | "pods")
         || name.strip_prefix(REQUESTS).unwrap_or(name).starts_with("hugepages-")
-        || name.strip_prefix(REQUESTS).is_some_and(|rest| rest.starts_with(DEVICE_CLASS) || !is_native(name))
+        || is_extended_request(name)
+}
+
+/// `requests.` and an extended resource, or a device class.
+pub fn is_extended_request(name: &str) -> bool {
+    name.strip_prefix(REQUESTS).is_some_and(|rest| rest.starts_with(DEVICE_CLASS) || !is_native(name))
 }
 
 /// Kubernetes' own resources: no domain, or one of its domains.

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     apart,
-    metrics::{Waiting, webhooks::Call},
+    metrics::{Wait, Waiting, webhooks::Call},
     registry::{authentication::user_info, generic::Scope, meta},
     request::UserInfo,
     webhook::{Error as CallError, Limits},
@@ -101,7 +101,8 @@ async fn mutate_in_order(
     if rounds.is_second() {
         rounds.webhooks.enter(object);
     }
-    let asking = Asking::new(scope, a)?;
+    // A name that is generated is not there yet.
+    let asking = Asking::new(scope, a, scope.name)?;
     for (index, hook) in hooks.iter().enumerate() {
         if rounds.is_second() && !rounds.webhooks.is_asked_again(&hook.uid) {
             continue;
@@ -148,7 +149,7 @@ async fn validate_at_once(
     object: &Value,
     hooks: &[Arc<Hook>],
 ) -> Result<(), Status> {
-    let asking = Asking::new(scope, a)?;
+    let asking = Asking::new(scope, a, a.name)?;
     let mut wanted = Vec::new();
     for hook in hooks.iter() {
         if let Some(as_what) = asking.wanted(hook, object, "validating").await? {
@@ -205,7 +206,7 @@ struct Asking<'a> {
 }
 
 impl<'a> Asking<'a> {
-    fn new(scope: &'a Scope<'a>, a: &'a AdmissionAttributes<'a>) -> Result<Self, Status> {
+    fn new(scope: &'a Scope<'a>, a: &'a AdmissionAttributes<'a>, name: &'a str) -> Result<Self, Status> {
         let kind = matching::kind_of(scope.resource, a.subresource)
             .ok_or_else(|| Status::internal(format_args!("{} has no {}", a.resource, a.subresource)))?;
         let own = apimachinery::gvk::GroupVersion::new(a.group.to_owned(), a.version.to_owned());
@@ -214,8 +215,7 @@ impl<'a> Asking<'a> {
             a,
             kind,
             resource: own.with_resource(a.resource.to_owned()),
-            // A name that was generated is not the request's.
-            request: matching::Request { name: scope.name, ..matching::Request::of(a) },
+            request: matching::Request { name, ..matching::Request::of(a) },
             options: a.options.describe(a.operation),
             user: user_info(a.user),
         })
@@ -396,7 +396,8 @@ impl<'a> Asking<'a> {
         let credentials = scope.server.admission.configuration().credentials(mutating);
         let answer = match hook.target(scope.server, credentials) {
             Ok(target) => {
-                let _waiting = Waiting::begin();
+                let _waiting =
+                    Waiting::begin(if mutating { Wait::MutatingWebhook } else { Wait::ValidatingWebhook });
                 scope.server.webhooks.post(target, body, limits).await
             }
             Err(error) => Err(error),

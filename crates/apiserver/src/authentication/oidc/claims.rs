@@ -198,8 +198,9 @@ impl Mapper {
             return Ok(());
         }
         let wrong = |e: String| format!("oidc: error evaluating user info validation rule: {e}");
-        let (kind, shown) = (user_type(), shown(user));
+        let kind = user_type();
         for rule in &self.user_rules {
+            let shown = shown(user, rule);
             let value = CelValue::declared(&shown, &kind).map_err(|e| wrong(e.to_string()))?;
             rule.check(value).map_err(wrong)?;
         }
@@ -307,16 +308,25 @@ fn as_expressions_see(claims: &Map) -> Value {
             {
                 out.insert(escaped.into_owned().into(), value.clone());
             }
-            out.insert(name.clone(), value);
+            // Or it could stand in for the claim whose escaped name it has.
+            if cel::escaping::unescape(name).is_none_or(|meant| *meant == **name) {
+                out.insert(name.clone(), value);
+            }
         }
         Value::Object(out)
     }
     object(claims)
 }
 
-fn shown(user: &UserInfo) -> Value {
+/// A key of `extra` that the rule names in its escaped form is there in that form, too.
+fn shown(user: &UserInfo, rule: &Rule) -> Value {
     let mut extra: Map = Map::new();
     for (key, values) in &user.extra {
+        if let Some(escaped) =
+            cel::escaping::escape(key).filter(|escaped| rule.expression.source.contains(&**escaped))
+        {
+            extra.insert(escaped.into_owned().into(), json!(values));
+        }
         extra.insert(key.clone().into(), json!(values));
     }
     json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": extra})

@@ -16,7 +16,7 @@ use super::configuration;
 use super::{UserInfo, authenticated};
 
 /// How far ahead of this machine's the clock of an issuer may be.
-const LEEWAY: SignedDuration = SignedDuration::from_mins(5);
+const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
 
 /// One issuer.
 pub struct Issuer {

@@ -88,6 +88,7 @@ pub async fn token_request(
         && matches!(bound, Bound::Pod(..))
         && seconds == WARN_ONLY_SECONDS
         && audiences.iter().all(|a| own_audiences.contains(a));
+    let jti = meta::uid(&*server.entropy);
     let token = issuer
         .issue(Request {
             namespace: scope.namespace,
@@ -101,9 +102,13 @@ pub async fn token_request(
             },
             warn_after: extended.then_some(seconds),
             now,
-            jti: meta::uid(&*server.entropy),
+            jti: jti.clone(),
         })
         .map_err(|e| Status::internal(format_args!("failed to generate token: {e}")))?;
+    // The events of requests with this token name it likewise, and so lead back to this one (KEP-4193).
+    if let Some(trail) = scope.trail {
+        trail.annotate("authentication.kubernetes.io/issued-credential-id", format!("JTI={jti}"));
+    }
     let expires = now.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(now);
     object["status"] = json!({"token": token, "expirationTimestamp": meta::time(expires)});
     object["kind"] = KIND.into();

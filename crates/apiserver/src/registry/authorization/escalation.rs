@@ -18,7 +18,8 @@ fn attributes<'a>(scope: &'a Scope<'_>) -> Attributes<'a> {
         version: "*",
         resource: &scope.resource.plural,
         namespace: scope.namespace,
-        name: scope.name,
+        // That of the path, as for the request itself.
+        name: if scope.verb == "create" { "" } else { scope.name },
         ..Attributes::default()
     }
 }
@@ -46,17 +47,16 @@ pub fn role(
     old: Option<&Value>,
     _dry_run: bool,
 ) -> Result<Option<Reservation>, Status> {
-    let same = |key: &str| {
-        old.is_some_and(|old| old.get(key).unwrap_or(&Value::Null) == new.get(key).unwrap_or(&Value::Null))
-    };
-    if (same("rules") && same("aggregationRule")) || old.is_some_and(|old| only_owners_change(new, old)) {
+    // Any other change needs all the rights that the role has: a label may get them into an aggregated role.
+    if old.is_some_and(|old| only_owners_change(new, old)) {
         return Ok(None);
     }
     let (authorizer, attributes) = (&*scope.server.authorizer, attributes(scope));
     let check = |rules: &[Rule]| escalation::check_role_write(authorizer, scope.user, &attributes, rules);
     check(&Rule::list(new)).map_err(|why| forbidden(scope, new, &why))?;
-    if new.get("aggregationRule").is_some_and(|rule| !rule.is_null()) {
-        // It may gather any right there is.
+    let gathers = |role: &Value| role.pointer("/aggregationRule/clusterRoleSelectors/0").is_some();
+    if gathers(new) || old.is_some_and(gathers) {
+        // It may gather any right there is; and without the rule it keeps what is taken from its parts.
         let all = [Rule::resources(&["*"], &["*"], &["*"], &[]), Rule::urls(&["*"], &["*"])];
         let why = "must have cluster-admin privileges to use the aggregationRule";
         check(&all).map_err(|_| forbidden(scope, new, why))?;

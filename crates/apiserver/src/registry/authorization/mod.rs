@@ -2,6 +2,7 @@
 
 pub mod escalation;
 
+use apimachinery::fields::escape;
 use apimachinery::{field::ErrorList, status::Status};
 use tree::{Value, json};
 
@@ -113,7 +114,8 @@ fn field_selector(selector: &Value) -> String {
     let terms = selector["requirements"].as_array().into_iter().flatten().filter_map(|r| {
         let values: Vec<&str> = r["values"].as_array()?.iter().filter_map(Value::as_str).collect();
         match (text(r, "operator"), values.as_slice()) {
-            ("In", [value]) => Some(format!("{}={value}", text(r, "key"))),
+            // Neither may bring a term of its own.
+            ("In", [value]) => Some(format!("{}={}", escape(text(r, "key")), escape(value))),
             _ => None,
         }
     });

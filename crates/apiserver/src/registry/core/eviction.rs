@@ -35,9 +35,12 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
     if meta::name(&eviction) != scope.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let delete = delete_options(scope, &eviction, options)?;
-    let asked = WriteOptions { dry_run: delete.dry_run, ..options.clone() };
+    let asked =
+        WriteOptions { dry_run: delete_options(scope, &eviction, options)?.dry_run, ..options.clone() };
     scope.admit(Operation::Create, &mut eviction, None, (&asked).into()).await?;
+    // As admission has left them; but what was admitted as a dry run stays one.
+    let mut delete = delete_options(scope, &eviction, options)?;
+    delete.dry_run |= asked.dry_run;
     scope.check(Operation::Create, &eviction, None, (&asked).into()).await?;
     let success =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});

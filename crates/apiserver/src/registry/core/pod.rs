@@ -36,6 +36,7 @@ pub async fn bind(scope: &Scope<'_>, binding: Value, options: &WriteOptions) -> 
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
     let mut binding = binding;
+    meta::match_namespace(&mut binding, scope.namespace)?;
     scope.admit(Operation::Create, &mut binding, None, options.into()).await?;
     let faults = validate(&binding);
     if let Some(text) = field::aggregate(&faults) {

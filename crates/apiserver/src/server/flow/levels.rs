@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::classify::{Level, Limited};
 use super::dump::heads;
 use super::queues::{Queues, Waiter};
-use crate::metrics::Waiting;
+use crate::metrics::{Wait, Waiting};
 
 /// Why a request was refused; upstream's `reason` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,7 @@ struct Room {
     requests: u32,
     waiting: usize,
     queues: Queues,
-    dispatched: BTreeMap<Arc<str>, u64>,
+    schemas: BTreeMap<Arc<str>, Seated>,
     rejected: BTreeMap<(Arc<str>, Refusal), u64>,
     /// How long those waited that had to, by schema and by whether their turn came.
     waits: BTreeMap<(Arc<str>, bool), metrics::Waits>,
@@ -67,10 +67,20 @@ struct Room {
     cancelled: u64,
 }
 
+/// The requests of one flow schema that have got seats.
+#[derive(Clone, Copy, Default)]
+struct Seated {
+    dispatched: u64,
+    /// Those still at work, and their seats.
+    requests: u32,
+    seats: u32,
+}
+
 /// The right to be worked on: one or more seats. Given back when dropped.
 pub struct Seat {
     levels: Levels,
     level: Arc<str>,
+    schema: Arc<str>,
     width: u32,
 }
 
@@ -78,7 +88,7 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
         if let Some(room) = state.levels.get_mut(&self.level) {
-            room.leave(self.width);
+            room.leave(&self.schema, self.width);
         }
         state.dispatch(&self.level);
     }
@@ -120,12 +130,12 @@ impl Levels {
                 }
             }
         };
-        let seat = || Seat { levels: self.clone(), level: level.clone(), width };
+        let seat = || Seat { levels: self.clone(), level: level.clone(), schema: schema.clone(), width };
         let Some(mut turn) = turn else { return Ok(seat()) };
         // A request whose client goes away while it waits leaves a waiter that is skipped, or seats that were
         // just given to it: `abandoned` gives those back.
-        let mut abandoned = Abandoned { levels: self, level, width, turn: &mut turn, late: false };
-        let (began, _waiting) = (Instant::now(), Waiting::begin());
+        let mut abandoned = Abandoned { levels: self, level, schema, width, turn: &mut turn, late: false };
+        let (began, _waiting) = (Instant::now(), Waiting::begin(Wait::Queue));
         let waited = timeout(patience, &mut *abandoned.turn).await;
         if let Some(room) = self.lock().levels.get_mut(level) {
             room.has_waited(schema, matches!(waited, Ok(Ok(()))), began.elapsed());
@@ -175,7 +185,7 @@ impl Levels {
                         (!room.current).to_string(),
                         room.waiting.to_string(),
                         room.requests.to_string(),
-                        room.dispatched.values().sum::<u64>().to_string(),
+                        room.schemas.values().map(|seated| seated.dispatched).sum::<u64>().to_string(),
                         refused(false).to_string(),
                         refused(true).to_string(),
                         room.cancelled.to_string(),
@@ -241,6 +251,7 @@ impl Levels {
 struct Abandoned<'a> {
     levels: &'a Levels,
     level: &'a Arc<str>,
+    schema: &'a str,
     width: u32,
     turn: &'a mut oneshot::Receiver<()>,
     /// It waited to the end of its patience.
@@ -258,7 +269,7 @@ impl Drop for Abandoned<'_> {
         }
         if given {
             // It got its seats in the same moment.
-            room.leave(self.width);
+            room.leave(self.schema, self.width);
             state.dispatch(self.level);
         } else {
             room.queues.forget_the_gone();
@@ -268,15 +279,22 @@ impl Drop for Abandoned<'_> {
 }
 
 impl Room {
-    fn leave(&mut self, width: u32) {
+    fn leave(&mut self, schema: &str, width: u32) {
         self.executing = self.executing.saturating_sub(width);
         self.requests = self.requests.saturating_sub(1);
+        if let Some(seated) = self.schemas.get_mut(schema) {
+            seated.seats = seated.seats.saturating_sub(width);
+            seated.requests = seated.requests.saturating_sub(1);
+        }
     }
 
     fn begin(&mut self, schema: &Arc<str>, width: u32) {
         self.executing += width;
         self.requests += 1;
-        *self.dispatched.entry(schema.clone()).or_default() += 1;
+        let seated = self.schemas.entry(schema.clone()).or_default();
+        seated.dispatched += 1;
+        seated.seats += width;
+        seated.requests += 1;
     }
 
     /// What one request may take at most: 15 % of the nominal seats, and not more than its part of a hand
@@ -519,10 +537,21 @@ mod tests {
         let (wide, narrow) = (enter(10), enter(1));
         tokio::task::yield_now().await;
         assert_eq!(counts(&levels, "l"), (38, 2));
+        let gauges = || {
+            let mut text = String::new();
+            levels.write_metrics(&mut text);
+            ["executing_seats", "executing_requests", "inqueue_seats", "inqueue_requests"].map(|name| {
+                let name = format!(
+                    "apiserver_flowcontrol_current_{name}{{flow_schema=\"s\",priority_level=\"l\"}} "
+                );
+                text.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u32>().ok()).unwrap()
+            })
+        };
+        assert_eq!(gauges(), [38, 7, 7, 2]);
         drop(seats.remove(0));
         let (wide, narrow) = (wide.await.unwrap().ok().unwrap(), narrow.await.unwrap().ok().unwrap());
         assert_eq!(counts(&levels, "l"), (39, 0));
         drop((seats, wide, narrow));
-        assert_eq!(counts(&levels, "l"), (0, 0));
+        assert_eq!((counts(&levels, "l"), gauges()), ((0, 0), [0; 4]));
     }
 }

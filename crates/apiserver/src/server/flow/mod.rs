@@ -109,6 +109,7 @@ impl FlowControl {
     }
 
     /// A seat for a request, at once or after a while. The order of what waits is the order of the flows.
+    /// It waits for a quarter of its `timeout`, or without one of the server's.
     ///
     /// # Errors
     /// There are too many already.
@@ -118,6 +119,7 @@ impl FlowControl {
         user: &UserInfo,
         info: &RequestInfo,
         query: &Query,
+        timeout: Option<Duration>,
     ) -> Result<Admitted, (Admitted, Refusal)> {
         if !self.fair {
             return self.count(user, info).map_err(|refusal| (Admitted::default(), refusal));
@@ -139,7 +141,7 @@ impl FlowControl {
         let schema = class.schema.name.clone();
         drop(rules);
         let claim = Claim { level: &level, schema: &schema, flow, width };
-        match self.levels.enter(claim, self.patience).await {
+        match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
                 Ok(admitted)

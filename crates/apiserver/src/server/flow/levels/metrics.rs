@@ -1,6 +1,6 @@
 //! The levels at `/metrics`, under upstream's names (page "API Priority and Fairness", "Observability").
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::exposition::Samples;
 
@@ -16,7 +16,7 @@ pub(super) type Waits = Tally<{ WAITS.len() }>;
 /// A name, what it says, and its value for a level that has one.
 type Gauge = (&'static str, &'static str, fn(&Room) -> Option<u32>);
 
-const GAUGES: [Gauge; 8] = [
+const GAUGES: [Gauge; 4] = [
     ("nominal_limit_seats", "A level's part of all seats.", |room| room.limited.map(|_| room.nominal)),
     ("current_limit_seats", "The same; seats are borrowed one by one.", |room| {
         room.limited.map(|_| room.nominal)
@@ -25,15 +25,27 @@ const GAUGES: [Gauge; 8] = [
     ("lower_limit_seats", "The seats that it does not lend.", |room| {
         room.limited.map(|_| room.nominal - room.lendable)
     }),
-    ("current_executing_seats", "Seats that are taken.", |room| Some(room.executing)),
-    ("current_executing_requests", "Requests that have seats.", |room| Some(room.requests)),
-    ("current_inqueue_seats", "Seats that are waited for.", |room| {
-        Some(room.queues.iter().map(|queue| queue.seats()).sum())
-    }),
-    ("current_inqueue_requests", "Requests that wait.", |room| room.waiting.try_into().ok()),
+];
+
+const BY_SCHEMA: [(&str, &str); 4] = [
+    ("current_executing_seats", "Seats that are taken."),
+    ("current_executing_requests", "Requests that have seats."),
+    ("current_inqueue_seats", "Seats that are waited for."),
+    ("current_inqueue_requests", "Requests that wait."),
 ];
 
 impl Room {
+    /// The values of [`BY_SCHEMA`].
+    fn by_schema(&self) -> BTreeMap<&str, [u32; 4]> {
+        let seated = self.schemas.iter().map(|(name, it)| (&**name, [it.seats, it.requests, 0, 0]));
+        let mut all: BTreeMap<_, _> = seated.collect();
+        for waiter in self.queues.iter().flat_map(|queue| &queue.waiters) {
+            let [.., seats, requests] = all.entry(&*waiter.schema).or_default();
+            (*seats, *requests) = (*seats + waiter.width, *requests + 1);
+        }
+        all
+    }
+
     pub(super) fn has_waited(&mut self, schema: &Arc<str>, executes: bool, took: Duration) {
         self.waits.entry((schema.clone(), executes)).or_default().observe(&WAITS, took.as_secs_f64());
     }
@@ -50,11 +62,21 @@ impl Levels {
                 family.sample(&[("priority_level", level)], value);
             }
         }
+        let levels: Vec<_> = state.levels.iter().map(|(level, room)| (level, room.by_schema())).collect();
+        for (at, (name, help)) in BY_SCHEMA.into_iter().enumerate() {
+            let name = format!("apiserver_flowcontrol_{name}");
+            let mut family = Samples::gauge(out, &name, help);
+            for (level, schemas) in &levels {
+                for (schema, values) in schemas {
+                    family.sample(&[("flow_schema", schema), ("priority_level", level)], values[at]);
+                }
+            }
+        }
         let name = "apiserver_flowcontrol_dispatched_requests_total";
         let mut family = Samples::counter(out, name, "Requests that were given seats.");
         for (level, room) in &state.levels {
-            for (schema, count) in &room.dispatched {
-                family.sample(&[("flow_schema", schema), ("priority_level", level)], count);
+            for (schema, seated) in &room.schemas {
+                family.sample(&[("flow_schema", schema), ("priority_level", level)], seated.dispatched);
             }
         }
         let name = "apiserver_flowcontrol_rejected_requests_total";
@@ -72,9 +94,9 @@ impl Levels {
         for (level, room) in &state.levels {
             // Most get their seats at once, and are counted only as dispatched.
             let mut waits = room.waits.clone();
-            for (schema, count) in &room.dispatched {
+            for (schema, seated) in &room.schemas {
                 let some = waits.entry((schema.clone(), true)).or_default();
-                *some = some.filled_to(*count);
+                *some = some.filled_to(seated.dispatched);
             }
             for ((schema, executes), waits) in waits {
                 let labels = [
