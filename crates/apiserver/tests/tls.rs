@@ -171,13 +171,17 @@ async fn strangers_keep_no_connection() {
     let (authority, shutdown) = (Authority::new(), CancellationToken::new());
     let w = World::with(access::config(false));
     let (address, _) = listen(&w, &authority, &shutdown).await;
-    let stream = TokioIo::new(connect(&authority, address, "h2").await);
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
-    let connection = tokio::spawn(connection);
-    let nobody = Request::get("https://127.0.0.1/api").body(Full::<Bytes>::default()).unwrap();
-    assert_eq!(sender.send_request(nobody).await.unwrap().status(), StatusCode::UNAUTHORIZED);
-    timeout(Duration::from_secs(20), connection).await.unwrap().unwrap().unwrap();
+    for (path, code) in
+        [("/api", StatusCode::UNAUTHORIZED), ("/api/v1/watch", StatusCode::INTERNAL_SERVER_ERROR)]
+    {
+        let stream = TokioIo::new(connect(&authority, address, "h2").await);
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        let connection = tokio::spawn(connection);
+        let nobody = Request::get(format!("https://127.0.0.1{path}")).body(Full::<Bytes>::default()).unwrap();
+        assert_eq!(sender.send_request(nobody).await.unwrap().status(), code);
+        timeout(Duration::from_secs(20), connection).await.unwrap().unwrap().unwrap();
+    }
 
     // Nor does who says nothing.
     let mut silent = connect(&authority, address, "http/1.1").await;

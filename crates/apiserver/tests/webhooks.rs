@@ -35,6 +35,19 @@ async fn configure(w: &World, kind: &str, name: &str, hooks: List) {
     w.post(&path, json!({"metadata": {"name": name}, "webhooks": hooks})).await.ok();
 }
 
+/// One patient hook on a resource of the core group.
+async fn ask_about(w: &World, hooks: &Hooks, kind: &str, operation: &str, resource: &str) {
+    let rule =
+        json!({"operations": [operation], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]});
+    configure(
+        w,
+        kind,
+        "h",
+        vec![hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}))].into(),
+    )
+    .await;
+}
+
 async fn forget(w: &World, kind: &str, name: &str) {
     w.delete(&format!("{GROUP}/{kind}webhookconfigurations/{name}")).await.ok();
 }
@@ -691,15 +704,7 @@ async fn turns_are_audited() {
 async fn what_is_asked_of_a_connection_is_what_would_be_done() {
     let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": false}))).await;
     let w = World::new().await;
-    let rules =
-        json!([{"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/*"]}]);
-    configure(
-        &w,
-        "validating",
-        "v",
-        vec![hook(hooks.url("v"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
-    )
-    .await;
+    ask_about(&w, &hooks, "validating", "CONNECT", "*/*").await;
     for (path, field, expect) in [
         ("nodes/n/proxy/pods?path=/healthz", "path", json!("/pods")),
         ("nodes/n/proxy/healthz/../pods/", "path", json!("/pods/")),
@@ -719,15 +724,7 @@ async fn a_deletion_is_asked_about_once_with_its_grace() {
     let hooks = Hooks::new(|_, _| allow()).await;
     let (w, pods) = (World::new().await, "/api/v1/namespaces/default/pods");
     w.post(pods, json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]}})).await.ok();
-    let rules =
-        json!([{"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
-    configure(
-        &w,
-        "validating",
-        "v",
-        vec![hook(hooks.url("v"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
-    )
-    .await;
+    ask_about(&w, &hooks, "validating", "DELETE", "pods").await;
     for _ in 0..2 {
         w.delete(&format!("{pods}/p")).await.ok();
     }
@@ -781,14 +778,7 @@ async fn a_hook_changes_the_grace_of_an_eviction() {
     let hooks = Hooks::new(move |_, _| Reply::Response(longer.clone())).await;
     let (w, pods) = (World::new().await, "/api/v1/namespaces/default/pods");
     w.post(pods, json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]}})).await.ok();
-    let rules = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/eviction"]}]);
-    configure(
-        &w,
-        "mutating",
-        "m",
-        vec![hook(hooks.url("m"), json!({"rules": rules, "timeoutSeconds": 30}))].into(),
-    )
-    .await;
+    ask_about(&w, &hooks, "mutating", "*", "pods/eviction").await;
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}, "deleteOptions": {"gracePeriodSeconds": 1}});
     w.post(&format!("{pods}/p/eviction"), eviction).await.ok();
     assert_eq!(w.get(&format!("{pods}/p")).await.ok()["metadata"]["deletionGracePeriodSeconds"], 60);

@@ -162,7 +162,7 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     }
 }
 
-/// What a volume needs of the API without naming it. The authorizer would let the node have that.
+/// What a volume needs of the API without naming it.
 fn needs_the_api(volume: &Value) -> Option<&'static str> {
     const SOURCES: [(&str, &str); 5] = [
         ("csi", "csidrivers (via CSI volumes)"),

@@ -35,7 +35,7 @@ use crate::{
 /// How often a generated name is drawn anew when it is taken (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
 /// How often a write without a deadline is tried again after a lost race.
-pub(super) const RACES: usize = 100;
+const RACES: usize = 100;
 
 /// How long a pod waits for the service account of a namespace that was just made.
 const ACCOUNT_WAIT: Duration = Duration::from_secs(1);

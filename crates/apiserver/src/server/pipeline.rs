@@ -48,7 +48,7 @@ impl ApiServer {
             let mut response = response::text(204, "");
             response.headers_mut().clear();
             self.settings.headers.add(origin, response.headers_mut());
-            return response;
+            return to_a_stranger(response);
         }
         let query = Query::parse(request.uri().query());
         let output = negotiation::for_error(request.headers(), &query);
@@ -63,10 +63,10 @@ impl ApiServer {
             // Before there is anything to negotiate: upstream's `InternalError`.
             Err(why) => {
                 let path = field::quote(request.uri().path());
-                response::text(
+                to_a_stranger(response::text(
                     500,
                     &format!("Internal Server Error: {path}: failed to create RequestInfo: {why}"),
-                )
+                ))
             }
         };
         let no_cache = HeaderValue::from_static("no-cache, private");
@@ -112,7 +112,7 @@ impl ApiServer {
         let answer = self.serve(sender, info, query, request, output, &arrived).await;
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
         if is_stranger {
-            response.extensions_mut().insert(Stranger);
+            response = to_a_stranger(response);
         }
         for warning in remarks.iter().filter_map(Remark::warning) {
             response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
@@ -354,6 +354,12 @@ fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
     let mut answer = response::status(why, output);
     answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     answer.extensions_mut().insert(metrics::NotLetIn);
+    answer
+}
+
+/// Also what is answered before anybody is asked who they are: else one such request would make a connection known.
+fn to_a_stranger(mut answer: Response<Body>) -> Response<Body> {
+    answer.extensions_mut().insert(Stranger);
     answer
 }
 
