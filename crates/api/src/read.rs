@@ -17,9 +17,10 @@ pub trait Read: Sized {
     /// A text that is no JSON, or not of this type.
     fn read_exactly(json: &str) -> serde_json::Result<Self>;
 
-    /// The same of what an API server has sent: times that the type has no value for become times nearby.
+    /// The same of what an API server has sent: times that the type has no value for become times nearby, and what
+    /// lies too deep is left out.
     fn read(json: &str) -> serde_json::Result<Self> {
-        Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_times(json)))
+        Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_times(&shallow(json))))
     }
 }
 
@@ -30,6 +31,26 @@ fn with_readable_times(object: &str) -> String {
         .replace(r#""lastTransitionTime":null"#, r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
         .replace(r#":"9999-12-31T"#, r#":"9999-12-29T"#)
         .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
+}
+
+/// Free JSON in an object may be nested deeper than the 128 levels that `serde_json` reads, with the same effect. What is
+/// below this many is emptied.
+fn shallow(object: &str) -> String {
+    const LEVELS: usize = 120;
+    let (mut depth, mut in_text, mut escaped) = (0_usize, false, false);
+    let stays = |c: &char| {
+        let before = depth;
+        match c {
+            _ if escaped => escaped = false,
+            '\\' => escaped = true,
+            '"' => in_text = !in_text,
+            '{' | '[' if !in_text => depth += 1,
+            '}' | ']' if !in_text => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        before.min(depth) < LEVELS
+    };
+    object.chars().filter(stays).collect()
 }
 
 macro_rules! read {
@@ -88,4 +109,17 @@ read! {
     storage::v1::VolumeAttachment,
     storage::v1::VolumeAttributesClass,
     core::v1::PodSpec,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_deep_object_stops_nobody() {
+        let deep = r#"{"a\"}":"#.repeat(180) + "{}" + &"}".repeat(180);
+        let json = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
+        assert!(core::v1::Pod::read_exactly(&json).is_err());
+        assert_eq!(core::v1::Pod::read(&json).unwrap().metadata.name.as_deref(), Some("a"));
+    }
 }

@@ -72,6 +72,11 @@ pub fn terminating(definition: &Value, progress: &Deletion, now: &str) -> Value 
             ("True", "InstanceDeletionFailed", format!("could not issue all deletes: {why}"))
         }
         Deletion::NeverEstablished => ("False", "NeverEstablished", "resource was never established".into()),
+        Deletion::Overlapping => (
+            "False",
+            "OverlappingBuiltInResource",
+            "its objects are those of a built-in kind, and stay".into(),
+        ),
         Deletion::Done => ("False", "InstanceDeletionCompleted", "removed all instances".into()),
     };
     let mut all = definition["status"].clone();
@@ -90,6 +95,8 @@ pub enum Deletion {
     Running,
     Failed(String),
     NeverEstablished,
+    /// The keys of its objects are those of a built-in kind.
+    Overlapping,
     Done,
 }
 

@@ -419,7 +419,8 @@ pub fn validate_field_manager(manager: &str, path: &Path<'_>) -> ErrorList {
     if manager.len() > 128 {
         errors.push(Error::too_long(path, 128));
     }
-    for (at, c) in manager.char_indices().filter(|(_, c)| !field::is_print(*c)) {
+    // Each fault repeats the name, so of one that is too long only the beginning is looked at.
+    for (at, c) in manager.char_indices().take(128).filter(|(_, c)| !field::is_print(*c)) {
         let detail = format!("invalid character U+{:04X} (at position {at})", c as u32);
         errors.push(Error::invalid(path, manager, detail));
     }

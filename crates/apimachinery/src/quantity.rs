@@ -87,6 +87,9 @@ fn split(text: &str) -> Result<Parts<'_>, Error> {
     Ok(Parts { positive, whole: if whole.is_empty() { "0" } else { whole }, fraction, suffix })
 }
 
+/// A larger exponent counts as this one.
+const MAX_EXPONENT: i32 = 1_000_000;
+
 /// The power of the base and the format that a suffix stands for; a base of two for binary ones.
 fn suffix(text: &str) -> Result<(i32, Format), Error> {
     Ok(match text {
@@ -109,7 +112,7 @@ fn suffix(text: &str) -> Result<(i32, Format), Error> {
         other => {
             let digits = other.strip_prefix(['e', 'E']).filter(|d| !d.is_empty()).ok_or(Error::Suffix)?;
             let exponent: i64 = digits.parse().map_err(|_| Error::Suffix)?;
-            (exponent.clamp(-1_000_000, 1_000_000) as i32, Format::DecimalExponent)
+            (exponent.clamp(-i64::from(MAX_EXPONENT), MAX_EXPONENT.into()) as i32, Format::DecimalExponent)
         }
     })
 }
@@ -190,7 +193,8 @@ impl Quantity {
             scale += exponent;
             let ends = digits().skip(count.saturating_sub(3)).collect::<Vec<_>>();
             keep |= count <= 18 && scale >= NANO && scale % 3 == 0 && ends != b"000";
-            keep &= digits().next() != Some(b'0');
+            // Go would read another number out of the text: it takes an exponent's last 32 bits.
+            keep &= digits().next() != Some(b'0') && exponent < MAX_EXPONENT;
         }
         keep |= text == "0";
         if scale < NANO {
@@ -471,6 +475,7 @@ mod tests {
         check("0.00001Ki", "10240u");
         check("1000000", "1M");
         check("1e6", "1e6");
+        check("1.5e2147483650", "15e999999");
         check("10e2", "1e3");
         check("1E3", "1E3");
         check("1e-3", "1e-3");

@@ -100,7 +100,15 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
     if !name.is_empty() && !names.iter().any(|known| known == name) {
         return None;
     }
-    let etcd = etcd(server).await;
+    // Who leaves the store out does so in order not to wait for it.
+    let is_asked = |check: &str| match name {
+        "" => {
+            names.iter().any(|known| known == check)
+                && !query.all("exclude").any(|left_out| left_out == check)
+        }
+        name => name == check,
+    };
+    let etcd = if is_asked("etcd") || is_asked("etcd-readiness") { etcd(server).await } else { Ok(()) };
     if name.is_empty() {
         return Some(all(server, root, &names, query, &etcd));
     }

@@ -220,3 +220,17 @@ async fn a_repeated_apply_is_annotated_each_time() {
         assert!(noted["pod-security.kubernetes.io/audit-violations"].is_string(), "{round}: {noted}");
     }
 }
+
+#[tokio::test]
+async fn no_body_hides_from_the_log() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules:\n- level: Request\n", Mode::Batch);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    next(&mut entries);
+    let claimed = [("content-type", "application/json"), ("content-encoding", "identity")];
+    w.send("POST", MAPS, &claimed, config_map("a", &[]).to_string().into()).await.ok();
+    assert_eq!(next(&mut entries)["requestObject"]["metadata"]["name"], "a");
+    // An envelope that names no kind, around a message whose metadata has the name `b`.
+    let nameless = b"k8s\0\x12\x05\x0a\x03\x0a\x01b".to_vec();
+    w.send("POST", MAPS, &[("content-type", "application/vnd.kubernetes.protobuf")], nameless).await.ok();
+    assert_eq!(next(&mut entries)["requestObject"]["metadata"]["name"], "b");
+}

@@ -181,3 +181,14 @@ async fn paths() {
     assert_eq!(odd.code, 500);
     assert!(odd.text.contains("unable to determine kind and namespace from url"), "{}", odd.text);
 }
+
+#[tokio::test]
+async fn an_autoscalers_annotation_that_does_not_fit_says_nothing() {
+    let w = World::new().await;
+    let metrics = r#"[{"type":"Pods","pods":{"metricName":"m","targetAverageValue":"x"}}]"#;
+    let autoscaler = json!({"metadata": {"name": "a", "annotations": {"autoscaling.alpha.kubernetes.io/metrics": metrics}},
+        "spec": {"maxReplicas": 1, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}});
+    let all = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    w.post(all, autoscaler).await.ok();
+    assert_eq!(w.get(all).await.ok()["items"][0]["spec"]["targetCPUUtilizationPercentage"], 80);
+}

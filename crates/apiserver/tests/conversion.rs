@@ -126,3 +126,32 @@ async fn policies_see_the_version_that_they_ask_for() {
         assert!(metrics.lines().any(|it| it.starts_with(line)), "{line}");
     }
 }
+
+#[tokio::test]
+async fn a_long_list_is_converted_in_parts_and_selected_afterwards() {
+    let hooks = Hooks::new(|_, asked| {
+        assert!(asked.to_string().len() < 2 << 20);
+        let mut asked = asked.clone();
+        for object in asked["objects"].as_array_mut().unwrap() {
+            let label = if object["metadata"]["name"] == "odd" { "no label" } else { "yes" };
+            object["metadata"]["labels"] = json!({ "converted": label });
+        }
+        convert(&asked)
+    })
+    .await;
+    let w = serving(&hooks).await;
+    let make = async |name: &str| {
+        let metadata = json!({"name": name, "annotations": {"a": "a".repeat(250_000)}});
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata, "spec": {"size": 3}});
+        w.post("/apis/example.com/v1/widgets", widget).await.ok();
+    };
+    for number in 0..12 {
+        make(&format!("a{number}")).await;
+    }
+    let list = w.get("/apis/example.com/v2/widgets?labelSelector=converted").await.ok();
+    assert_eq!(list["items"].as_array().unwrap().iter().filter(|it| it["spec"]["length"] == 3).count(), 12);
+    make("odd").await;
+    assert!(
+        w.get("/apis/example.com/v2/widgets/odd").await.fault().2.contains("metadata.labels: Invalid value")
+    );
+}

@@ -600,3 +600,59 @@ async fn a_schema_does_not_take_the_name_of_a_built_in_one() {
     until(&world, "/apis/core.api.k8s.io/v1", |code| code == 200).await;
     assert_eq!(world.get("/openapi/v2").await.text.matches("\"io.k8s.api.core.v1.Pod\":").count(), 1);
 }
+
+#[tokio::test]
+async fn objects_go_although_no_version_is_served_and_their_webhook_is_gone() {
+    let world = world().await;
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    let rule =
+        json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
+    let webhook = json!({"name": "a.example.com", "clientConfig": {"url": "https://127.0.0.1:1"}, "rules": [rule],
+        "sideEffects": "None", "admissionReviewVersions": ["v1"]});
+    let webhooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    world.post(webhooks, json!({"metadata": {"name": "gone"}, "webhooks": [webhook]})).await.ok();
+    assert_eq!(world.delete(&format!("{WIDGETS}/a")).await.code, 500);
+    let definition = format!("{DEFINITIONS}/widgets.example.com");
+    let off =
+        |at: usize| json!({"op": "replace", "path": format!("/spec/versions/{at}/served"), "value": false});
+    world.patch("json", &definition, json!([off(0), off(1)])).await.ok();
+    world.delete(&definition).await.ok();
+    until(&world, &definition, |code| code == 404).await;
+    assert_eq!(crate::world::stored(&world, "/registry/example.com/widgets/default/a"), None);
+}
+
+#[tokio::test]
+async fn the_end_of_a_definition_leaves_its_successor_alone() {
+    let world = world().await;
+    let mut held = widget("held", json!({"size": 1}));
+    held["metadata"]["finalizers"] = json!(["example.com/held"]);
+    world.post(WIDGETS, held).await.ok();
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    let definition = format!("{DEFINITIONS}/widgets.example.com");
+    world.delete(&definition).await.ok();
+    until(&world, &format!("{WIDGETS}/a"), |code| code == 404).await;
+    world.patch("merge", &definition, json!({"metadata": {"finalizers": null}})).await.ok();
+    world.post(DEFINITIONS, widgets()).await.ok();
+    until(&world, "/apis/example.com/v1", |code| code == 200).await;
+    world.post(WIDGETS, widget("b", json!({"size": 1}))).await.ok();
+    // The first one's objects were looked for ten times a second.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    world.get(&format!("{WIDGETS}/b")).await.ok();
+}
+
+#[tokio::test]
+async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
+    let world = world().await;
+    let mut other = widgets();
+    other["metadata"]["name"] = "gadgets.example.com".into();
+    other["spec"]["names"] = json!({"plural": "gadgets", "kind": "Gadget", "shortNames": ["w"]});
+    world.post(DEFINITIONS, other).await.ok();
+    while !world.get(&format!("{DEFINITIONS}/gadgets.example.com")).await.text.contains("ShortNamesConflict")
+    {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let patch = json!({"spec": {"names": {"shortNames": ["wi"]}}});
+    world.patch("merge", &format!("{DEFINITIONS}/widgets.example.com"), patch).await.ok();
+    until(&world, "/apis/example.com/v1/gadgets", |code| code == 200).await;
+}

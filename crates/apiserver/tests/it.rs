@@ -27,6 +27,7 @@ mod metrics;
 mod metrics_api;
 mod optional_plugins;
 mod outside;
+mod pod_certificates;
 mod pods;
 mod policies;
 mod services;

@@ -323,3 +323,43 @@ async fn two_names_select_nothing() {
     let listed = world.get("/api/v1/namespaces?fieldSelector=metadata.name=default,metadata.name=a").await;
     assert_eq!(listed.ok()["items"], tree::json!([]));
 }
+
+#[tokio::test]
+async fn a_name_that_nothing_can_have_selects_nothing() {
+    let w = World::new().await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    for name in ["", "a/b", ".."] {
+        assert_eq!(
+            w.get(&format!("{MAPS}?fieldSelector=metadata.name={name}")).await.ok()["items"],
+            json!([])
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_long_answer_keeps_its_seat_but_not_for_ever() {
+    use http_body_util::BodyExt as _;
+    let w = World::new().await;
+    for number in 0..100 {
+        w.post(MAPS, json!({"metadata": {"name": format!("a{number}")}, "data": {"a": "a".repeat(4000)}}))
+            .await
+            .ok();
+    }
+    let idle = async || {
+        while w.server.flow.is_busy() {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    let mut watch = w.watch(&format!("{MAPS}?watch=true")).await;
+    assert!(w.server.flow.is_busy());
+    for _ in 0..100 {
+        watch.next().await.unwrap();
+    }
+    w.post(MAPS, config_map("b", &[])).await.ok();
+    watch.next().await.unwrap();
+    idle().await;
+    let unread = w.raw("GET", &format!("{MAPS}?timeout=2s"), &[], Vec::new()).await;
+    assert!(w.server.flow.is_busy());
+    idle().await;
+    assert!(unread.into_body().collect().await.is_err());
+}

@@ -118,3 +118,90 @@ async fn an_apply_that_does_not_fit_its_type_says_that_it_has_more_faults() {
     assert!(message.contains(".data.k0: ") && message.ends_with("\n  further faults are not told"));
     assert!(message.lines().count() < MANY);
 }
+
+#[tokio::test]
+async fn nothing_is_stored_that_cannot_be_read() {
+    let w = world().await;
+    let args = |count: usize| pod(json!({"args": vec![""; count]}), json!([]));
+    refused(&w.post(PODS, args(270_000)).await, 413);
+    w.post(PODS, args(260_000)).await.ok();
+    w.get(PODS).await.ok();
+    w.delete(&format!("{PODS}/p")).await.ok();
+
+    // Managed fields lie deeper than what they tell of.
+    let w = crate::custom::serving(crate::custom::widgets()).await;
+    for (depth, code) in [(188, 413), (100, 201)] {
+        let free = (0..depth).fold(json!(1), |inner, _| json!({ "a": inner }));
+        let widget = crate::custom::widget("w", json!({"size": 1, "free": free}));
+        assert_eq!(w.post(crate::custom::WIDGETS, widget).await.code, code);
+        assert_eq!(w.get(crate::custom::WIDGETS).await.code, 200);
+    }
+}
+
+#[tokio::test]
+async fn duplicates_below_a_long_name() {
+    let w = world().await;
+    let (name, fields) = ("k".repeat(1 << 20), "\"a\":0,".repeat(250_000));
+    let data = format!(r#"{{"{name}":{{{fields}"a":0}}}}"#);
+    let revision = format!(r#"{{"apiVersion":"apps/v1","kind":"ControllerRevision","data":{data}}}"#);
+    refused(&w.send("POST", MAPS, &[("content-type", "application/json")], revision.into()).await, 400);
+    let merge = [("content-type", "application/merge-patch+json")];
+    assert_eq!(w.send("PATCH", "/api/v1/namespaces/default", &merge, data.into()).await.code, 200);
+}
+
+#[tokio::test]
+async fn a_patch_that_names_one_list_again_and_again() {
+    let w = world().await;
+    let env: Value = (0..3000).map(|n| json!({"name": format!("a{n}")})).collect();
+    w.post(PODS, pod(json!({ "env": env }), json!([]))).await.ok();
+    let containers = vec![json!({"name": "c", "env": [{"name": "x"}]}); 9000];
+    let patch = json!({"spec": {"containers": containers}});
+    refused(&w.patch("strategic-merge", &format!("{PODS}/p"), patch).await, 413);
+}
+
+#[tokio::test]
+async fn nothing_in_a_pod_is_copied_for_each_of_its_parts() {
+    let w = world().await;
+    let long = "a".repeat(1 << 20);
+    let mut mounted = pod(json!({}), json!([{"name": format!("kube-api-access-{long}")}]));
+    mounted["spec"]["automountServiceAccountToken"] = true.into();
+    mounted["spec"]["initContainers"] = many(|_| json!({}));
+    let mut keyed = pod(json!({}), json!([]));
+    keyed["metadata"]["labels"] = json!({ "a": long });
+    keyed["spec"]["topologySpreadConstraints"] =
+        json!([{"labelSelector": {}, "matchLabelKeys": many(|_| "a".into())}]);
+    let mut summed = pod(json!({}), json!([]));
+    let limits: tree::Map = (0..MANY).map(|n| (tree::Text::from(format!("a.b/c{n}")), "1".into())).collect();
+    summed["spec"]["initContainers"] = many(|_| json!({}));
+    summed["spec"]["initContainers"][0] = json!({"restartPolicy": "Always", "resources": {"limits": limits}});
+    summed["spec"]["resources"] = json!({"limits": {"cpu": "1"}});
+    for pod in [mounted, keyed, summed] {
+        refused(&w.post(PODS, pod).await, 422);
+    }
+}
+
+#[tokio::test]
+async fn many_owners_many_labels_and_many_ports() {
+    let w = world().await;
+    let keys: tree::Map = (0..MANY).map(|n| (tree::Text::from(format!("k{n}")), "".into())).collect();
+    let entry = |manager: String| {
+        json!({"manager": manager, "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1",
+            "fieldsV1": {"f:data": {"f:k0": {}, "f:x": {}}}})
+    };
+    let owned = |entries: Value| json!({"metadata": {"name": "m", "managedFields": entries}, "data": keys});
+    refused(&w.post(MAPS, owned(json!([entry("m".repeat(129))]))).await, 422);
+    let made = w.post(MAPS, owned((0..5000).map(|n| entry(format!("m{n}"))).collect())).await.ok();
+    assert_eq!(made["metadata"]["managedFields"][0]["fieldsV1"], json!({"f:data": {"f:x": {}}}));
+    w.post(MAPS, json!({"metadata": {"name": "labelled", "labels": keys}})).await.ok();
+    let selector = "!z,".repeat(20_000) + "k7";
+    assert!(w.get(&format!("{MAPS}?labelSelector={selector}")).await.ok()["items"][0].is_object());
+
+    let subset = json!({"addresses": many(|n| json!({"ip": format!("10.1.{}.{}", n / 256, n % 256)})),
+        "ports": many(|n| json!({"name": format!("p{n}"), "port": n + 1}))});
+    let endpoints = "/api/v1/namespaces/default/endpoints";
+    w.post(endpoints, json!({"metadata": {"name": "e"}, "subsets": [subset]})).await.ok();
+    let table = w
+        .send("GET", endpoints, &[("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")], Vec::new())
+        .await;
+    assert!(table.text.contains(" + 899999997 more..."));
+}

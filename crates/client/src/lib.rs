@@ -12,6 +12,7 @@
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
 mod backoff;
+mod bearer;
 mod client;
 mod discovery;
 mod dynamic;
@@ -34,6 +35,7 @@ mod transport;
 mod watch;
 
 pub use backoff::Backoff;
+pub use bearer::bearer_token;
 pub use client::{Client, List, Unread};
 pub use discovery::{ApiResource, Discovered};
 pub use dynamic::Dynamic;

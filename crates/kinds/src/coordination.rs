@@ -32,7 +32,6 @@ const CANDIDATE: Strategy = Strategy {
         let (new, old) = (&new["spec"]["leaseName"], &old["spec"]["leaseName"]);
         immutable(new, old, &SPEC.child("leaseName"), errors);
     },
-    selectable: &[("spec.leaseName", "/spec/leaseName", "")],
     ..GENERIC
 };
 

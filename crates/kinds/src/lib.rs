@@ -18,6 +18,7 @@ pub mod columns;
 mod coordination;
 pub mod core;
 pub mod cron;
+mod declared;
 pub mod defaults;
 pub mod der;
 mod discovery;

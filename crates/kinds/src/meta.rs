@@ -26,15 +26,14 @@ pub fn selector_is_good(value: &Value) -> bool {
 
 /// `meta/v1.Condition`s: each type once, and each well-formed (upstream's `ValidateConditions`).
 pub fn conditions(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
-    let mut seen = Vec::new();
+    let mut seen = std::collections::BTreeSet::new();
     for (index, condition) in list.iter().enumerate() {
         let at = path.index(index);
         let (kind, status, reason) =
             (text(condition, "type"), text(condition, "status"), text(condition, "reason"));
-        if seen.contains(&kind) {
+        if !seen.insert(kind) {
             errors.push(Error::duplicate(&at.child("type"), kind));
         }
-        seen.push(kind);
         errors.extend(validate_label_name(kind, &at.child("type")));
         if !STATUSES.contains(&status) {
             errors.push(Error::not_supported(&at.child("status"), status, STATUSES));

@@ -58,10 +58,26 @@ fn named(
         let field = path.child("generation");
         errors.push(Error::invalid(&field, generation, "must be greater than or equal to 0"));
     }
-    errors.extend(labels::validate_labels(metadata["labels"].as_object(), &path.child("labels")));
-    annotations(metadata, &path.child("annotations"), errors);
+    labels_and_annotations(metadata, path, errors);
     owners(metadata, &path.child("ownerReferences"), errors);
     finalizers(metadata, &path.child("finalizers"), errors);
+}
+
+/// Who is named in the managed fields of an object itself. A client may bring its own entries.
+pub fn managers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    const LONGEST_SUBRESOURCE: usize = 256;
+    for (index, entry) in metadata["managedFields"].as_array().into_iter().flatten().enumerate() {
+        let (at, text) = (path.index(index), |field: &str| entry[field].as_str().unwrap_or_default());
+        errors.extend(names::validate_field_manager(text("manager"), &at.child("manager")));
+        if text("subresource").len() > LONGEST_SUBRESOURCE {
+            errors.push(Error::too_long(&at.child("subresource"), LONGEST_SUBRESOURCE));
+        }
+    }
+}
+
+pub fn labels_and_annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    errors.extend(labels::validate_labels(metadata["labels"].as_object(), &path.child("labels")));
+    annotations(metadata, &path.child("annotations"), errors);
 }
 
 fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {

@@ -28,6 +28,7 @@ impl Subject {
     /// The object after defaults and what its strategy does to a new one.
     pub fn create(&self, patch: &Value) -> Value {
         let mut object = self.made(patch);
+        crate::strategy(self.group, self.kind).drop_disabled(&mut object, &Value::Null, &|_| false);
         (crate::strategy(self.group, self.kind).prepare_for_create)(&mut object);
         object
     }
@@ -51,6 +52,7 @@ impl Subject {
         let old = self.create(before);
         let mut new = merge::apply(old.clone(), after.clone()).expect("a merge patch");
         self.default(&mut new);
+        crate::strategy(self.group, self.kind).drop_disabled(&mut new, &old, &|_| false);
         (crate::strategy(self.group, self.kind).prepare_for_update)(&mut new, &old, subresource);
         (old, new)
     }

@@ -32,6 +32,8 @@ pub enum GarbageCollection {
 pub struct Strategy {
     /// The kind's `status` survives a create (Node, and kinds without a status subresource).
     pub keep_status_on_create: bool,
+    /// The JSON pointer of the pod's spec that the kind has, for [`Strategy::drop_disabled`].
+    pub pod_spec: Option<&'static str>,
     /// Warnings about a new object whose cause `prepare_for_create` takes away.
     pub warnings_as_given: fn(&Value) -> Vec<String>,
     /// After admission and the generic preparation of a create. Once; twice for the kinds that the API server has a
@@ -84,11 +86,22 @@ impl Strategy {
     pub fn with(&'static self, enabled: impl Fn(&str) -> bool) -> &'static Strategy {
         self.gated.iter().find(|(feature, _)| enabled(feature)).map_or(self, |(_, rules)| rules)
     }
+
+    /// Before `prepare_for_create` (`old` is null) and `prepare_for_update`: takes what belongs to features that are off
+    /// out of the spec of pods, unless the old one has it.
+    pub fn drop_disabled(&self, new: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
+        if let Some(pointer) = self.pod_spec
+            && let Some(spec) = new.pointer_mut(pointer)
+        {
+            core::pod::disabled::spec(spec, old.pointer(pointer).unwrap_or(&Value::Null), enabled);
+        }
+    }
 }
 
 /// A kind without rules of its own: names are DNS subdomains, everything else is left to the schema.
 pub const GENERIC: Strategy = Strategy {
     keep_status_on_create: false,
+    pod_spec: None,
     warnings_as_given: |_| Vec::new(),
     prepare_for_create: |_| {},
     prepare_for_update: |_, _, _| {},

@@ -14,6 +14,7 @@ pub const SPEC: Path<'static> = Path::new("spec");
 pub const STATUS: Path<'static> = Path::new("status");
 /// Where most kinds keep their pod template.
 pub const TEMPLATE: &str = "/spec/template";
+pub const POD_SPEC: Option<&str> = Some("/spec/template/spec");
 
 /// Whether an expression of a stored selector has a value that new selectors may not have (upstream's
 /// `LabelSelectorHasInvalidLabelValue`).
@@ -54,14 +55,6 @@ pub fn labels_match(spec: &Value, selector: &Selector, path: &Path<'_>, errors: 
 /// forgiven.
 pub fn template(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     pod::validate::template_update(&spec["template"], &old["template"], &path.child("template"), errors);
-}
-
-/// Takes what belongs to features that are off out of the pod template at a JSON pointer, unless the old one has
-/// it.
-pub fn drop_disabled(new: &mut Value, old: &Value, pointer: &str) {
-    if let Some(template) = new.pointer_mut(pointer).filter(|template| template.is_object()) {
-        pod::disabled::template(template, old.pointer(pointer).unwrap_or(&Value::Null));
-    }
 }
 
 /// What is warned of in the template at a JSON pointer, `path` being the same place in words: of new objects, and

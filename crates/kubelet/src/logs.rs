@@ -124,57 +124,55 @@ pub fn part(mut file: fs::File, options: &Options) -> io::Result<io::Take<fs::Fi
 }
 
 /// Where the last `lines` whole lines of a file's first `length` bytes begin. A line in several parts counts once.
-fn tail_offset(file: &mut fs::File, length: u64, lines: usize) -> io::Result<u64> {
+fn tail_offset(file: &mut (impl Read + Seek), length: u64, mut lines: usize) -> io::Result<u64> {
+    const BLOCK: u64 = 64 << 10;
+    /// Enough of a record for its tags.
+    const HEAD: u64 = 128;
     if lines == 0 {
         return Ok(length);
     }
-    let (mut position, mut tail): (u64, Vec<u8>) = (length, Vec::new());
-    loop {
-        let starts = full_line_starts(&tail, position == 0);
-        if starts.len() >= lines || position == 0 {
-            let from = starts.get(starts.len().saturating_sub(lines)).copied().unwrap_or_default();
-            return Ok(position + from as u64);
-        }
-        let step = position.min(64 << 10);
+    let (mut position, mut block) = (length, Vec::new());
+    // Where the record behind the one at hand begins, and how many have been: the very last is empty, or half written.
+    let (mut behind, mut records) = (length, 0_u64);
+    while position > 0 {
+        let step = position.min(BLOCK);
         position -= step;
+        block.resize((step + HEAD).min(length - position) as usize, 0);
         file.seek(SeekFrom::Start(position))?;
-        let mut block = vec![0; step as usize];
         file.read_exact(&mut block)?;
-        block.extend_from_slice(&tail);
-        tail = block;
+        let starts = (1..=step as usize).rev().filter(|at| block[at - 1] == b'\n');
+        for start in starts.chain((position == 0).then_some(0)) {
+            let head = block[start..].split(|byte| *byte == b'\n').next().unwrap_or_default();
+            if records >= 2 && !parse(head).is_some_and(|line| line.partial) {
+                lines -= 1;
+                if lines == 0 {
+                    return Ok(behind);
+                }
+            }
+            (behind, records) = (position + start as u64, records + 1);
+        }
     }
+    Ok(0)
 }
 
-/// Offsets at which whole lines begin. Unless `bytes` begin the file, what stands before the first newline is cut
-/// off.
-fn full_line_starts(bytes: &[u8], from_start: bool) -> Vec<usize> {
-    let mut out = Vec::new();
-    let mut at = 0;
-    let mut usable = from_start;
-    let mut begin = true;
-    for line in bytes.split_inclusive(|b| *b == b'\n') {
-        // The last one may be half written.
-        if usable && let Some(whole) = line.strip_suffix(b"\n") {
-            if begin {
-                out.push(at);
-            }
-            begin = !parse(whole).is_some_and(|l| l.partial);
-        }
-        usable = true;
-        at += line.len();
-    }
-    out
+/// The last bytes of a file whose size is a container's to choose.
+///
+/// # Errors
+/// The file does not read.
+pub fn end_of(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
+    let (mut file, mut end) = (fs::File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes as u64)))?;
+    file.take(bytes as u64).read_to_end(&mut end)?;
+    Ok(end)
 }
 
 /// The text of a log's last lines, of at most so many bytes.
 pub fn tail_text(path: &Path, lines: usize, bytes: usize) -> String {
-    let read = || -> io::Result<Vec<u8>> {
-        let options = Options { tail: Some(lines), ..Options::default() };
-        let mut content = Vec::new();
-        part(fs::File::open(path)?, &options)?.read_to_end(&mut content)?;
-        Ok(Formatter::new(options).push(&content))
-    };
-    let text = read().unwrap_or_default();
+    /// Of a log: room for some of the longest records that runtimes write.
+    const LOOKED_AT: usize = 256 << 10;
+    let end = end_of(path, LOOKED_AT).unwrap_or_default();
+    let from = tail_offset(&mut io::Cursor::new(&end), end.len() as u64, lines).unwrap_or_default();
+    let text = Formatter::new(Options::default()).push(&end[from as usize..]);
     String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
 }
 
@@ -190,6 +188,19 @@ mod tests {
         let mut out = f.push(&LOG.as_bytes()[..50]);
         out.extend(f.push(&LOG.as_bytes()[50..]));
         String::from_utf8(out).expect("utf-8")
+    }
+
+    #[test]
+    fn the_tail_of_a_long_log_and_the_end_of_a_huge_file() {
+        let log = LOG.repeat(2000) + "2024-01-01T00:00:04Z stdout F half";
+        // Each round has three lines, and the blocks end anywhere in them.
+        for rounds in (0..=2000).step_by(97).skip(1) {
+            let from = tail_offset(&mut io::Cursor::new(&log), log.len() as u64, 3 * rounds).expect("a tail");
+            assert_eq!(from as usize, (2000 - rounds) * LOG.len());
+        }
+        let mut file = tempfile::NamedTempFile::new().expect("a file");
+        file.seek(SeekFrom::Start(1 << 40)).and_then(|_| file.write_all(b"the end")).expect("a hole");
+        assert_eq!(end_of(file.path(), 3).expect("its end"), b"end");
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The runtime as pods are seen in it.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -157,8 +156,8 @@ fn termination_message(status: &v1::ContainerStatus, exit_code: i32, pod_logs_di
     let mount = status.mounts.iter().find(|m| !path.is_empty() && m.container_path == path);
     let mut text = String::new();
     if let Some(mount) = mount {
-        let bytes = fs::read(&mount.host_path).unwrap_or_default();
-        text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_MESSAGE)]).into_owned();
+        let bytes = logs::end_of(Path::new(&mount.host_path), MAX_MESSAGE).unwrap_or_default();
+        text = String::from_utf8_lossy(&bytes).into_owned();
     }
     if text.is_empty() && exit_code != 0 && annotation(labels::MESSAGE_POLICY) == "FallbackToLogsOnError" {
         let log = Path::new(&status.log_path);

@@ -77,6 +77,7 @@ fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) 
     const NOW: &str = "2023-11-14T22:13:20Z";
     let strategy = kinds::strategy(&kind.group, &kind.kind);
     let mut created = new.clone();
+    strategy.drop_disabled(&mut created, &Value::Null, &|_| false);
     (strategy.prepare_for_create)(&mut created);
     (strategy.stamp_new)(&mut created, NOW);
     assert_normal(kind, &created, "a new object");
@@ -90,6 +91,7 @@ fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) 
     let subresources = resource.into_iter().flat_map(|r| r.subresources.iter().map(|s| &*s.name));
     for subresource in std::iter::once("").chain(subresources) {
         let mut updated = new.clone();
+        strategy.drop_disabled(&mut updated, old, &|_| false);
         (strategy.prepare_for_update)(&mut updated, old, subresource);
         (strategy.stamp)(&mut updated, old, subresource, NOW);
         assert_normal(kind, &updated, "an update");

@@ -6,6 +6,8 @@
 
 use tree::{Text, Value};
 
+use super::MAX_DEPTH;
+
 /// For a text or message of up to [`SMALL`] bytes.
 const MEMORY: usize = 48 << 20;
 /// The limit of a request's body.
@@ -17,6 +19,37 @@ const RATIO: usize = 64;
 const ENTRY: usize = size_of::<(Text, Value)>();
 /// Of a list.
 const ELEMENT: usize = size_of::<Value>();
+
+/// How an object is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Encoding {
+    Json,
+    Protobuf,
+}
+
+/// Whether an object can be read again once it is written, also in a list and with a deletion's marks. A patch can make one
+/// that no body could bring, and managed fields lie five levels deeper than what they tell of.
+pub fn is_readable(value: &Value, encoding: Encoding) -> bool {
+    /// `fields`: what is left of [`room`] by all that is around it.
+    fn fits(value: &Value, fields: usize, levels: usize) -> bool {
+        let inside = |length: usize| fields.checked_sub(length).zip(levels.checked_sub(1));
+        match value {
+            Value::Object(map) => inside(map.len())
+                .is_some_and(|(fields, levels)| map.values().all(|inner| fits(inner, fields, levels))),
+            Value::Array(list) => inside(list.len())
+                .is_some_and(|(fields, levels)| list.iter().all(|inner| fits(inner, fields, levels))),
+            _ => true,
+        }
+    }
+    let fields = if encoding == Encoding::Protobuf { room(0) - 1024 } else { usize::MAX };
+    fits(value, fields, MAX_DEPTH - 8) && Budget { left: MEMORY / 8 * 7 }.within(value).is_ok()
+}
+
+/// How many fields of a message of so many bytes may be open at once: a field that says anything takes more than
+/// these few bytes, and what an empty one costs here is many times its two.
+pub(super) fn room(length: usize) -> usize {
+    (1 << 18).max(length / 8)
+}
 
 /// There is not so much memory for one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -27,6 +27,12 @@ pub mod yaml;
 /// schemas, the deepest real objects, stay far below this.
 pub const MAX_DEPTH: usize = 192;
 
+/// After so many bytes of what is said of unknown and duplicate fields, repetitions included, nothing more is: one path can be
+/// as long as a body.
+const MOST_SAID: usize = 64 << 10;
+
+pub use budget::{Encoding, is_readable};
+
 /// Input that cannot be decoded. The texts are those of upstream's decoders, to be put into a Status.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

@@ -20,7 +20,7 @@ use base64::engine::general_purpose::STANDARD;
 use tree::{Map, Value};
 
 use super::budget::Budget;
-use super::{Decoded, Error, MAX_DEPTH, whole};
+use super::{Decoded, Error, MAX_DEPTH, MOST_SAID, whole};
 use crate::quantity::Quantity;
 use crate::schema::{Field, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -461,7 +461,8 @@ impl<'s> Walk<'s> {
             out.extend(others.drain(..));
         }
         for (name, _) in &others {
-            if self.quiet == 0 && self.unknown.len() < 100 {
+            let said = || self.unknown.iter().map(String::len).sum::<usize>();
+            if self.quiet == 0 && self.unknown.len() < 100 && said() < MOST_SAID {
                 self.unknown.push(format!("unknown field {:?}", self.trail.strict(name)));
             }
         }

@@ -227,10 +227,8 @@ impl Writer<'_> {
     fn take_back(&self, object: &mut Value, last: Last, mine: &FieldSet, slots: &mut [Slot]) {
         let ours = |slot: &Slot| slot.text("apiVersion") == self.api_version;
         if last.api_version == self.api_version && slots.iter().all(ours) {
-            let mut owned = mine.clone();
-            for slot in slots {
-                owned = owned.union(slot.fields(self.schema, self.ty).clone());
-            }
+            let theirs = slots.iter_mut().map(|slot| slot.fields(self.schema, self.ty).clone());
+            let owned = mine.clone().union(FieldSet::union_of(theirs.collect()));
             prune(self.schema, self.ty, object, &last.fields, &owned);
         } else if let Some(pruned) = self.take_back_between(object, &last, mine, slots) {
             *object = pruned;
@@ -265,13 +263,13 @@ impl Writer<'_> {
             }
             let Some((ty, whole)) = convert(object, self.api_version, &version) else { continue };
             let Some((_, mut rest)) = convert(&pruned, &at, &version) else { continue };
-            let mut owned = match version == self.api_version {
+            let mine = match version == self.api_version {
                 true => mine.clone(),
                 false => FieldSet::new(),
             };
-            for slot in slots.iter_mut().filter(|slot| slot.text("apiVersion") == version) {
-                owned = owned.union(slot.fields(self.schema, ty).clone());
-            }
+            let theirs = slots.iter_mut().filter(|slot| slot.text("apiVersion") == version);
+            let owned = mine
+                .union(FieldSet::union_of(theirs.map(|slot| slot.fields(self.schema, ty).clone()).collect()));
             let named = |set: &FieldSet| with_named(self.schema, ty, set);
             let mut gone = named(&set_of(self.schema, ty, &whole));
             gone.subtract(&named(&set_of(self.schema, ty, &rest)));

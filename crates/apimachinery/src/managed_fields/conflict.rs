@@ -12,7 +12,7 @@ use crate::status::{Cause, Status, cause};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// As upstream's messages name who owns it: `"kubectl" using apps/v1`.
-    pub manager: String,
+    pub manager: tree::Text,
     pub(super) path: Vec<PathElement>,
 }
 
@@ -25,7 +25,7 @@ impl Conflict {
 
 /// The conflicts with one manager, in the order of its paths.
 pub(super) fn conflicts(slot: &Slot, shared: &FieldSet, into: &mut Vec<Conflict>) {
-    let manager = name(slot);
+    let manager = tree::Text::from(name(slot));
     shared.for_each(&mut Vec::new(), &mut |path| {
         into.push(Conflict {
             manager: manager.clone(),

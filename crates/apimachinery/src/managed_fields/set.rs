@@ -398,6 +398,14 @@ impl FieldSet {
         FieldSet { nodes }
     }
 
+    /// The union of many, two by two: one after the other, what has been gathered would be walked for each.
+    pub(super) fn union_of(mut sets: Vec<FieldSet>) -> FieldSet {
+        match sets.len() {
+            0 | 1 => sets.pop().unwrap_or_default(),
+            count => Self::union_of(sets.split_off(count / 2)).union(Self::union_of(sets)),
+        }
+    }
+
     fn filter(&mut self, change: impl Fn(&mut Node)) {
         self.nodes.retain_mut(|node| {
             change(node);

@@ -235,6 +235,16 @@ pub(super) fn cuts<'s>(
     at: usize,
     set: &'s super::set::FieldSet,
 ) -> Vec<(usize, super::set::Child<'s>)> {
+    // From the smaller side: an object may have thousands of small entries, and a write change thousands of fields.
+    let changed = set.children().size_hint().0;
+    if changed > 64 && tree.children(at).nth(changed / 4).is_none() {
+        let find = |inner: usize| {
+            let name = tree.plain_name(inner);
+            let element = super::set::PathElement::parse(&name).filter(|element| element.text() == name)?;
+            Some((inner, set.child(&element)?))
+        };
+        return tree.children(at).filter_map(find).collect();
+    }
     let mut children = Children::of(tree, at);
     let mut name = Vec::new();
     let find = |(element, child): (&super::set::PathElement, super::set::Child<'s>)| {

@@ -72,7 +72,6 @@ fn is_update(a: &AdmissionAttributes<'_>, subresource: &str) -> bool {
     a.operation == Operation::Update && is_about(a, GROUP, REQUESTS, subresource)
 }
 
-/// Asks for the verb on the signer `example.com/name`, then on all signers of its domain, `example.com/*`.
 fn may(
     view: &View<'_>,
     a: &AdmissionAttributes<'_>,
@@ -80,9 +79,17 @@ fn may(
     (verb, words): (&str, &str),
     signer: &str,
 ) -> Result<(), Status> {
+    if for_signer(verb, signer, view.may) {
+        return Ok(());
+    }
+    Err(forbidden(a, object, format!("user not permitted to {words} signerName {}", quote(signer))))
+}
+
+/// Asks for the verb on the signer `example.com/name`, then on all signers of its domain, `example.com/*`.
+pub fn for_signer(verb: &str, signer: &str, may: impl Fn(&authorization::Attributes<'_>) -> bool) -> bool {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
-    let asks = |name: &str| {
-        (view.may)(&authorization::Attributes {
+    [signer, &all].into_iter().any(|name| {
+        may(&authorization::Attributes {
             is_resource: true,
             verb,
             group: GROUP,
@@ -91,9 +98,5 @@ fn may(
             name,
             ..Default::default()
         })
-    };
-    if asks(signer) || asks(&all) {
-        return Ok(());
-    }
-    Err(forbidden(a, object, format!("user not permitted to {words} signerName {}", quote(signer))))
+    })
 }

@@ -26,6 +26,7 @@ pub mod node_declared_feature_validator;
 pub mod node_restriction;
 pub mod owner_references_permission_enforcement;
 pub mod persistent_volume_claim_resize;
+pub mod pod_group;
 pub mod pod_node_selector;
 pub mod pod_resize_validator;
 pub mod pod_security;
@@ -138,6 +139,7 @@ const PLUGINS: &[Plugin] = &[
     off("ExtendedResourceToleration", Some(extended_resource_toleration::mutate), None),
     on("DefaultStorageClass", Some(default_storage_class::mutate), None),
     on("StorageObjectInUseProtection", Some(storage_object_in_use_protection::mutate), None),
+    on("PodGroupProtection", Some(pod_group::protection), None),
     off(
         "OwnerReferencesPermissionEnforcement",
         None,
@@ -152,7 +154,9 @@ const PLUGINS: &[Plugin] = &[
     on("DefaultIngressClass", Some(default_ingress_class::mutate), None),
     off("DenyServiceExternalIPs", None, Some(deny_service_external_ips::validate)),
     on("PodTopologyLabels", Some(pod_topology_labels::mutate), None),
+    on("PodGroupWorkloadExists", None, Some(pod_group::workload_exists)),
     on("NodeDeclaredFeatureValidator", None, Some(node_declared_feature_validator::validate)),
+    on("JobValidation", None, Some(pod_group::job_validation)),
     on("PodResizeValidator", None, Some(pod_resize_validator::validate)),
     // May have to wait: see `policy::conversions::mutate`.
     on(policy::mutating::NAME, None, None),
@@ -320,6 +324,15 @@ fn map_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Map> {
         *slot = Value::Object(Map::new());
     }
     slot.as_object_mut()
+}
+
+fn add_finalizer(object: &mut Value, finalizer: &str) {
+    if map_mut(object, "metadata").is_some()
+        && let Some(finalizers) = list_mut(&mut object["metadata"], "finalizers")
+        && !finalizers.iter().any(|known| known == finalizer)
+    {
+        finalizers.push(finalizer.into());
+    }
 }
 
 /// An annotation of the request's namespace.

@@ -69,6 +69,10 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) 
         ("certificates.k8s.io", "certificatesigningrequests", "") if a.operation == Operation::Create => {
             signing_request(a, node, object)
         }
+        ("certificates.k8s.io", "podcertificaterequests", "") if a.operation == Operation::Create => {
+            pod_certificate_request(view, a, node, object)
+        }
+        ("certificates.k8s.io", "podcertificaterequests", _) => no("a node can only create them".into()),
         _ => Ok(()),
     }
 }
@@ -175,6 +179,42 @@ fn needs_the_api(volume: &Value) -> Option<&'static str> {
     sources
         .find_map(|source| SOURCES.into_iter().find(|(key, _)| source[*key].is_object()))
         .map(|(_, what)| what)
+}
+
+/// A signer believes what the request says of node, pod and account: all of it must be so (KEP-4317).
+fn pod_certificate_request(
+    view: &View<'_>,
+    a: &AdmissionAttributes<'_>,
+    node: &str,
+    request: &Value,
+) -> Result<(), Status> {
+    let no = |why: String| Err(forbidden(a, request, why));
+    let spec = |field: &str| request["spec"][field].as_str().unwrap_or_default();
+    // Another uid is no refusal: this server may be behind the one that the kubelet has heard, and the kubelet asks again.
+    let named = |resource: &str, namespace: &str, name: &str, uid: &str| {
+        let (name, uid) = (spec(name), spec(uid));
+        let found =
+            (view.get)("", resource, namespace, name).ok_or_else(|| Status::not_found("", resource, name))?;
+        match text(&found, "/metadata/uid") {
+            own if own == uid => Ok(found),
+            _ => Err(Status::internal(format!("{resource} {name:?} has another UID than {uid:?}"))),
+        }
+    };
+    if spec("nodeName") != node {
+        return no(format!("node {node:?} can only ask for certificates with spec.nodeName set to itself"));
+    }
+    named("nodes", "", "nodeName", "nodeUID")?;
+    let pod = named("pods", a.namespace, "podName", "podUID")?;
+    if text(&pod, "/spec/nodeName") != node {
+        return no(format!("pod {:?} is not bound to node {node:?}", spec("podName")));
+    }
+    if has_annotation(&pod, MIRROR) {
+        return no(format!("pod {:?} is a mirror pod", spec("podName")));
+    }
+    if text(&pod, "/spec/serviceAccountName") != spec("serviceAccountName") {
+        return no(format!("pod {:?} does not run as {:?}", spec("podName"), spec("serviceAccountName")));
+    }
+    named("serviceaccounts", a.namespace, "serviceAccountName", "serviceAccountUID").map(drop)
 }
 
 fn pod_status(a: &AdmissionAttributes<'_>, node: &str, pod: &Value) -> Result<(), Status> {

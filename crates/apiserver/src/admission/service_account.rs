@@ -131,8 +131,9 @@ fn automounts(account: &Value, pod: &Value) -> bool {
 
 /// Mounts the token where a container has nothing mounted there, through one volume for all.
 fn mount_token(view: &View<'_>, pod: &mut Value) {
-    let existing =
-        items(pod, "/spec/volumes").map(|v| text(v, "/name")).find(|n| n.starts_with(VOLUME_PREFIX));
+    // Nothing is validated yet, and every container gets a copy of the name.
+    let is_ours = |name: &&str| name.starts_with(VOLUME_PREFIX) && name.len() <= names::LABEL_MAX;
+    let existing = items(pod, "/spec/volumes").map(|v| text(v, "/name")).find(is_ours);
     let has_volume = existing.is_some();
     let name = match existing {
         Some(name) => name.to_owned(),

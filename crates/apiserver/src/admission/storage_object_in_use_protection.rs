@@ -4,7 +4,7 @@
 use apimachinery::status::Status;
 use tree::Value;
 
-use super::{AdmissionAttributes, Operation, View, list_mut, map_mut};
+use super::{AdmissionAttributes, Operation, View, add_finalizer};
 
 pub fn mutate(_: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) -> Result<(), Status> {
     let finalizer = match (a.group, a.resource) {
@@ -13,14 +13,8 @@ pub fn mutate(_: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) -> 
         ("storage.k8s.io", "volumeattributesclasses") => "kubernetes.io/vac-protection",
         _ => return Ok(()),
     };
-    if a.operation != Operation::Create || !a.subresource.is_empty() || map_mut(object, "metadata").is_none()
-    {
-        return Ok(());
-    }
-    if let Some(finalizers) = list_mut(&mut object["metadata"], "finalizers")
-        && !finalizers.iter().any(|known| known == finalizer)
-    {
-        finalizers.push(finalizer.into());
+    if a.operation == Operation::Create && a.subresource.is_empty() {
+        add_finalizer(object, finalizer);
     }
     Ok(())
 }

@@ -149,6 +149,12 @@ impl Event {
             taken.constraint.as_ref().map(|verb| tree::json!({"impersonationConstraint": verb}));
     }
 
+    /// Whether [`Self::requested`] has something to add.
+    pub fn lacks_object(&self) -> bool {
+        let lacks_name = self.object_ref.as_ref().is_some_and(|reference| reference.name.is_empty());
+        self.request_object.is_none() && (lacks_name || self.level >= Level::Request)
+    }
+
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.
     pub fn requested(&mut self, object: Value) {
         if let Some(reference) = &mut self.object_ref {
@@ -224,30 +230,33 @@ pub(super) fn object(bytes: &[u8], headers: &HeaderMap, without_managed_fields: 
         }
         Some(_) => return None,
     };
-    let mut object = if envelope::is_envelope(bytes) {
+    let object = if envelope::is_envelope(bytes) {
         let whole = envelope::unwrap(bytes).ok()?;
         let ty = storage::type_of(whole.api_version, whole.kind)?;
         let mut object = storage::codec::decode(ty, whole.raw).ok()?;
         storage::codec::set_type_meta(&mut object, whole.api_version, whole.kind);
-        each(&mut object, &mut managed_fields::unfold);
         object
     } else {
-        match serde_json::from_slice(bytes) {
-            Ok(object) => object,
+        match apimachinery::codec::json::parse(bytes) {
+            Ok((object, _)) => object,
             Err(_) => apimachinery::codec::yaml::parse(bytes).ok()?.0,
         }
     };
-    if !object.is_object() && !object.is_array() {
-        return None;
-    }
+    (object.is_object() || object.is_array()).then(|| shown(object, without_managed_fields))
+}
+
+/// An object as an event has it.
+pub(super) fn shown(mut object: Value, without_managed_fields: bool) -> Value {
     if without_managed_fields {
         each(&mut object, &mut |object| {
             if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
                 metadata.remove("managedFields");
             }
         });
+    } else {
+        each(&mut object, &mut managed_fields::unfold);
     }
-    Some(object)
+    object
 }
 
 /// The object, and what a list or a table of objects holds.

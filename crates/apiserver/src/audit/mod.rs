@@ -20,6 +20,7 @@ use apimachinery::status::Status;
 use apimachinery::time::format_micro;
 use bytes::Bytes;
 use http::{Request, Response};
+use tree::Value;
 
 use self::event::{Begun, Event};
 pub use self::policy::{Level, Policy};
@@ -178,7 +179,8 @@ impl Trail {
         }
         let (mut parts, mut body) = request.into_parts();
         if reads_object {
-            let (trail, headers) = (self.clone(), parts.headers.clone());
+            // A body is read as it comes, whatever encoding its headers claim.
+            let (trail, headers) = (self.clone(), http::HeaderMap::new());
             body = recorded(body, true, move |bytes| {
                 let omit = trail.0.wanted.omit_managed_fields;
                 if let Some(object) = event::object(&bytes, &headers, omit) {
@@ -188,6 +190,14 @@ impl Trail {
         }
         parts.extensions.insert(self.clone());
         Ok(Request::from_parts(parts, body))
+    }
+
+    /// The object that a handler has read out of the body, for a body that did not read without its type.
+    pub(crate) fn decoded(&self, object: &Value) {
+        let mut event = self.event();
+        if event.lacks_object() {
+            event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields));
+        }
     }
 
     /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that

@@ -390,13 +390,8 @@ fn unescape(key: &str) -> String {
 /// The token of an `Authorization: Bearer` header, or of a WebSocket's protocol list (browsers cannot set the
 /// header).
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
-    if let Some(value) = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok()) {
-        let mut parts = value.trim().splitn(3, ' ');
-        let scheme = parts.next()?;
-        let token = parts.next().unwrap_or_default();
-        if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() {
-            return Some(token.to_owned());
-        }
+    if let Some(token) = client::bearer_token(headers) {
+        return Some(token.to_owned());
     }
     if !headers.contains_key(header::UPGRADE) {
         return None;

@@ -11,11 +11,12 @@ use super::{Authorizer, Mode};
 use crate::storage::{self, Seen};
 
 const RBAC: [&str; 4] = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
-const NODE: [(&str, &str, &str); 4] = [
+const NODE: [(&str, &str, &str); 5] = [
     ("", "v1", "pods"),
     ("", "v1", "persistentvolumes"),
     ("storage.k8s.io", "v1", "volumeattachments"),
     ("resource.k8s.io", "v1", "resourceslices"),
+    ("certificates.k8s.io", "v1beta1", "podcertificaterequests"),
 ];
 
 /// The sets of resources that are followed: roles for everybody, the rest only when a kubelet asks.

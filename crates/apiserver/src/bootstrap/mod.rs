@@ -208,7 +208,7 @@ impl Duty {
             Self::Namespaces => ensure_all(server, system::namespaces(), reconcile::leave).await,
             Self::Roles => {
                 let (roles, bindings) =
-                    policy::objects().into_iter().partition(|o| o.get("roleRef").is_none());
+                    policy::objects(&server.gates).into_iter().partition(|o| o.get("roleRef").is_none());
                 ensure_all(server, roles, reconcile::role).await?;
                 ensure_all(server, bindings, reconcile::binding).await?;
                 sum_up_roles(server).await

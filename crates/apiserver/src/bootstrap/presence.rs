@@ -73,37 +73,38 @@ impl Presence {
     pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
         self.keep_address(server).await?;
         self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
-        if let Err(status) = self.renew(server).await {
+        if let Err(status) = renew(server, &self.holder).await {
             tracing::warn!(error = %status, "writing this server's Lease");
         }
         Ok(())
     }
 
-    /// Until the server ends.
+    /// Until the server ends. The address does not wait for the rest, which a webhook may hold up for longer than it lasts.
     pub async fn keep(mut self, server: Arc<ApiServer>) {
-        for beat in 1_u64.. {
-            tokio::select! {
-                biased;
-                () = server.shutdown.cancelled() => return,
-                () = tokio::time::sleep(BEAT) => {}
+        let holder = self.holder.clone();
+        let address = async {
+            while next_beat(&server).await {
+                warn(self.keep_address(&server).await);
             }
-            if server.terminating.load(Ordering::Acquire) {
-                return;
+        };
+        let rest = async {
+            let mut beat = 0_u64;
+            while next_beat(&server).await {
+                beat += 1;
+                warn(note_legacy_tokens(&server).await);
+                if beat.is_multiple_of(RENEW) {
+                    warn(renew(&server, &holder).await);
+                    // An authority may have been read again, or have expired.
+                    warn(super::keep_trust(&server).await);
+                    // Not at each change: servers of two versions would never end.
+                    warn(super::Duty::FlowControl.carry_out(&server).await);
+                }
+                if beat.is_multiple_of(COLLECT) {
+                    warn(collect(&server).await);
+                }
             }
-            let mut faults =
-                vec![self.keep_address(&server).await.err(), note_legacy_tokens(&server).await.err()];
-            if beat % RENEW == 0 {
-                faults.push(self.renew(&server).await.err());
-                // An authority may have been read again, or have expired.
-                faults.push(super::keep_trust(&server).await.err());
-            }
-            if beat % COLLECT == 0 {
-                faults.push(collect(&server).await.err());
-            }
-            for status in faults.into_iter().flatten() {
-                tracing::warn!(error = %status, "keeping this server among those that live");
-            }
-        }
+        };
+        tokio::join!(address, rest);
     }
 
     async fn keep_address(&mut self, server: &ApiServer) -> Result<(), Status> {
@@ -130,12 +131,22 @@ impl Presence {
         store.put(put).await.map_err(failed)?;
         Ok(())
     }
+}
 
-    async fn renew(&self, server: &Arc<ApiServer>) -> Result<(), Status> {
-        let hostname = &server.settings.hostname;
-        let lease = lease(hostname, &self.holder, server.clock.now());
-        ensure(server, &lease, reconcile::contain).await
+/// False when the server ends.
+async fn next_beat(server: &ApiServer) -> bool {
+    let slept = server.shutdown.run_until_cancelled(tokio::time::sleep(BEAT)).await;
+    slept.is_some() && !server.terminating.load(Ordering::Acquire)
+}
+
+fn warn(done: Result<(), Status>) {
+    if let Err(status) = done {
+        tracing::warn!(error = %status, "keeping this server among those that live");
     }
+}
+
+async fn renew(server: &Arc<ApiServer>, holder: &str) -> Result<(), Status> {
+    ensure(server, &lease(&server.settings.hostname, holder, server.clock.now()), reconcile::contain).await
 }
 
 /// `apiserver-` and the hash of the host's name and of what the server is, each after its length, as upstream makes it.

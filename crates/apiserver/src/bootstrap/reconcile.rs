@@ -73,7 +73,12 @@ pub fn automatic(existing: &Value, expected: &Value) -> Change {
     if !mandatory && existing["metadata"]["annotations"][KEY] != "true" {
         return Change::Nothing;
     }
-    contain(existing, expected)
+    // The shares of the exempt level are the administrator's.
+    let mut expected = expected.clone();
+    if let (Some(own), Some(wanted)) = (existing["spec"].get("exempt"), expected["spec"].get_mut("exempt")) {
+        *wanted = own.clone();
+    }
+    contain(existing, &expected)
 }
 
 fn contains(existing: &Value, expected: &Value) -> bool {

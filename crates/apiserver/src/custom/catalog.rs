@@ -68,6 +68,12 @@ impl Catalog {
         self.definition(group, plural)?.1.into_iter().next().map(ResourceRef::Custom)
     }
 
+    /// The resource of this name in the version that is stored, served or not.
+    pub(super) fn stored(&self, group: &str, plural: &str) -> Option<Resource> {
+        let (definition, _) = self.definition(group, plural)?;
+        Some(super::definition::record(&definition, definition.storage, &tree::Value::Null))
+    }
+
     /// The resource of this kind.
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<ResourceRef> {
         self.catch_up();

@@ -11,9 +11,12 @@ use std::{
 use apiextensions::status::{self, Deletion};
 use apimachinery::{schema::Resource, status::Status};
 use etcd::{EventKind, KeyRange, Range, Watch};
+use futures::StreamExt as _;
 use http::Method;
 use tree::Value;
 
+use crate::handlers::options::DeleteOptions;
+use crate::registry::generic::{Scope, Warnings};
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
 /// What holds a definition until its objects are gone.
@@ -24,6 +27,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often to look whether the objects of a definition are gone, and how long before it is said that they stay.
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How many objects are deleted at once.
+const TOGETHER: usize = 64;
 
 /// What is kept of every definition: all but its schemas, which are most of it.
 #[derive(Default)]
@@ -37,9 +42,9 @@ impl Known {
     }
 
     /// Definitions of the same group whose names were not all to be had.
-    fn waiting(&self, group: &Value) -> Vec<String> {
+    fn waiting(&self, group: &str) -> Vec<String> {
         let waits = |(_, other): &(&String, &Value)| {
-            other["spec"]["group"] == *group && !status::is_true(&other["status"], "NamesAccepted")
+            other["spec"]["group"] == group && !status::is_true(&other["status"], "NamesAccepted")
         };
         self.0.iter().filter(waits).map(|(name, _)| name.clone()).collect()
     }
@@ -87,13 +92,12 @@ pub async fn keep(server: Arc<ApiServer>) {
             let Some(Ok(batch)) = next else { break };
             for event in &batch.events {
                 let name = storage::name_in(crds, &event.kv.key).1;
-                if event.kind == EventKind::Delete {
-                    if let Some(gone) = known.0.remove(name) {
-                        again.extend(known.waiting(&gone["spec"]["group"]));
-                    }
-                } else {
-                    again.insert(name.to_owned());
+                match event.kind {
+                    EventKind::Delete => drop(known.0.remove(name)),
+                    EventKind::Put => drop(again.insert(name.to_owned())),
                 }
+                // It may have given up a name.
+                again.extend(known.waiting(name.split_once('.').unwrap_or_default().1));
             }
         }
         // Far behind, or the store stops; the shutdown follows then.
@@ -120,14 +124,18 @@ async fn look_after(
         }
     }
     known.note(&definition);
-    let held = meta::finalizers(&definition).contains(&FINALIZER);
-    if meta::is_being_deleted(&definition) && held {
-        let mut all = going.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.insert(name.to_owned()) {
-            tokio::spawn(empty(server.clone(), crds, name.to_owned(), going.clone()));
-        }
+    let uid = meta::text(&definition, "uid");
+    if waits_for_us(&definition)
+        && going.lock().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned())
+    {
+        let cleanup = Cleanup { server: server.clone(), crds, name: name.to_owned(), uid: uid.to_owned() };
+        tokio::spawn(cleanup.run(going.clone()));
     }
     Ok(())
+}
+
+fn waits_for_us(definition: &Value) -> bool {
+    meta::is_being_deleted(definition) && meta::finalizers(definition).contains(&FINALIZER)
 }
 
 async fn put_status(server: &Arc<ApiServer>, definition: &Value) -> Result<Value, Status> {
@@ -136,83 +144,99 @@ async fn put_status(server: &Arc<ApiServer>, definition: &Value) -> Result<Value
     server.call(UserInfo::loopback(), Method::PUT, &path, Some(definition)).await
 }
 
-/// Deletes every object of a definition, then lets go of it.
-async fn empty(
+/// Deletes every object of one definition, then lets go of it.
+struct Cleanup {
     server: Arc<ApiServer>,
     crds: &'static Resource,
     name: String,
-    going: Arc<Mutex<BTreeSet<String>>>,
-) {
-    loop {
-        match try_empty(&server, crds, &name).await {
-            Ok(()) => break,
-            Err(error) if error.is_not_found() => break,
-            Err(error) => {
-                tracing::warn!(name, %error, "deleting the objects of a custom resource definition")
-            }
-        }
-        tokio::select! {
-            biased;
-            () = server.shutdown.cancelled() => break,
-            () = tokio::time::sleep(RETRY) => {}
-        }
-    }
-    going.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
+    uid: String,
 }
 
-async fn try_empty(server: &Arc<ApiServer>, crds: &'static Resource, name: &str) -> Result<(), Status> {
-    let Some(definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
-    if !status::is_true(&definition["status"], "Established") {
-        return say(server, crds, name, Deletion::NeverEstablished).await;
+impl Cleanup {
+    /// `going` has the uids of all that run.
+    async fn run(self, going: Arc<Mutex<BTreeSet<String>>>) {
+        while let Some(error) = self.attempt().await.err().filter(|error| !error.is_not_found()) {
+            tracing::warn!(name = self.name, %error, "deleting the objects of a custom resource definition");
+            tokio::select! {
+                biased;
+                () = self.server.shutdown.cancelled() => break,
+                () = tokio::time::sleep(RETRY) => {}
+            }
+        }
+        going.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.uid);
     }
-    say(server, crds, name, Deletion::Running).await?;
-    let (group, plural) = (&definition["spec"]["group"], &definition["spec"]["names"]["plural"]);
-    let (group, plural) = (group.as_str().unwrap_or_default(), plural.as_str().unwrap_or_default());
-    // A definition that serves no version has objects that nobody can reach.
-    if let Some(resource) = server.catalog.preferred(group, plural) {
+
+    /// Not found once somebody has let it go by hand: the objects may be those of its successor by now.
+    fn definition(&self) -> Result<Value, Status> {
+        let found = self.server.storage.read(self.crds, "", &self.name)?;
+        let ours = found.filter(|it| meta::text(it, "uid") == self.uid && waits_for_us(it));
+        ours.ok_or_else(|| Status::not_found(&self.crds.group, &self.crds.plural, &self.name))
+    }
+
+    async fn attempt(&self) -> Result<(), Status> {
+        let definition = self.definition()?;
+        let (plural, group) = self.name.split_once('.').unwrap_or_default();
+        let keys = format!("{group}/{plural}");
+        if api::resources().iter().any(|own| own.storage.as_ref().is_some_and(|at| *at.prefix == keys)) {
+            return self.say(Deletion::Overlapping).await;
+        }
+        if !status::is_true(&definition["status"], "Established") {
+            return self.say(Deletion::NeverEstablished).await;
+        }
+        self.say(Deletion::Running).await?;
+        let resource = self.server.catalog.stored(group, plural);
+        let resource = resource.ok_or_else(|| Status::internal("the definition cannot be read"))?;
         let began = tokio::time::Instant::now();
-        while server.storage.has_any(&resource, "") {
-            delete_all(server, &resource).await?;
-            if began.elapsed() > PATIENCE {
-                let why = "timed out waiting for the condition";
-                say(server, crds, name, Deletion::Failed(why.into())).await?;
+        while self.server.storage.has_any(&resource, "") {
+            let late =
+                || (began.elapsed() > PATIENCE).then(|| "timed out waiting for the condition".to_owned());
+            if let Some(why) = self.delete_all(&resource).await?.or_else(late) {
+                self.say(Deletion::Failed(why.clone())).await?;
                 return Err(Status::internal(why));
             }
             tokio::time::sleep(LOOK).await;
         }
+        self.say(Deletion::Done).await
     }
-    say(server, crds, name, Deletion::Done).await
-}
 
-/// Says how far the deletion has come, and lets go at its end.
-async fn say(
-    server: &Arc<ApiServer>,
-    crds: &'static Resource,
-    name: &str,
-    progress: Deletion,
-) -> Result<(), Status> {
-    let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
-    let now = apimachinery::time::format(server.clock.now());
-    definition["status"] = status::terminating(&definition, &progress, &now);
-    if matches!(progress, Deletion::Done | Deletion::NeverEstablished) {
-        let rest = meta::finalizers(&definition).into_iter().filter(|held| *held != FINALIZER);
-        let rest = rest.map(str::to_owned).collect();
-        meta::set_finalizers(&mut definition, rest);
+    /// Says how far the deletion has come, and lets go at its end.
+    async fn say(&self, progress: Deletion) -> Result<(), Status> {
+        let mut definition = self.definition()?;
+        let now = apimachinery::time::format(self.server.clock.now());
+        definition["status"] = status::terminating(&definition, &progress, &now);
+        if matches!(progress, Deletion::Done | Deletion::NeverEstablished | Deletion::Overlapping) {
+            let rest = meta::finalizers(&definition).into_iter().filter(|held| *held != FINALIZER);
+            let rest = rest.map(str::to_owned).collect();
+            meta::set_finalizers(&mut definition, rest);
+        }
+        put_status(&self.server, &definition).await.map(drop)
     }
-    put_status(server, &definition).await.map(drop)
-}
 
-/// Deletes every object that is not going yet, through the chain as anybody would.
-async fn delete_all(server: &Arc<ApiServer>, resource: &Resource) -> Result<(), Status> {
-    let all = server.storage.all(resource, "");
-    let namespaces: BTreeSet<&str> = all.iter().map(|kv| storage::name_in(resource, &kv.key).0).collect();
-    for namespace in namespaces {
-        let base = format!("/apis/{}/{}", resource.group, resource.version);
-        let path = match namespace {
-            "" => format!("{base}/{}", resource.plural),
-            namespace => format!("{base}/namespaces/{namespace}/{}", resource.plural),
+    /// Deletes every object, and tells the first that failed. Nobody is asked, as upstream: the operator whose webhook
+    /// would be has often gone before its definitions.
+    async fn delete_all(&self, resource: &Resource) -> Result<Option<String>, Status> {
+        let (user, all) = (UserInfo::loopback(), self.server.storage.all(resource, ""));
+        self.definition()?;
+        let (user, all) = (&user, &all);
+        let delete = |at: usize| async move {
+            let (namespace, name) = storage::name_in(resource, &all[at].key);
+            let scope = Scope {
+                server: &self.server,
+                user,
+                user_agent: apimachinery::version::API_SERVER_AGENT,
+                verb: "delete",
+                resource,
+                subresource: "",
+                kind: &resource.kind,
+                namespace,
+                name,
+                warnings: &Warnings::default(),
+                trail: None,
+                deadline: None,
+            };
+            scope.delete_unasked(&DeleteOptions::default()).await.err().filter(|error| !error.is_not_found())
         };
-        server.call(UserInfo::loopback(), Method::DELETE, &path, None).await?;
+        let faults = futures::stream::iter(0..all.len()).map(delete).buffered(TOGETHER);
+        Ok(faults.fold(None, |first, fault| async { first.or(fault) }).await.map(|status| status.message))
     }
-    Ok(())
 }

@@ -10,6 +10,8 @@ use tokio::time::Instant;
 use tree::{Value, json};
 
 use super::{Custom, definition::Conversion, object, of};
+use apimachinery::field::{ErrorList, Path, aggregate};
+
 use crate::{
     apart,
     metrics::conversions::Failure,
@@ -18,9 +20,11 @@ use crate::{
     webhook::{Limits, credentials::Credentials},
 };
 
-/// How long a conversion may take, and how large its answer may be for each byte that was sent.
+/// How long a conversion may take, and how large its answer may be.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 const LARGEST: usize = 16 << 20;
+/// A review is full when it has so many bytes of stored objects.
+const FULL: usize = 1 << 20;
 
 /// A resource whose objects a webhook converts, and the webhook.
 fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
@@ -63,9 +67,27 @@ impl ApiServer {
         mut kvs: Vec<Arc<KeyValue>>,
     ) -> Result<Vec<Arc<KeyValue>>, Status> {
         let Some((custom, webhook)) = webhook_of(resource) else { return Ok(kvs) };
-        let mut objects = Vec::new();
-        let mut places = Vec::new();
+        let mut done = 0;
+        while let Some(rest @ [_, ..]) = kvs.get_mut(done..) {
+            done += self.first_in_version(custom, webhook, rest).await?;
+        }
+        Ok(kvs)
+    }
+
+    /// Converts as many as one review takes, and says how many are behind it then.
+    async fn first_in_version(
+        &self,
+        custom: &Custom,
+        webhook: &Value,
+        kvs: &mut [Arc<KeyValue>],
+    ) -> Result<usize, Status> {
+        let (mut objects, mut places) = (Vec::new(), Vec::new());
+        let (mut bytes, mut done) = (0, 0);
         for (place, kv) in kvs.iter_mut().enumerate() {
+            if bytes >= FULL {
+                break;
+            }
+            done += 1;
             if kv.value.is_empty() || custom.is_stored_as(&kv.value) {
                 continue;
             }
@@ -79,9 +101,10 @@ impl ApiServer {
             meta::set(&mut object, "resourceVersion", Some(kv.mod_revision.to_string().into()));
             objects.push(object);
             places.push(place);
+            bytes += kv.value.len();
         }
         if objects.is_empty() {
-            return Ok(kvs);
+            return Ok(done);
         }
         let api_version = custom.api_version();
         let converted = self.convert(custom, webhook, &api_version, objects.into()).await?;
@@ -106,7 +129,7 @@ impl ApiServer {
             self.storage.keep_converted(kv, custom.tag, new.clone());
             *kv = new;
         }
-        Ok(kvs)
+        Ok(done)
     }
 
     /// The events of a watch, as [`ApiServer::all_in_version`].
@@ -315,6 +338,11 @@ fn restore(original: &Value, mut converted: Value, api_version: &str) -> Result<
             }
             Some(_) => return Err(format!("metadata.{field} is no map of texts")),
         }
+    }
+    if metadata != original["metadata"] {
+        let mut errors = ErrorList::new();
+        kinds::object_meta::labels_and_annotations(&metadata, &Path::new("metadata"), &mut errors);
+        aggregate(&errors).map_or(Ok(()), Err)?;
     }
     converted["metadata"] = metadata;
     Ok(converted)

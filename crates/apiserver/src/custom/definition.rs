@@ -248,7 +248,7 @@ fn warning(version: &Value, all: &[Value], group: &str, kind: &str) -> String {
 }
 
 /// The record of one version.
-fn record(definition: &Arc<Definition>, version: usize, accepted: &Value) -> Resource {
+pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Value) -> Resource {
     let owned = |text: &str| Name::from(text);
     let facts = &definition.versions[version];
     let kind = GroupVersionKind {

@@ -52,16 +52,15 @@ fn all(served: &Served) -> Vec<ResourceRef> {
 #[test]
 fn aggregated_as_upstream() {
     let Some(reference) = reference() else { return };
-    let mut all = flatten(&reference["aggregated_apis"]);
-    // Their gate cannot be turned on: nothing checks their keys and certificates.
-    all.retain(|key, _| !key.contains("podcertificaterequests"));
+    let all = flatten(&reference["aggregated_apis"]);
     // Upstream's file lists alpha and beta versions, too, which nobody serves unasked.
     let stable = |key: &str| {
         let version = key.split('/').nth(1).unwrap();
         !version.contains("alpha") && !version.contains("beta")
     };
     let theirs: BTreeMap<_, _> = all.clone().into_iter().filter(|(k, _)| stable(k)).collect();
-    let gates = "ClusterTrustBundle=true,GenericWorkload=true,StorageVersionMigrator=true";
+    let gates =
+        "ClusterTrustBundle=true,GenericWorkload=true,PodCertificateRequest=true,StorageVersionMigrator=true";
     let everything = Served::parse("api/all=true", &Gates::parse(gates).unwrap()).unwrap();
     for (served, theirs) in [(Served::default(), theirs), (everything, all)] {
         let ours = flatten(&aggregated::document(false, &self::all(&served)));

@@ -72,6 +72,7 @@ impl Call<'_> {
             return decode_custom(custom, bytes, format, expected, validation, &self.warnings);
         }
         let mut value = decode(bytes, format, expected, validation, &self.warnings)?;
+        self.trail.iter().for_each(|trail| trail.decoded(&value));
         crate::conversion::agree(expected.group, expected.kind, &mut value);
         kinds::defaults::apply(expected.object, &mut value);
         let may_reset = self.subresource.is_none() && self.resource.storage.is_some();

@@ -35,6 +35,10 @@ pub(super) struct View {
     shape: Shape,
 }
 
+pub(super) fn too_old(wanted: i64, oldest: i64) -> Status {
+    Status::expired(format!("too old resource version: {wanted} ({oldest})"))
+}
+
 impl View {
     pub(super) fn new(
         call: &super::Call<'_>,
@@ -78,12 +82,14 @@ impl View {
         let before = event.prev.as_ref().filter(|prev| self.selects(prev));
         let now = event.kind == EventKind::Put && self.selects(&event.kv);
         // A version whose predecessor is no longer known.
-        let orphan = event.prev.is_none() && event.kv.version > 1;
+        let orphan = event.prev.is_none() && (event.kv.version > 1 || event.kind == EventKind::Delete);
         match (before, now) {
             (Some(_), true) => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) if orphan => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) => self.frame("ADDED", &event.kv, &event.kv).map(Some),
             (Some(last), false) => self.frame("DELETED", last, &event.kv).map(Some),
+            // The watcher may have the object, and would keep it.
+            (None, false) if orphan => Err(too_old(event.kv.mod_revision - 1, event.kv.mod_revision)),
             (None, false) => Ok(None),
         }
     }

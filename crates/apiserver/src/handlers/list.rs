@@ -15,6 +15,7 @@ use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
+use tokio_util::sync::DropGuard;
 
 use super::{
     Call,
@@ -27,7 +28,7 @@ use crate::{
     negotiation::{Format, Output, Transform},
     registry::strategy,
     response::{self, Gzip},
-    server::{Body, BoxError},
+    server::{Body, BoxError, flow},
     storage::{METADATA_ONLY, Selection, Storage, list::Listing, metadata_only, splice, splice::Message},
 };
 
@@ -58,16 +59,17 @@ pub(super) async fn find(
     if !custom::needs_webhook(call.resource) {
         return storage.list(call.resource, call.namespace(), name, options).await;
     }
-    // Fields are those of the converted objects, so they are looked at behind the conversion; a list by fields comes
-    // in one piece.
+    // Labels and fields are those of the converted objects, so they are looked at behind the conversion; a list by them
+    // comes in one piece.
     let mut wanted = options.clone();
     let fields = std::mem::take(&mut wanted.fields);
-    if !fields.is_empty() {
+    let labels = std::mem::replace(&mut wanted.labels, labels::Selector::new(Vec::new()));
+    if !fields.is_empty() || !labels.is_everything() {
         wanted.limit = 0;
     }
     let mut found = storage.list(call.resource, call.namespace(), name, &wanted).await?;
     found.items = call.server.all_in_version(call.resource, found.items).await?;
-    let selection = Selection::new(call.resource, labels::Selector::new(Vec::new()), fields);
+    let selection = Selection::new(call.resource, labels, fields);
     found.items.retain(|kv| selection.has(storage, call.resource, kv));
     Ok(found)
 }
@@ -120,6 +122,7 @@ pub(super) fn respond(
     if gzip {
         response::set_gzip(response.headers_mut());
     }
+    body._busy = Some(flow::busy(&mut response));
     *response.body_mut() = body.boxed_unsync();
     Ok(response)
 }
@@ -185,6 +188,7 @@ struct ListBody {
     /// Pieces that were made to know their length, before those that are still to be made.
     made: VecDeque<Vec<u8>>,
     gzip: Option<Gzip>,
+    _busy: Option<DropGuard>,
 }
 
 impl ListBody {
@@ -207,6 +211,7 @@ impl ListBody {
             pending: None,
             made: VecDeque::new(),
             gzip: None,
+            _busy: None,
         };
         body.head = Some(body.make_head(meta)?);
         Ok(body)

@@ -17,11 +17,11 @@ use http_body::Frame;
 use http_body_util::BodyExt;
 use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 use tokio::time::{Instant, Sleep, sleep_until};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::{
     Call,
-    frames::View,
+    frames::{View, too_old},
     options::ListOptions,
     source::{Fault, Source},
 };
@@ -30,7 +30,7 @@ use crate::{
     negotiation::{self, Format},
     registry::strategy,
     response,
-    server::{Body, BoxError},
+    server::{Body, BoxError, flow},
     storage,
 };
 
@@ -38,6 +38,8 @@ use crate::{
 const BOOKMARK: Duration = Duration::from_secs(60);
 /// Frames that are there at the same time go out together up to this many bytes.
 const CHUNK: usize = 16 << 10;
+/// A state of so few objects is not worth keeping a seat for.
+const FEW: usize = 64;
 /// After so many chunks without a pause a watcher looks whether its time is over.
 const UNBROKEN: u32 = 64;
 /// A `timeoutSeconds` beyond this is no limit; a timer cannot be set for any time.
@@ -86,9 +88,15 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     }
     let seconds = options.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let lifetime = seconds.map_or_else(|| random_lifetime(call), Duration::from_secs).min(LONGEST);
+    let media_type = match output.format {
+        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+        _ => "application/json",
+    };
+    let mut response = response::bytes(200, media_type, Bytes::new());
     let body = WatchBody {
         view,
         out,
+        busy: (initial.len() > FEW).then(|| flow::busy(&mut response)),
         initial: initial.into_iter(),
         initial_end,
         stream: (!ended).then(|| {
@@ -101,11 +109,6 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         unbroken: 0,
         events: call.server.metrics.watch_events(call.resource),
     };
-    let media_type = match output.format {
-        Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
-        _ => "application/json",
-    };
-    let mut response = response::bytes(200, media_type, Bytes::new());
     *response.body_mut() = body.boxed_unsync();
     Ok(response)
 }
@@ -122,10 +125,6 @@ fn random_lifetime(call: &Call<'_>) -> Duration {
     call.server.entropy.fill(&mut bytes);
     let part = f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX);
     call.server.settings.min_watch.mul_f64(1.0 + part)
-}
-
-fn too_old(wanted: i64, oldest: i64) -> Status {
-    Status::expired(format!("too old resource version: {wanted} ({oldest})"))
 }
 
 /// Frames to be sent. One alone is sent as it is, shared with the other watchers; several are put together.
@@ -229,6 +228,8 @@ struct WatchBody {
     out: Out,
     /// The state at the start, as far as it is not sent yet.
     initial: vec::IntoIter<Arc<KeyValue>>,
+    /// Until that is sent.
+    busy: Option<DropGuard>,
     /// The end of the state is to be told, and the time since the beginning to be counted.
     initial_end: Option<(Histogram, Instant)>,
     /// `None`: over, once everything before is sent.
@@ -276,6 +277,10 @@ impl WatchBody {
                 }
             }
             return true;
+        }
+        if self.busy.take().is_some() {
+            // Used up, it still has room for every object, selected or not.
+            self.initial = Vec::new().into_iter();
         }
         if let Some((durations, began)) = self.initial_end.take() {
             durations.observe(began.elapsed().as_secs_f64());

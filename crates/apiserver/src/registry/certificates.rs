@@ -1,11 +1,13 @@
-//! Certificate signing requests say who asked: whoever signs goes by that.
+//! Certificate signing requests say who asked: whoever signs goes by that. A pod's request is answered only by its signer.
 
 use std::collections::BTreeMap;
 
+use apimachinery::field::{Error, ErrorList, Path, quote};
 use apimachinery::status::Status;
 use tree::{Map, Value, json};
 
 use super::core::service::Reservation;
+use crate::admission::certificates::for_signer;
 use crate::{registry::generic::Scope, request::UserInfo};
 
 pub fn begin_write(
@@ -20,6 +22,24 @@ pub fn begin_write(
         sign(spec, scope.user);
     }
     Ok(None)
+}
+
+/// What is wrong with the status of a PodCertificateRequest, or with who writes it (KEP-4317).
+pub fn answer(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
+    let (Some(old), "status") = (old, scope.subresource) else { return ErrorList::new() };
+    let mut errors = kinds::certificates::pod_request::status_update(new, old, scope.server.clock.now());
+    let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
+    let may_sign =
+        || for_signer("sign", signer, |a| scope.server.authorizer.decide(scope.user, a).is_allowed());
+    if errors.is_empty() && new["status"] != old["status"] && !may_sign() {
+        let why = format!(
+            "User {} is not permitted to \"sign\" for signer {}",
+            quote(&scope.user.name),
+            quote(signer)
+        );
+        errors.push(Error::forbidden(&Path::new("spec.signerName"), why));
+    }
+    errors
 }
 
 /// What the client says of itself counts for nothing.

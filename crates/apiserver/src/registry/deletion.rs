@@ -33,7 +33,7 @@ impl Scope<'_> {
         self.delete_if(options, true).await
     }
 
-    /// The same for a deletion that was admitted as something else: an eviction.
+    /// The same for a deletion that was admitted as something else: an eviction, or that of a definition.
     pub async fn delete_unasked(&self, options: &DeleteOptions) -> Result<(Outcome, bool), Status> {
         self.delete_if(options, false).await
     }

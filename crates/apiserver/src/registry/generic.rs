@@ -468,7 +468,7 @@ impl Scope<'_> {
         let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
-        let value = self.server.encode(self.resource, &mut object, None).await?;
+        let value = self.encode(&mut object, None).await?;
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
@@ -556,7 +556,7 @@ impl Scope<'_> {
             if dry_run {
                 return Ok(());
             }
-            let value = self.server.encode(self.resource, &mut new, Some((&kv, &old))).await?;
+            let value = self.encode(&mut new, Some((&kv, &old))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
                 self.server.storage.note_written(self.resource, &written, new, Some(&kv), None);
@@ -649,7 +649,7 @@ impl Scope<'_> {
                 false => self.as_if_stored(new).await.map(Some),
             };
         }
-        let value = self.server.encode(self.resource, &mut new, Some((kv, &old))).await?;
+        let value = self.encode(&mut new, Some((kv, &old))).await?;
         if value == kv.value && !self.server.storage.is_stale(kv) {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {
@@ -695,7 +695,7 @@ impl Scope<'_> {
                         && meta::of(object).remove("managedFields").is_some() => {}
                 written => return written,
             }
-            value = self.server.encode(self.resource, object, None).await?;
+            value = self.encode(object, None).await?;
         }
     }
 
@@ -713,7 +713,7 @@ impl Scope<'_> {
     /// What a dry run answers: the object as it would be read, with the defaults and conversions that reading brings.
     async fn as_if_stored(&self, mut object: Value) -> Result<Outcome, Status> {
         let version = object["metadata"].get("resourceVersion").cloned();
-        let value = self.server.encode(self.resource, &mut object, None).await?;
+        let value = self.encode(&mut object, None).await?;
         let mut read = self.decode(&Arc::new(KeyValue { value, ..KeyValue::default() })).await?;
         meta::set(&mut read, "resourceVersion", version);
         Ok(Outcome::Object(read))
@@ -734,6 +734,16 @@ impl Scope<'_> {
     }
 
     /// The time of this write, in RFC 3339.
+    /// What a client's write stores. A deletion's marks do not come by here: whatever is there can be deleted.
+    async fn encode(
+        &self,
+        object: &mut Value,
+        replaced: Option<storage::Replaced<'_>>,
+    ) -> Result<bytes::Bytes, Status> {
+        let value = self.server.encode(self.resource, object, replaced).await?;
+        storage::check_readable(self.resource, object, value.len()).map(|()| value)
+    }
+
     fn now(&self) -> String {
         apimachinery::time::format(self.server.clock.now())
     }

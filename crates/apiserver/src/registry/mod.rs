@@ -104,6 +104,7 @@ static ROLE_BINDINGS: Hooks =
     Hooks { begin_write: Some(authorization::escalation::binding), looks_around: true, ..NONE };
 static CERTIFICATE_REQUESTS: Hooks =
     Hooks { begin_write: Some(certificates::begin_write), looks_around: true, ..NONE };
+static POD_CERTIFICATE_REQUESTS: Hooks = Hooks { faults: certificates::answer, looks_around: true, ..NONE };
 static POLICIES: Hooks = Hooks { faults: admissionregistration::policy, looks_around: true, ..NONE };
 static POLICY_BINDINGS: Hooks = Hooks { faults: admissionregistration::binding, looks_around: true, ..NONE };
 static CLAIMS: Hooks = Hooks { faults: resource::faults, looks_around: true, ..NONE };
@@ -126,6 +127,7 @@ pub fn hooks(resource: &Resource) -> &'static Hooks {
         ) => &POLICY_BINDINGS,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &DEFINITIONS,
         ("certificates.k8s.io", "certificatesigningrequests") => &CERTIFICATE_REQUESTS,
+        ("certificates.k8s.io", "podcertificaterequests") => &POD_CERTIFICATE_REQUESTS,
         ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates") => &CLAIMS,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &ROLES,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &ROLE_BINDINGS,

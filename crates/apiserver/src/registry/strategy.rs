@@ -76,6 +76,7 @@ pub fn prepare_for_create(
         meta::set(object, "generation", Some(json!(1)));
     }
     by_rules(resource, object, |object| {
+        strategy.drop_disabled(object, &Value::Null, &|feature| gates.enabled(feature));
         (strategy.prepare_for_create)(object);
         (strategy.stamp_new)(object, now);
     });
@@ -127,6 +128,9 @@ pub fn prepare_for_update(
     }
     let before = for_rules(resource, old);
     by_rules(resource, new, |new| {
+        if subresource != "status" {
+            strategy.drop_disabled(new, &before, &|feature| gates.enabled(feature));
+        }
         (strategy.prepare_for_update)(new, &before, subresource);
         (strategy.stamp)(new, &before, subresource, now);
     });

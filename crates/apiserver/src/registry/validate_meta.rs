@@ -16,6 +16,7 @@ use super::{meta, strategy};
 pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mut ErrorList) {
     let (metadata, path) = (&object["metadata"], Path::new("metadata"));
     object_meta::validate(metadata, resource.namespaced, rule, &path, errors);
+    object_meta::managers(metadata, &path.child("managedFields"), errors);
     if strategy::of(resource).qualified_finalizers {
         object_meta::qualified_finalizers(metadata, &path.child("finalizers"), errors);
     }

@@ -7,14 +7,17 @@ use std::collections::BTreeMap;
 const TABLE: &str = include_str!("features.txt");
 
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
-/// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`).
-const CHANGEABLE: [&str; 7] = [
+/// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
+/// which fields pods keep, and which roles there are.
+const CHANGEABLE: [&str; 9] = [
     "ClusterTrustBundle",
+    "ClusterTrustBundleProjection",
     "ComponentFlagz",
     "ComponentStatusz",
     "GenericWorkload",
     "HPAScaleToZero",
     "MaxUnavailableStatefulSet",
+    "PodCertificateRequest",
     "StorageVersionMigrator",
 ];
 
@@ -50,6 +53,10 @@ pub enum Error {
     Locked(&'static str, bool, bool),
     #[error("feature gate {0}={1} is not built: it is {2} here, and cannot be changed")]
     NotBuilt(String, bool, bool),
+    #[error(
+        "ClusterTrustBundleProjection is enabled, but depends on features that are disabled: [ClusterTrustBundle]"
+    )]
+    NoBundles,
 }
 
 /// The features that are not as by default.
@@ -92,6 +99,9 @@ impl Gates {
             } else {
                 gates.0.insert(feature.name, wanted);
             }
+        }
+        if gates.enabled("ClusterTrustBundleProjection") && !gates.enabled("ClusterTrustBundle") {
+            return Err(Error::NoBundles);
         }
         Ok(gates)
     }

@@ -13,7 +13,7 @@ use hyper_util::{
 use tokio::{
     io::{self, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{
@@ -41,7 +41,7 @@ const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Windows that let a 3 MiB body through without waiting for the client at every 64 KiB.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// After the end was asked for, requests in flight have this long.
+/// After the end was asked for, what stays open has this long; other requests have their time.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// Serves connections, and looks after the store, until `shutdown`, then lets requests in flight end (watches end at once) and returns.
@@ -91,8 +91,15 @@ async fn accept(
     // Watches would hold their connections until the drain is over.
     server.stop();
     connections.close();
-    if timeout(DRAIN, connections.wait()).await.is_err() {
-        tracing::warn!(connections = connections.len(), "connections still open at the end of the drain");
+    let (began, mut patience, mut was_busy) = (Instant::now(), DRAIN, false);
+    while timeout(patience, connections.wait()).await.is_err() {
+        // Once more after the last, whose answer is still on its way.
+        let goes_on = std::mem::replace(&mut was_busy, server.flow.is_busy()) || was_busy;
+        if !goes_on || began.elapsed() > server.settings.request_timeout {
+            tracing::warn!(connections = connections.len(), "connections still open at the end of the drain");
+            return;
+        }
+        patience = Duration::from_secs(1);
     }
 }
 

@@ -254,7 +254,8 @@ impl ApiServer {
     ) -> Arc<Self> {
         let allocators = Arc::new(Allocators::new(&config.service_cidrs, config.node_ports, entropy.clone()));
         let rbac = Arc::<authorization::rbac::Rbac>::default();
-        let node = Arc::new(authorization::node::Node::new(crate::bootstrap::policy::node_rules()));
+        let node =
+            Arc::new(authorization::node::Node::new(crate::bootstrap::policy::node_rules(&config.gates)));
         let metrics = crate::metrics::Metrics::default();
         let mut storage = Storage::new(store, config.encryption, config.encoding_bytes, config.event_ttl);
         storage.times = metrics.store_times();

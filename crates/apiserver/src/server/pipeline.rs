@@ -135,8 +135,7 @@ impl ApiServer {
             Ok(user) => user,
             Err(status) => return Ok(refusal(&status, output)),
         };
-        let admitted = match self.flow.admit(self.storage.store(), &user, info, query, arrived.patience).await
-        {
+        let admitted = match self.flow.admit(self, &user, info, query, arrived.patience).await {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
         };
@@ -146,6 +145,7 @@ impl ApiServer {
         let answer = answer.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
         admitted.mark(response.headers_mut());
+        admitted.leave_after(&mut response, arrived.deadline);
         Ok(response)
     }
 

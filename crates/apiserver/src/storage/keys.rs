@@ -60,9 +60,9 @@ pub(super) fn prefix_string(resource: &Resource, namespace: &str, more: usize) -
     Ok(key)
 }
 
-/// The range of keys of a resource's objects, or exactly one object's.
+/// The range of keys of a resource's objects, or exactly one object's if the name can be one's.
 pub fn range(resource: &Resource, namespace: &str, name: Option<&str>) -> Result<KeyRange, Status> {
-    match name {
+    match name.filter(|name| !name.is_empty() && names::is_path_segment_name(name).is_empty()) {
         Some(name) if !resource.namespaced || !namespace.is_empty() => {
             Ok(KeyRange::key(key(resource, namespace, name)?))
         }

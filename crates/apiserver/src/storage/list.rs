@@ -87,7 +87,9 @@ impl Storage {
             Listing { items: found.kvs, revision: at, continue_token: String::new(), remaining: None };
         let more = if selects {
             let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
-            listing.items.retain(|kv| selection.has(self, resource, kv));
+            let selected = listing.items.into_iter().filter(|kv| selection.has(self, resource, kv));
+            listing.items =
+                selected.take(if limit > 0 { limit.saturating_add(1) } else { usize::MAX }).collect();
             let more = limit > 0 && listing.items.len() > limit;
             if more {
                 listing.items.truncate(limit);

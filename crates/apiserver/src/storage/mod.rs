@@ -21,6 +21,7 @@ mod writes;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use apimachinery::codec::{Encoding, is_readable};
 use apimachinery::{
     codec::protobuf,
     field, gvk,
@@ -400,6 +401,25 @@ pub fn encode_after(
     conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
     codec::set_type_meta(&mut converted, &stored, &resource.kind);
     codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)
+}
+
+/// Looks whether an object can be read again from the `length` bytes that it is stored as. One that cannot would fail every
+/// list that it is in.
+///
+/// # Errors
+/// 413 for such a one.
+pub fn check_readable(resource: &Resource, object: &Value, length: usize) -> Result<(), Status> {
+    /// Nothing of fewer bytes has too many parts. A message's encoder has seen to its depth.
+    const LONG: usize = 128 << 10;
+    let is_good = match (custom::of(resource), length >= LONG) {
+        (None, false) => true,
+        (None, true) => is_readable(object, Encoding::Protobuf),
+        (Some(_), false) => is_readable(object, Encoding::Json),
+        (Some(_), true) => is_readable(&apimachinery::managed_fields::unfolded(object), Encoding::Json),
+    };
+    is_good
+        .then_some(())
+        .ok_or_else(|| Status::request_entity_too_large("the object has too many parts or levels"))
 }
 
 fn unreadable(kv: &KeyValue, error: &encoding::Error) -> Status {

@@ -48,7 +48,7 @@ impl Selection {
     }
 
     fn matches(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
-        if !self.labels.is_everything() && !self.labels.matches(|key| scan::label(&kv.value, key)) {
+        if !self.labels.is_everything() && !self.has_labels(&kv.value) {
             return false;
         }
         let told = match &self.look {
@@ -69,6 +69,15 @@ impl Selection {
             storage
                 .fields(resource, kv, |have| self.fields.matches(|field| have.get(field).map(String::as_str)))
         })
+    }
+
+    fn has_labels(&self, value: &[u8]) -> bool {
+        if self.labels.requirements().len() <= 8 {
+            return self.labels.matches(|key| scan::label(value, key));
+        }
+        // A selector may have thousands of terms, and an object as many labels.
+        let labels: std::collections::BTreeMap<&str, &str> = scan::labels(value).collect();
+        self.labels.matches(|key| labels.get(key).copied())
     }
 
     /// `None` for a damaged message.

@@ -30,7 +30,7 @@ pub(crate) fn watch(
         [one] => Ok(Some((*one).to_owned())),
         _ => Err(StatusCode::BAD_REQUEST),
     };
-    let switched = match websocket::handshake(method, headers, choose) {
+    let mut switched = match websocket::handshake(method, headers, choose) {
         Ok(switched) => switched,
         Err(refusal) => return refusal.map(body),
     };
@@ -41,7 +41,9 @@ pub(crate) fn watch(
         (true, frame) => Some(Message::Binary(frame)),
         (false, frame) => websocket::text(frame),
     };
-    let messages = super::bytes_of(answer.into_body())
+    let (head, answer) = answer.into_parts();
+    switched.extensions_mut().extend(head.extensions);
+    let messages = super::bytes_of(answer)
         .flat_map(move |bytes| {
             frames.buffer.extend_from_slice(&bytes);
             stream::iter(std::iter::from_fn(|| frames.next()).collect::<Vec<_>>())

@@ -11,7 +11,7 @@ use apimachinery::clock::Clock;
 use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
-use http::{Request, StatusCode, header};
+use http::{Request, StatusCode};
 
 use super::request_header::RequestHeaderFlags;
 use super::{client_of, read};
@@ -131,8 +131,7 @@ impl Guard {
             }
             _ => None,
         };
-        let bearer = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let token = bearer.and_then(|value| value.strip_prefix("Bearer "));
+        let token = client::bearer_token(request.headers());
         let verified = match self.given.certificates.as_ref().or(published.certificates.as_ref()) {
             Some(verifier) if !chain.is_empty() && proxied.is_none() => {
                 match verifier.authenticate(chain, self.clock.now()) {
@@ -158,6 +157,9 @@ impl Guard {
                 said.user.filter(|_| said.authenticated == Some(true)).ok_or(StatusCode::UNAUTHORIZED)?
             }
         };
+        if user.groups.iter().flatten().any(|group| group == apiserver::authorization::PRIVILEGED_GROUP) {
+            return Ok(());
+        }
         let asked = self.authorization.as_ref().ok_or(StatusCode::FORBIDDEN)?;
         let review = SubjectAccessReview {
             spec: SubjectAccessReviewSpec {

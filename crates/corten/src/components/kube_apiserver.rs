@@ -273,9 +273,7 @@ async fn serve(
     let serving = api_server::start_with(server, address, certificates, &agreement).await?;
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
-    serving.server.begin_shutdown();
-    tokio::time::sleep(flags.load.shutdown_delay_duration).await;
-    serving.stop().await;
+    serving.stop_after(flags.load.shutdown_delay_duration).await;
     deliveries.finish().await;
     Ok(())
 }
@@ -403,6 +401,11 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     config.goaway_chance = load.goaway_chance;
     config.max_in_flight = (load.max_requests_inflight, load.max_mutating_requests_inflight);
     config.fair = load.enable_priority_and_fairness;
+    if config.fair && config.max_in_flight == (0, 0) {
+        bail!(
+            "with priority and fairness, --max-requests-inflight and --max-mutating-requests-inflight cannot both be 0"
+        );
+    }
     config.request_timeout = load.request_timeout;
     config.min_watch = Duration::from_secs(load.min_request_timeout);
     config.event_ttl = load.event_ttl;

@@ -9,16 +9,13 @@ use clap::builder::PossibleValuesParser;
 
 use super::read;
 
-/// Upstream's plugins that are not built: they cannot be turned on, and turning them off changes nothing.
-const ABSENT: [&str; 4] = ["", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
-
 #[derive(Args)]
 pub struct AdmissionFlags {
     /// Plugins that are on besides those that are by default
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]
     enable_admission_plugins: Vec<String>,
     /// Plugins that are off though they are on by default
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names().chain(ABSENT)))]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names().chain([""])))]
     disable_admission_plugins: Vec<String>,
     /// An AdmissionConfiguration: how plugins are set, and what webhooks are shown
     #[arg(long, value_name = "FILE")]
@@ -106,7 +103,6 @@ mod tests {
             ("--enable-admission-plugins=None", "invalid value 'None'"),
             ("--enable-admission-plugins=EventRateLimit", "EventRateLimit has to be set"),
             ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook has to be set"),
-            ("--enable-admission-plugins=JobValidation", "invalid value 'JobValidation'"),
             (
                 "--enable-admission-plugins=Priority --disable-admission-plugins=Priority",
                 "Priority in enable-admission-plugins and disable-admission-plugins overlapped",

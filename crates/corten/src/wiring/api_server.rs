@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
@@ -198,8 +199,14 @@ pub async fn start_with(
 
 impl Serving {
     pub async fn stop(self) {
+        self.stop_after(Duration::ZERO).await;
+    }
+
+    /// The same, but it goes on answering for a while, in which others learn that it goes.
+    pub async fn stop_after(self, delay: Duration) {
         // Others must not be led here any more; the store may already be gone, and then nobody is.
-        if let Err(error) = apiserver::bootstrap::leave(&self.server).await {
+        let leave = tokio::time::timeout(Duration::from_secs(20), apiserver::bootstrap::leave(&self.server));
+        if let (Ok(Err(error)), ()) = tokio::join!(leave, tokio::time::sleep(delay)) {
             tracing::debug!(%error, "taking this server's address away");
         }
         self.server.stop();

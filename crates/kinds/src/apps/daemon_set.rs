@@ -14,6 +14,7 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
+    pod_spec: workload::POD_SPEC,
     prepare_for_create,
     prepare_for_update,
     validate: |object, errors| validate(object, &Value::Null, errors),
@@ -28,14 +29,12 @@ fn template_generation(object: &Value) -> i64 {
 }
 
 fn prepare_for_create(object: &mut Value) {
-    workload::drop_disabled(object, &Value::Null, TEMPLATE);
     let generation = template_generation(object).max(1);
     object["metadata"]["annotations"][TEMPLATE_GENERATION] = generation.to_string().into();
 }
 
 /// Clients do not set it; it counts changes of the template.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
-    workload::drop_disabled(new, old, TEMPLATE);
     let changed = subresource != "status" && new["spec"]["template"] != old["spec"]["template"];
     let generation = template_generation(old) + i64::from(changed);
     new["metadata"]["annotations"][TEMPLATE_GENERATION] = generation.to_string().into();

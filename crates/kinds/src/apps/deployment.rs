@@ -6,11 +6,11 @@ use tree::{Value, json};
 use crate::check::{int, not_negative, present, text};
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
-use crate::workload::{self, SPEC, TEMPLATE, amount, at_most_all, int_or_percent};
+use crate::workload::{self, SPEC, amount, at_most_all, int_or_percent};
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
-    prepare_for_create: |new| workload::drop_disabled(new, &Value::Null, TEMPLATE),
+    pod_spec: workload::POD_SPEC,
     prepare_for_update,
     validate: |object, errors| validate(&object["spec"], &Value::Null, errors),
     validate_update,
@@ -23,7 +23,6 @@ fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
         return meta::keep(new, old, "labels");
     }
-    workload::drop_disabled(new, old, TEMPLATE);
     let annotations = |object: &Value| {
         let map = object["metadata"]["annotations"].as_object();
         map.filter(|map| !map.is_empty()).cloned()

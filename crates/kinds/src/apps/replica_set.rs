@@ -5,12 +5,11 @@ use tree::Value;
 
 use crate::check::not_negative;
 use crate::strategy::{GENERIC, Strategy};
-use crate::workload::{self, SPEC, TEMPLATE};
+use crate::workload::{self, SPEC};
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
-    prepare_for_create: |new| workload::drop_disabled(new, &Value::Null, TEMPLATE),
-    prepare_for_update: |new, old, _| workload::drop_disabled(new, old, TEMPLATE),
+    pod_spec: workload::POD_SPEC,
     validate: |object, errors| validate(&object["spec"], &Value::Null, errors),
     validate_update,
     warnings: workload::replica_warnings,

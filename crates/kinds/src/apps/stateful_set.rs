@@ -19,6 +19,7 @@ const ONE: Strategy = Strategy {
     name: label,
     generation: true,
     complete: Some(complete),
+    pod_spec: workload::POD_SPEC,
     prepare_for_create: |object| prepare(object, &Value::Null, false),
     prepare_for_update: |new, old, _| prepare(new, old, false),
     validate: |object, errors| validate(&object["spec"], &Value::Null, Rules::NEW, &SPEC, errors),
@@ -36,7 +37,6 @@ const SEVERAL: Strategy = Strategy {
 /// `several` is the feature MaxUnavailableStatefulSet, off by default in v1.36: without it its field stays only where it
 /// already is.
 fn prepare(new: &mut Value, old: &Value, several: bool) {
-    workload::drop_disabled(new, old, TEMPLATE);
     const ROLLING: &str = "/spec/updateStrategy/rollingUpdate";
     let has =
         |object: &Value| object.pointer(ROLLING).is_some_and(|r| present(r, "maxUnavailable").is_some());

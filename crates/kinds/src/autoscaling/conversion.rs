@@ -149,10 +149,11 @@ pub fn to_v2(object: &mut Value) {
         serde_json::from_str(object["metadata"]["annotations"][key].as_str()?).ok()
     };
     let (metrics, current, behavior) = (read(METRICS), read(CURRENT), read(BEHAVIOR));
-    let conditions = list(read(CONDITIONS));
+    let conditions = list(read(CONDITIONS).and_then(|all| fitting("status", "conditions", all)));
     drop_annotations(object);
     if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-        let mut all: List = list(metrics).iter().map(|metric| metric_to_v2(metric, SOURCES)).collect();
+        let all = list(metrics).iter().map(|metric| metric_to_v2(metric, SOURCES)).collect();
+        let mut all = list(fitting("spec", "metrics", all));
         let percent = spec.remove("targetCPUUtilizationPercentage").filter(Value::is_number);
         // Upstream puts the default here too, since only here all metrics are known.
         if let Some(percent) = percent.or_else(|| all.is_empty().then(|| json!(80))) {
@@ -161,13 +162,15 @@ pub fn to_v2(object: &mut Value) {
         }
         spec.insert("metrics".into(), all.into());
         let behavior = behavior.filter(|b| b.as_object().is_some_and(|b| b.values().any(Value::is_object)));
-        if let Some(behavior) = behavior {
-            spec.insert("behavior".into(), behavior_names(&behavior, str::to_ascii_lowercase));
+        let behavior = behavior.map(|behavior| behavior_names(&behavior, str::to_ascii_lowercase));
+        if let Some(behavior) = behavior.and_then(|behavior| fitting("spec", "behavior", behavior)) {
+            spec.insert("behavior".into(), behavior);
         }
     }
     if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
         let percent = status.remove("currentCPUUtilizationPercentage").filter(Value::is_number);
-        let mut all: List = list(current).iter().map(|metric| metric_to_v2(metric, STATUSES)).collect();
+        let all = list(current).iter().map(|metric| metric_to_v2(metric, STATUSES)).collect();
+        let mut all = list(fitting("status", "currentMetrics", all));
         if let Some(percent) = percent
             && all.is_empty()
         {
@@ -181,6 +184,17 @@ pub fn to_v2(object: &mut Value) {
             status.insert("conditions".into(), conditions.into());
         }
     }
+}
+
+/// What an annotation says of a field of `v2`, in normal form. One that does not fit its type says nothing, as upstream.
+fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
+    if value.as_array().is_some_and(List::is_empty) {
+        return None;
+    }
+    let mut object = json!({part: {field: value}});
+    let ty = api::object_type("autoscaling", "v2", "HorizontalPodAutoscaler")?;
+    apimachinery::codec::normal::normalize(api::schema(), ty, &mut object).ok()?;
+    object[part].get_mut(field).map(Value::take)
 }
 
 /// Takes the annotations away in which `v1` says what it has no fields for.

@@ -209,7 +209,7 @@ fn there_and_back() {
         all.push(cpu);
         let v2 = json!({"metadata": {"name": "h", "annotations": {"a": "b"}}, "spec": {"maxReplicas": 3, "metrics": all,
             "behavior": {"scaleDown": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 2}], "selectPolicy": "Max"}}},
-            "status": {"currentMetrics": current, "conditions": [{"type": "AbleToScale", "status": "True"}]}});
+            "status": {"currentMetrics": current, "conditions": [{"type": "AbleToScale", "status": "True", "lastTransitionTime": null}]}});
         let mut object = v2.clone();
         conversion::to_v1(&mut object);
         assert_eq!(object["spec"], json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 80}));

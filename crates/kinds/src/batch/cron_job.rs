@@ -15,15 +15,12 @@ const MAX_NAME: usize = 63 - 11;
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
-    prepare_for_create: |new| workload::drop_disabled(new, &Value::Null, TEMPLATE),
-    prepare_for_update: |new, old, _| workload::drop_disabled(new, old, TEMPLATE),
+    pod_spec: Some("/spec/jobTemplate/spec/template/spec"),
     validate,
     validate_update,
     warnings,
     ..GENERIC
 };
-
-const TEMPLATE: &str = "/spec/jobTemplate/spec/template";
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     spec(&object["spec"], None, errors);

@@ -9,7 +9,7 @@ use super::{job_status, policies};
 use crate::check::{flag, immutable, int, items, not_negative, present, text};
 use crate::meta;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy};
-use crate::workload::{self, SPEC, TEMPLATE};
+use crate::workload::{self, SPEC};
 
 const LEGACY_UID: &str = "controller-uid";
 const LEGACY_NAME: &str = "job-name";
@@ -32,7 +32,7 @@ pub const STRATEGY: Strategy = Strategy {
     ),
     generation: true,
     prepare_for_create,
-    prepare_for_update: |new, old, _| workload::drop_disabled(new, old, TEMPLATE),
+    pod_spec: workload::POD_SPEC,
     validate: |job, errors| validate(job, &Value::Null, Rules::NEW, errors),
     validate_update,
     warnings,
@@ -43,7 +43,6 @@ pub const STRATEGY: Strategy = Strategy {
 
 /// Unless the client does so itself, a Job selects its pods by its uid, and labels them with uid and name.
 fn prepare_for_create(job: &mut Value) {
-    workload::drop_disabled(job, &Value::Null, TEMPLATE);
     let (uid, name) = (job["metadata"]["uid"].clone(), Value::from(text(&job["metadata"], "name")));
     // Before the object has a uid there is nothing to select by.
     if flag(&job["spec"], "manualSelector") || uid.as_str().is_none_or(str::is_empty) {

@@ -18,7 +18,11 @@ pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let (name, signer) = (text(&object["metadata"], "name"), text(spec, "signerName"));
     let metadata = Path::new("metadata");
-    messages(name_faults(name, signer), name, &metadata.child("name"), errors);
+    let start = text(&object["metadata"], "generateName");
+    if !start.is_empty() {
+        messages(name_faults(start, signer, true), start, &metadata.child("generateName"), errors);
+    }
+    messages(name_faults(name, signer, false), name, &metadata.child("name"), errors);
     let path = Path::new("spec");
     if !signer.is_empty() {
         signer_name(signer, &path.child("signerName"), errors);
@@ -29,16 +33,16 @@ pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
 }
 
 /// The name begins with the signer's, a colon in the place of its slash; without a signer it has no colon.
-fn name_faults(name: &str, signer: &str) -> Vec<String> {
+fn name_faults(name: &str, signer: &str, is_prefix: bool) -> Vec<String> {
     if signer.is_empty() {
         if name.contains(':') {
             return vec!["ClusterTrustBundle without signer name must not have \":\" in its name".to_owned()];
         }
-        return strategy::subdomain(name, false);
+        return strategy::subdomain(name, is_prefix);
     }
     let prefix = format!("{}:", signer.replace('/', ":"));
     match name.strip_prefix(&prefix) {
-        Some(rest) => strategy::subdomain(rest, false),
+        Some(rest) => strategy::subdomain(rest, is_prefix),
         None => {
             vec![format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}")]
         }

@@ -1,7 +1,9 @@
 //! Certificate signing requests, bundles of trust anchors, and requests of pods.
 
 mod bundle;
+mod key;
 pub mod pem;
+pub mod pod_request;
 mod request;
 mod subject;
 
@@ -37,6 +39,8 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
                 keep_for_status(new, old);
             }
         },
+        validate: pod_request::request,
+        // The status is judged by the time too: the server calls `pod_request::status_update`.
         validate_update: |new, old, subresource, errors| {
             if subresource.is_empty() {
                 unchanged(&new["spec"], &old["spec"], &Path::new("spec"), errors);

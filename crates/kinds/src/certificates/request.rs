@@ -245,9 +245,6 @@ pub fn request_update(new: &Value, old: &Value, subresource: &str, errors: &mut 
 }
 
 /// What is wrong with a PKCS #10 request in PEM in base64; its signature must be good.
-///
-/// SHA-1 is good enough for a request, as it is to Go. ECDSA with it or over P-521 is refused: the library at hand cannot
-/// check them.
 fn request_fault(encoded: &str) -> Option<String> {
     let der = match super::request_der(&STANDARD.decode(encoded).unwrap_or_default()) {
         Ok(der) => der,
@@ -258,10 +255,8 @@ fn request_fault(encoded: &str) -> Option<String> {
         Ok(_) => return Some("asn1: syntax error: trailing data".to_owned()),
         Err(_) => return Some("asn1: structure error: malformed certificate request".to_owned()),
     };
-    request
-        .verify_signature()
-        .err()
-        .map(|_| "x509: certificate request signature verification failure".to_owned())
+    (!super::key::is_self_signed(&request))
+        .then(|| "x509: certificate request signature verification failure".to_owned())
 }
 
 /// What is wrong with certificates in PEM in base64; none at all are fine.

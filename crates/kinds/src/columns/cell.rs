@@ -136,10 +136,14 @@ pub(super) fn is_true(condition: Option<&Value>) -> bool {
 
 /// At most `max` of the texts, and how many more there are.
 pub(super) fn with_more(all: &[String], max: usize) -> String {
-    let shown = all.get(..max.min(all.len())).unwrap_or_default().join(",");
-    match all.len() > max {
-        true => format!("{shown} + {} more...", all.len() - max),
-        false => shown,
+    and_more(all.get(..max).unwrap_or(all), all.len())
+}
+
+/// The same, given the first of so many.
+pub(super) fn and_more(first: &[String], count: usize) -> String {
+    match count - first.len() {
+        0 => first.join(","),
+        more => format!("{} + {more} more...", first.join(",")),
     }
 }
 

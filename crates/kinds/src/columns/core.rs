@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use tree::Value;
 
 use super::cell::{
-    annotated, condition, containers, count, created, given_or, is_true, joined, labels, list, map, name,
-    number, since, string, text, text_or, with_more,
+    and_more, annotated, condition, containers, count, created, given_or, is_true, joined, labels, list, map,
+    name, number, since, string, text, text_or,
 };
 use super::{AGE, Column, Columns, Kinds, NAME};
 
@@ -345,18 +345,22 @@ fn endpoints(o: &Value) -> String {
     if subsets.is_empty() {
         return "<none>".to_string();
     }
-    let mut all = Vec::new();
+    // Each address with each port: they are counted, not written.
+    const SHOWN: usize = 3;
+    let (mut first, mut count) = (Vec::new(), 0);
     for subset in subsets {
-        let addresses: Vec<&str> = list(&subset["addresses"]).iter().map(|a| string(&a["ip"])).collect();
-        let ports = list(&subset["ports"]);
-        if ports.is_empty() {
-            all.extend(addresses.iter().map(|address| (*address).to_string()));
-        }
-        for port in ports {
-            all.extend(addresses.iter().map(|address| host_port(address, number(&port["port"]))));
-        }
+        let (addresses, ports) = (list(&subset["addresses"]), list(&subset["ports"]));
+        let all = addresses.len() * ports.len().max(1);
+        let one = |at: usize| {
+            let address = string(&addresses[at % addresses.len()]["ip"]);
+            ports
+                .get(at / addresses.len())
+                .map_or_else(|| address.to_owned(), |port| host_port(address, number(&port["port"])))
+        };
+        first.extend((0..all).take(SHOWN - first.len()).map(one));
+        count += all;
     }
-    with_more(&all, 3)
+    and_more(&first, count)
 }
 
 fn node(o: &Value, now: Timestamp) -> Vec<Value> {

@@ -46,8 +46,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
 const POD_TEMPLATE: Strategy = Strategy {
     generation: true,
     returns_deleted: true,
-    prepare_for_create: |object| pod::disabled::template(&mut object["template"], &Value::Null),
-    prepare_for_update: |new, old, _| pod::disabled::template(&mut new["template"], &old["template"]),
+    pod_spec: Some("/template/spec"),
     validate: |object, errors| pod::validate::template(&object["template"], &Path::new("template"), errors),
     validate_update: |new, old, _, errors| {
         let path = Path::new("template");
@@ -64,25 +63,13 @@ const POD_TEMPLATE: Strategy = Strategy {
 const REPLICATION_CONTROLLER: Strategy = Strategy {
     generation: true,
     garbage_collection: GarbageCollection::Orphan,
-    prepare_for_create: |new| prepare_controller(new, &Value::Null),
-    prepare_for_update: |new, old, subresource| {
-        if subresource.is_empty() {
-            prepare_controller(new, old);
-        }
-    },
+    pod_spec: crate::workload::POD_SPEC,
     validate: workload::replication_controller,
     validate_update: controller_update,
     warnings: controller_warnings,
     selectable: &[("status.replicas", "/status/replicas", "0")],
     ..GENERIC
 };
-
-fn prepare_controller(new: &mut Value, old: &Value) {
-    if let Some(template) = new.pointer_mut("/spec/template").filter(|template| template.is_object()) {
-        let none = Value::Null;
-        pod::disabled::template(template, old.pointer("/spec/template").unwrap_or(&none));
-    }
-}
 
 /// Selectors of ReplicaSets that no controller of this kind can have were noted in annotations once.
 fn controller_update(new: &Value, old: &Value, subresource: &str, errors: &mut ErrorList) {

@@ -137,14 +137,14 @@ fn effective(spec: &PodSpec, amounts_of: impl Fn(&Container) -> Amounts) -> Amou
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for container in spec.init_containers.iter().flatten() {
         let own = amounts_of(container);
+        // Of what it does not name, the sidecars need no more than before.
+        let mut now: Amounts =
+            own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
+        add(&mut now, &own);
+        raise(&mut peak, &now);
         if is_sidecar(container) {
-            add(&mut sidecars, &own);
             add(&mut sum, &own);
-            raise(&mut peak, &sidecars);
-        } else {
-            let mut now = sidecars.clone();
-            add(&mut now, &own);
-            raise(&mut peak, &now);
+            sidecars.extend(now);
         }
     }
     raise(&mut sum, &peak);

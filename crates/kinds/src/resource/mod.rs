@@ -6,6 +6,7 @@
 mod claim;
 mod class;
 mod parts;
+mod pool_status;
 pub mod selector;
 mod slice;
 mod status;
@@ -53,7 +54,17 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         validate_update: taint::rule_update,
         ..COMMON
     };
-    const POOL_STATUS_REQUEST: Strategy = Strategy { allow_unconditional_update: false, ..COMMON };
+    const POOL_STATUS_REQUEST: Strategy = Strategy {
+        allow_unconditional_update: false,
+        prepare_for_update: |new, old, subresource| {
+            if subresource == "status" {
+                crate::meta::keep_for_status(new, old);
+            }
+        },
+        validate: pool_status::request,
+        validate_update: pool_status::update,
+        ..COMMON
+    };
     Some(match kind {
         "ResourceClaim" => &CLAIM,
         "ResourceClaimTemplate" => &TEMPLATE,

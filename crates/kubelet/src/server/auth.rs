@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::authentication::v1::{TokenReview, TokenReviewSpec};
 use api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use client::Client;
-use http::{Request, StatusCode, header};
+use http::{Request, StatusCode};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
@@ -25,8 +25,8 @@ pub struct Auth {
     client: Client,
     anonymous: bool,
     authorization: Authorization,
-    tokens: Mutex<BTreeMap<Vec<u8>, (Instant, User)>>,
-    answers: Mutex<BTreeMap<Question, (Instant, bool)>>,
+    tokens: Kept<Vec<u8>, Option<User>>,
+    answers: Kept<Question, bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,8 @@ struct User {
 }
 
 type Question = (User, String, String);
+/// Answers, each with its end.
+type Kept<K, V> = Mutex<BTreeMap<K, (Instant, V)>>;
 
 /// A request that is not answered.
 pub struct Refusal {
@@ -113,8 +115,7 @@ impl Auth {
         if let Some(user) = certificate.and_then(user_of_certificate) {
             return Ok(Some(user));
         }
-        let header = request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
-        if let Some(token) = header.and_then(|h| h.strip_prefix("Bearer ")).map(str::trim) {
+        if let Some(token) = client::bearer_token(request.headers()) {
             return self.user_of_token(token).await;
         }
         Ok(self.anonymous.then(|| User {
@@ -129,7 +130,7 @@ impl Auth {
         let key = Sha256::digest(token).to_vec();
         let now = Instant::now();
         let known = lock(&self.tokens).get(&key).filter(|(until, _)| now < *until).map(|(_, u)| u.clone());
-        if known.is_some() {
+        if let Some(known) = known {
             return Ok(known);
         }
         let review = TokenReview {
@@ -138,22 +139,22 @@ impl Auth {
         };
         let review = self.client.create(&review).await.map_err(|e| e.chain())?;
         let status = review.status.unwrap_or_default();
-        if status.authenticated != Some(true) {
-            return Ok(None);
+        if let Some(error) = status.error.filter(|error| !error.is_empty()) {
+            return Err(error);
         }
         let info = status.user.unwrap_or_default();
-        let user = User {
+        let user = (status.authenticated == Some(true)).then(|| User {
             name: info.username.unwrap_or_default(),
             uid: info.uid,
             groups: info.groups.unwrap_or_default(),
             extra: info.extra.unwrap_or_default(),
-        };
+        });
         let mut tokens = lock(&self.tokens);
         if tokens.len() >= MOST {
             tokens.clear();
         }
-        tokens.insert(key, (now + TOKEN_FOR, user.clone()));
-        Ok(Some(user))
+        tokens.insert(key, (now + if user.is_some() { TOKEN_FOR } else { DENIED_FOR }, user.clone()));
+        Ok(user)
     }
 
     async fn allowed(&self, user: &User, verb: &str, subresource: &str, node: &str) -> Result<bool, String> {
@@ -192,11 +193,12 @@ impl Auth {
     }
 }
 
-/// The common name is the user, the organizations are the groups.
+/// The last common name is the user, as for the API server; the organizations are the groups.
 fn user_of_certificate(der: &[u8]) -> Option<User> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    let subject = certificate.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
+    // A connection may outlast it.
+    let subject = certificate.validity().is_valid().then(|| certificate.subject())?;
+    let name = subject.iter_common_name().last()?.as_str().ok().filter(|name| !name.is_empty())?.to_owned();
     let mut groups: Vec<String> =
         subject.iter_organization().filter_map(|o| o.as_str().ok().map(str::to_owned)).collect();
     groups.push("system:authenticated".into());

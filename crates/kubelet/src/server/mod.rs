@@ -13,6 +13,8 @@ mod usage;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use api::core::v1::Pod;
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
@@ -35,6 +37,9 @@ pub use logs::options as log_options;
 pub use tls::TlsError;
 
 pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+
+/// How long a connection of HTTP/1 may idle (upstream's `IdleTimeout`), and how long any lasts over which nothing was allowed.
+const SILENCE: Duration = Duration::from_secs(90);
 
 /// The server about to run.
 pub struct Server {
@@ -88,7 +93,7 @@ impl Server {
             };
             let Ok((stream, _)) = accepted else {
                 // Out of file descriptors, most likely.
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
             let (shared, acceptor, until) = (shared.clone(), tls.acceptor(), shutdown.clone());
@@ -105,32 +110,53 @@ impl Server {
 
 async fn connection(stream: TcpStream, acceptor: tokio_rustls::TlsAcceptor, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
-    let handshake = tokio::time::timeout(std::time::Duration::from_secs(10), acceptor.accept(stream));
+    let handshake = tokio::time::timeout(Duration::from_secs(10), acceptor.accept(stream));
     let Ok(Ok(stream)) = handshake.await else { return };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|c| c.first()).map(|c| c.to_vec());
     let certificate = Arc::new(certificate);
-    let service = service_fn(move |request| {
-        let (shared, certificate) = (shared.clone(), certificate.clone());
+    let is_known = Arc::new(AtomicBool::new(false));
+    let service = service_fn(|request| {
+        let (shared, certificate, is_known) = (shared.clone(), certificate.clone(), is_known.clone());
         let head = client::Head::of(&request);
-        async move { Ok::<_, Infallible>(head.fit(answer(request, &shared, certificate.as_deref()).await)) }
+        async move {
+            Ok::<_, Infallible>(head.fit(answer(request, &shared, certificate.as_deref(), &is_known).await))
+        }
     });
-    let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-    if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
-        tracing::debug!("a connection ended: {error}");
+    let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
+    let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    let is_stranger = async {
+        tokio::time::sleep(SILENCE).await;
+        if is_known.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = served => drop(ended.inspect_err(|error| tracing::debug!("a connection ended: {error}"))),
+        () = is_stranger => {}
     }
 }
 
-async fn answer(request: Request<Incoming>, shared: &Shared, certificate: Option<&[u8]>) -> Response<Body> {
+async fn answer(
+    request: Request<Incoming>,
+    shared: &Shared,
+    certificate: Option<&[u8]>,
+    is_known: &AtomicBool,
+) -> Response<Body> {
     let node = &shared.context.config.node_name;
     match shared.auth.check(&request, certificate, node).await {
-        Ok(()) => route(request, shared).await,
+        Ok(()) => {
+            is_known.store(true, Ordering::Relaxed);
+            route(request, shared).await
+        }
         Err(refusal) => text(refusal.status, refusal.text),
     }
 }
 
 async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
     let path = request.uri().path().to_owned();
-    let mut parts = path.trim_start_matches('/').split('/');
+    let mut parts = path.split('/').skip(1);
     let first = parts.next().unwrap_or_default();
     let rest: Vec<&str> = parts.filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET;
@@ -140,6 +166,9 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("runningpods", []) if get => running_pods(shared).await,
         ("containerLogs", [namespace, pod, container]) if get => {
             logs::answer(&request, shared, namespace, pod, container).await
+        }
+        ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
+            text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
         ("exec", [namespace, pod, container]) => {
             stream::exec(request, shared, namespace, pod, None, container).await
@@ -254,7 +283,10 @@ pub async fn health(listener: TcpListener, shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
-        let Ok((stream, _)) = accepted else { continue };
+        let Ok((stream, _)) = accepted else {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
         tokio::spawn(async move {
             let http = hyper::server::conn::http1::Builder::new();
             let _ = http.serve_connection(TokioIo::new(stream), service_fn(handle)).await;

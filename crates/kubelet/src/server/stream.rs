@@ -47,7 +47,7 @@ async fn running(
     let observed = observed(shared, namespace, pod, uid).await?;
     match observed.container(name).filter(|c| c.state == State::Running) {
         Some(container) => Ok(container.id.clone()),
-        None => Err(text(StatusCode::NOT_FOUND, format!("container not found (\"{name}\")"))),
+        None => Err(text(StatusCode::INTERNAL_SERVER_ERROR, format!("container not found (\"{name}\")"))),
     }
 }
 

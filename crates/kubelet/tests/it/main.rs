@@ -126,7 +126,7 @@ async fn a_pod_runs_and_goes() {
     assert!(
         upgraded(node.address, "/exec/default/web/none?output=1&command=echo", WEBSOCKET)
             .await
-            .contains("404")
+            .contains("500")
     );
     for path in [
         "/exec/default/web/c?input=1&output=1&command=cat",

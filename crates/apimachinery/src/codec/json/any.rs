@@ -7,12 +7,15 @@ use tree::{List, Map, Text, Value, same_name};
 use super::lex::{Lexer, Token};
 use super::parts::Noted;
 use super::{Error, number};
+use crate::codec::MOST_SAID;
 
 #[derive(Default)]
 pub(super) struct Any<'a> {
     /// The way to where it is, for what is said of duplicates.
     path: Vec<At<'a>>,
     pub duplicates: Vec<String>,
+    /// See [`MOST_SAID`].
+    said: usize,
     pub has_doubles: bool,
     pub noted: Option<Noted<'a>>,
 }
@@ -49,6 +52,11 @@ impl<'a> Any<'a> {
     /// For what is at this path of a larger text.
     pub fn at(path: String) -> Any<'a> {
         Any { path: vec![At::Key(path.into())], ..Any::default() }
+    }
+
+    /// For where duplicates do not matter.
+    pub fn quiet() -> Any<'a> {
+        Any { said: MOST_SAID, ..Any::default() }
     }
 
     /// A whole text: see [`Any::value_like`].
@@ -177,6 +185,9 @@ impl<'a> Any<'a> {
     }
 
     fn duplicate(&mut self, key: &str) {
+        if self.said >= MOST_SAID {
+            return;
+        }
         let mut path = String::new();
         for step in self.path.iter().chain([&At::Key(key.into())]) {
             match step {
@@ -188,6 +199,7 @@ impl<'a> Any<'a> {
             }
         }
         let text = format!("duplicate field {path:?}");
+        self.said += text.len();
         if self.duplicates.len() < 100 && !self.duplicates.contains(&text) {
             self.duplicates.push(text);
         }

@@ -2,6 +2,7 @@
 
 use tree::{Map, Value};
 
+use super::super::MOST_SAID;
 use super::super::normal::{self, Misfit, Scalar, Step, Trail};
 use super::super::{Decoded, Error, whole};
 use super::lex::{Lexer, Token};
@@ -14,6 +15,7 @@ pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decode
         lexer: Lexer::new(bytes)?,
         trail: Trail::default(),
         quiet: 0,
+        said: 0,
         problem: None,
         out: Decoded::default(),
     };
@@ -66,6 +68,8 @@ struct Decoder<'s, 'a> {
     trail: Trail<'s>,
     /// Above zero inside types that read themselves: upstream loses strictness there.
     quiet: usize,
+    /// See [`MOST_SAID`].
+    said: usize,
     problem: Option<Error>,
     out: Decoded,
 }
@@ -81,8 +85,9 @@ impl<'s, 'a> Decoder<'s, 'a> {
     }
 
     fn strict(&mut self, what: &str, name: &str) {
-        if self.quiet == 0 {
+        if self.quiet == 0 && self.said < MOST_SAID {
             let text = format!("{what} field {:?}", self.trail.strict(name));
+            self.said += text.len();
             self.note(what == "unknown", text);
         }
     }
@@ -271,6 +276,6 @@ impl<'s, 'a> Decoder<'s, 'a> {
 
     /// Free JSON that upstream passes on unread.
     fn free(&mut self, token: Token<'a>) -> Result<Value, Error> {
-        Any::default().value(&mut self.lexer, token).map(whole::of)
+        Any::quiet().value(&mut self.lexer, token).map(whole::of)
     }
 }

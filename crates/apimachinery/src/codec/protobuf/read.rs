@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::Error;
 use crate::codec::MAX_DEPTH;
+pub(super) use crate::codec::budget::room;
 use crate::schema::{Wire, WirePlan};
 use crate::time::Moment;
 
@@ -179,12 +180,6 @@ pub(super) struct Found<'a> {
     pub(super) datum: Datum<'a>,
 }
 
-/// How many fields of an object of so many bytes may be open at once: a field that says anything takes more than
-/// these few bytes, and what an empty one costs here is many times its two.
-pub(super) fn room(length: usize) -> usize {
-    (1 << 18).max(length / 8)
-}
-
 /// Appends the known fields of a message to `stack` in the order of what `key` says of their places, repeated ones in their
 /// own.
 ///
@@ -258,7 +253,7 @@ pub(super) fn moment(bytes: &[u8]) -> Result<Option<Moment>, Error> {
     }
     let nanos = u32::try_from(nanos).unwrap_or(0).min(999_999_999) / 1_000 * 1_000;
     // beyond the years 0 to 9999 Go fails to write it
-    let seconds = seconds.clamp(crate::time::GO_ZERO, 253_402_300_799);
+    let seconds = seconds.clamp(-62_167_219_200, 253_402_300_799);
     let at = Moment { seconds, nanos };
     Ok((!at.is_zero()).then_some(at))
 }

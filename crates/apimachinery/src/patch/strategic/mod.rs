@@ -8,7 +8,9 @@
 //!
 //! Rules and texts follow upstream's `apimachinery/pkg/util/strategicpatch` (see also the API conventions).
 
+use std::cell::Cell;
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use tree::{Map, Text, Value};
 
@@ -35,7 +37,8 @@ pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: Value) -> Result
         Value::Object(object) => object,
         _ => Object::new(),
     };
-    let place = Place { schema, at: At::Struct(ty) };
+    let compared = Cell::new(0);
+    let place = Place { schema, at: At::Struct(ty), compared: &compared };
     place.merge_map(object, patch).map(Value::Object)
 }
 
@@ -59,6 +62,7 @@ enum At<'a> {
 struct Place<'a> {
     schema: &'a Schema,
     at: At<'a>,
+    compared: &'a Cell<usize>,
 }
 
 /// Go's name for what an error text prints.
@@ -142,12 +146,8 @@ fn identity<'v>(value: &'v Value, key: Option<&str>) -> &'v Value {
 /// How many elements lists may have that are compared with each other, each with each.
 const MAX_MERGED: usize = 10_000;
 
-fn affordable(lengths: &[usize]) -> Result<(), Error> {
-    if lengths.iter().sum::<usize>() <= MAX_MERGED {
-        return Ok(());
-    }
-    Err(Error::TooLarge(format!("The allowed maximum elements in lists to be merged is {MAX_MERGED}")))
-}
+/// The comparisons of a whole patch: it may name the same list again and again.
+const MAX_COMPARED: usize = 3 * MAX_MERGED * MAX_MERGED;
 
 fn position(list: &[Value], wanted: &Value, key: Option<&str>) -> Option<usize> {
     let wanted = identity(wanted, key);
@@ -197,6 +197,15 @@ fn same_sort(a: &Value, b: &Value) -> bool {
 }
 
 impl<'a> Place<'a> {
+    fn afford(&self, lengths: &[usize]) -> Result<(), Error> {
+        let all: usize = lengths.iter().sum();
+        self.compared.set(self.compared.get().saturating_add(all.saturating_mul(all)));
+        if all <= MAX_MERGED && self.compared.get() <= MAX_COMPARED {
+            return Ok(());
+        }
+        Err(Error::TooLarge(format!("The allowed maximum elements in lists to be merged is {MAX_MERGED}")))
+    }
+
     fn lookup(&self, key: &str) -> Result<&'a Field, Error> {
         let id = match self.at {
             At::Struct(id) => id,
@@ -249,7 +258,7 @@ impl<'a> Place<'a> {
             Shape::MicroTime => At::Opaque("MicroTime"),
             Shape::Duration => At::Opaque("Duration"),
         };
-        Place { schema: self.schema, at }
+        Place { at, ..*self }
     }
 
     /// The elements of the list at `key`, and how the list merges.
@@ -351,7 +360,7 @@ impl<'a> Place<'a> {
         if old.is_empty() && new.is_empty() {
             return Ok((old, new));
         }
-        affordable(&[old.len(), new.len()])?;
+        self.afford(&[old.len(), new.len()])?;
         let key = field.patch.key.as_deref();
         if !elements_are_maps([&old, &new])? {
             if from_list {
@@ -429,7 +438,7 @@ impl<'a> Place<'a> {
                 (Some(old), Some(new)) => elements.merge_list(field, old, new, false)?,
                 (None, None) => (tree::List::new(), tree::List::new()),
             };
-            affordable(&[merged.len(), order.len(), server.len()])?;
+            self.afford(&[merged.len(), order.len(), server.len()])?;
             let (mine, rest) = partition(merged, order, merge_key)?;
             let ordered = normalize(mine, rest, order, &server, merge_key)?;
             object.insert(key.to_string().into(), Value::Array(ordered));
@@ -443,8 +452,8 @@ impl<'a> Place<'a> {
 fn retain_keys(object: &mut Object, patch: &mut Object) -> Result<(), Error> {
     let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let keys = keys.as_array().ok_or_else(bad_retain)?;
-    affordable(&[keys.len()])?;
-    let listed = |key: &str| keys.iter().any(|k| k.as_str() == Some(key));
+    let keys: BTreeSet<&str> = keys.iter().filter_map(Value::as_str).collect();
+    let listed = |key: &str| keys.contains(key);
     let directive = |key: &str| key.starts_with(DELETE_LIST) || key.starts_with(ELEMENT_ORDER);
     if patch.iter().any(|(key, value)| !value.is_null() && !directive(key) && !listed(key)) {
         return Err(bad_retain());

@@ -31,6 +31,8 @@ pub struct Graph {
     /// VolumeAttachments and ResourceSlices name their node themselves.
     attachments: HashMap<String, String>,
     slices: HashMap<String, String>,
+    /// So do PodCertificateRequests; by `namespace/name`.
+    certificate_requests: HashMap<String, String>,
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -38,14 +40,16 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 impl Graph {
-    /// Takes note of an object of `pods`, `persistentvolumes`, `volumeattachments` or `resourceslices`; `None`
-    /// when it is gone.
+    /// Takes note of an object of a resource that relates to nodes; `None` when it is gone.
     pub fn observe(&mut self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         match resource {
             "pods" => self.pod((namespace.into(), name.into()), object),
             "persistentvolumes" => self.volume(name, object),
             "volumeattachments" => set(&mut self.attachments, name, object, "/spec/nodeName"),
             "resourceslices" => set(&mut self.slices, name, object, "/spec/nodeName"),
+            "podcertificaterequests" => {
+                set(&mut self.certificate_requests, &format!("{namespace}/{name}"), object, "/spec/nodeName")
+            }
             _ => {}
         }
     }
@@ -128,6 +132,10 @@ impl Graph {
 
     pub fn has_attachment(&self, node: &str, name: &str) -> bool {
         self.attachments.get(name).is_some_and(|n| n == node)
+    }
+
+    pub fn has_certificate_request(&self, node: &str, namespace: &str, name: &str) -> bool {
+        self.certificate_requests.get(&format!("{namespace}/{name}")).is_some_and(|n| n == node)
     }
 
     pub fn has_slice(&self, node: &str, name: &str) -> bool {

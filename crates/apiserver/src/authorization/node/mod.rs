@@ -33,7 +33,8 @@ impl Node {
         Self { graph: RwLock::default(), rules }
     }
 
-    /// Takes note of an object of `pods`, `persistentvolumes`, `volumeattachments` or `resourceslices`.
+    /// Takes note of an object of `pods`, `persistentvolumes`, `volumeattachments`, `resourceslices` or
+    /// `podcertificaterequests`.
     pub fn observe(&self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         let mut graph = self.graph.write().unwrap_or_else(PoisonError::into_inner);
         graph.observe(resource, namespace, name, object);
@@ -88,7 +89,9 @@ impl Node {
                 ("resource.k8s.io", "resourceslices") => return self.slice(node, a),
                 ("", "nodes") => return own_node(node, a),
                 ("", "pods") => return self.pod(node, a),
-                ("certificates.k8s.io", "podcertificaterequests") => return no(""),
+                ("certificates.k8s.io", "podcertificaterequests") => {
+                    return self.certificate_request(node, a);
+                }
                 _ => {}
             }
         }
@@ -156,6 +159,20 @@ impl Node {
             }
             _ => no("only the following verbs are allowed for a ResourceSlice: get, watch, list, create, \
                      update, patch, delete, deletecollection"),
+        }
+    }
+
+    fn certificate_request(&self, node: &str, a: &Attributes<'_>) -> Result<(), String> {
+        // Without the feature, the role of nodes has no rule for them.
+        if !self.rules.iter().any(|rule| rule.allows(a)) {
+            return no("");
+        }
+        match a.verb {
+            "get" => self.related(node, a, |g| g.has_certificate_request(node, a.namespace, a.name)),
+            "list" | "watch" if !selects(a.field_selector, "spec.nodeName", node) => {
+                no("can only list/watch podcertificaterequests with nodeName field selector")
+            }
+            _ => Ok(()),
         }
     }
 

@@ -9,6 +9,7 @@
 //!   verb,verb urls /path /path
 //! binding [namespace/]name Role|ClusterRole role
 //!   User|Group name  or  ServiceAccount namespace/name
+//! gate Feature                                                     what follows is there only with it
 //! ```
 //!
 //! `part-of view` gives a role the label by which the aggregated role `view` (`sum-of view`) finds it.
@@ -16,6 +17,7 @@
 use tree::{Map, Value, json};
 
 use crate::authorization::rbac::Rule;
+use crate::server::features::Gates;
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -26,21 +28,19 @@ const CONTROLLER: &str = "system:controller:";
 const CLUSTER: &str = include_str!("cluster.txt");
 const CONTROLLERS: &str = include_str!("controllers.txt");
 const BINDINGS: &str = include_str!("bindings.txt");
+const GATED: &str = include_str!("gated.txt");
 
-/// Every object: roles before the bindings to them.
-pub fn objects() -> tree::List {
-    let mut all = parse(CLUSTER);
-    let controllers = parse(CONTROLLERS);
-    let bound: tree::List = controllers.iter().filter_map(bind_controller).collect();
-    all.extend(controllers);
+/// Every object.
+pub fn objects(gates: &Gates) -> tree::List {
+    let mut all = parse(&[CLUSTER, CONTROLLERS, BINDINGS, GATED], gates);
+    let bound: tree::List = all.iter().filter_map(bind_controller).collect();
     all.extend(bound);
-    all.extend(parse(BINDINGS));
     all
 }
 
 /// The rules of `system:node`, which the node authorizer gives to every kubelet.
-pub fn node_rules() -> Vec<Rule> {
-    let node = parse(CLUSTER).into_iter().find(|o| o["metadata"]["name"] == "system:node");
+pub fn node_rules(gates: &Gates) -> Vec<Rule> {
+    let node = parse(&[CLUSTER, GATED], gates).into_iter().find(|o| o["metadata"]["name"] == "system:node");
     node.map(|role| Rule::list(&role)).unwrap_or_default()
 }
 
@@ -60,16 +60,26 @@ fn aggregation_label(group: &str) -> String {
     format!("rbac.authorization.k8s.io/aggregate-to-{group}")
 }
 
-fn parse(text: &str) -> tree::List {
-    let mut out = tree::List::new();
-    for line in text.lines().filter(|l| !l.is_empty() && !l.starts_with('#')) {
+fn parse(texts: &[&str], gates: &Gates) -> tree::List {
+    let (mut out, mut at, mut is_on) = (tree::List::new(), 0, true);
+    for line in texts.iter().flat_map(|text| text.lines()).filter(|l| !l.is_empty() && !l.starts_with('#')) {
         let words: Vec<&str> = line.split_whitespace().collect();
-        if line.starts_with(' ') {
-            if let Some(object) = out.last_mut() {
-                add(object, &words);
+        match words.as_slice() {
+            ["gate", feature] => is_on = gates.enabled(feature),
+            _ if !is_on => {}
+            _ if line.starts_with(' ') => out.get_mut(at).into_iter().for_each(|object| add(object, &words)),
+            _ => {
+                let Some(object) = begin(&words) else { continue };
+                let is_it = |known: &Value| {
+                    ["/metadata/name", "/metadata/namespace", "/kind"]
+                        .iter()
+                        .all(|at| known.pointer(at) == object.pointer(at))
+                };
+                at = out.iter().position(is_it).unwrap_or(out.len());
+                if at == out.len() {
+                    out.push(object);
+                }
             }
-        } else if let Some(object) = begin(&words) {
-            out.push(object);
         }
     }
     out
@@ -141,7 +151,7 @@ fn push(binding: &mut Value, subject: Value) {
 /// A controller runs as the service account of its name.
 fn bind_controller(role: &Value) -> Option<Value> {
     let name = role["metadata"]["name"].as_str()?;
-    let account = name.strip_prefix(CONTROLLER)?;
+    let account = name.strip_prefix(CONTROLLER).filter(|_| role["kind"] == "ClusterRole")?;
     let mut binding = begin(&["binding", name, "ClusterRole", name])?;
     push(&mut binding, json!({"kind": "ServiceAccount", "name": account, "namespace": "kube-system"}));
     Some(binding)
@@ -154,23 +164,23 @@ mod tests {
 
     #[test]
     fn the_policy_is_read_whole() {
-        let objects = objects();
+        let objects = objects(&Gates::default());
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let lines = [CLUSTER, CONTROLLERS, BINDINGS].map(str::lines).into_iter().flatten();
         let begins = lines.filter(|l| l.starts_with("role ") || l.starts_with("binding ")).count();
-        assert_eq!(objects.len(), begins + count("ClusterRole") - parse(CLUSTER).len());
+        assert_eq!(objects.len(), begins + count("ClusterRole") - parse(&[CLUSTER], &Gates::default()).len());
         let rules =
             objects.iter().filter(|o| o["rules"].is_array()).map(|o| Rule::list(o).len()).sum::<usize>();
         let subjects: usize =
             objects.iter().filter_map(|o| o["subjects"].as_array()).map(tree::List::len).sum();
-        let controllers = parse(CONTROLLERS).len();
+        let controllers = parse(&[CONTROLLERS], &Gates::default()).len();
         let indented = [CLUSTER, CONTROLLERS, BINDINGS].map(str::lines).into_iter().flatten();
         assert_eq!(rules + subjects, indented.filter(|l| l.starts_with(' ')).count() + controllers);
     }
 
     #[test]
     fn samples() {
-        let objects = objects();
+        let objects = objects(&Gates::default());
         let find = |kind: &str, name: &str| {
             objects.iter().find(|o| o["kind"] == kind && o["metadata"]["name"] == name).unwrap()
         };
@@ -202,7 +212,7 @@ mod tests {
 
     #[test]
     fn rules_of_nodes() {
-        let rules = node_rules();
+        let rules = node_rules(&Gates::default());
         let ask = |verb, resource| {
             let a = Attributes { is_resource: true, verb, resource, ..Attributes::default() };
             rules.iter().any(|r| r.allows(&a))

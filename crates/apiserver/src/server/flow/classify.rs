@@ -199,10 +199,10 @@ impl Rule {
             return false;
         }
         if !a.is_resource {
+            // With a star at its end or without, a path stands for all below it (upstream's `matchPolicyRuleNonResourceURL`).
             let path = |url: &String| {
-                url == "*"
-                    || url == a.path
-                    || url.strip_suffix('*').is_some_and(|start| a.path.starts_with(start))
+                let below = a.path.strip_prefix(url.trim_end_matches(['*', '/']));
+                url == "*" || url == a.path || below.is_some_and(|rest| rest.starts_with('/'))
             };
             return self.urls.iter().any(|r| contains(&r.verbs, a.verb) && r.urls.iter().any(path));
         }
@@ -330,6 +330,8 @@ mod tests {
         let table = [
             (user("root", &["system:masters"]), pods, "exempt exempt "),
             (user("jane", &[]), path("/healthz"), "probes exempt "),
+            (user("jane", &[]), path("/livez/ping"), "probes exempt "),
+            (user("jane", &[]), path("/livezzz"), "global-default global-default jane"),
             (user("jane", &[]), path("/metrics"), "global-default global-default jane"),
             (user("jane", &[]), pods, "global-default global-default jane"),
             (

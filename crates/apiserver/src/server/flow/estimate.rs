@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use crate::request::{Query, RequestInfo};
+use crate::server::ApiServer;
 
 /// Bytes that a seat stands for.
 const SEAT: usize = 100_000;
@@ -38,7 +39,7 @@ fn seats(count: usize, average: usize, limit: usize) -> u32 {
 
 impl Sizes {
     /// At least 1; a level may give less.
-    pub fn estimate(&self, store: &etcd::Store, info: &RequestInfo, query: &Query) -> u32 {
+    pub fn estimate(&self, server: &ApiServer, info: &RequestInfo, query: &Query) -> u32 {
         let begins_with_all = || {
             query.flag("sendInitialEvents") || matches!(query.get("resourceVersion"), None | Some("" | "0"))
         };
@@ -50,14 +51,15 @@ impl Sizes {
         if !info.name.is_empty() || !info.is_resource_request {
             return 1;
         }
-        let Some(size) = self.size(store, &info.api_group, &info.api_version, &info.resource) else {
+        let Some(size) = self.size(server, &info.api_group, &info.api_version, &info.resource) else {
             return 1;
         };
         let limit = query.get("limit").and_then(|limit| limit.parse().ok()).unwrap_or(0);
         seats(size.count, size.average, limit)
     }
 
-    fn size(&self, store: &etcd::Store, group: &str, version: &str, plural: &str) -> Option<Size> {
+    fn size(&self, server: &ApiServer, group: &str, version: &str, plural: &str) -> Option<Size> {
+        let store = server.storage.store();
         let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (group.to_owned(), plural.to_owned());
         let revision = store.revision();
@@ -66,9 +68,10 @@ impl Sizes {
         {
             return Some(*size);
         }
-        let resource = api::resource(group, version, plural)?;
+        let built_in = api::resource(group, version, plural).map(Into::into);
+        let resource = built_in.or_else(|| server.catalog.find(group, version, plural))?;
         let range =
-            etcd::Range { limit: SAMPLE, ..etcd::Range::prefix(crate::storage::prefix(resource, "").ok()?) };
+            etcd::Range { limit: SAMPLE, ..etcd::Range::prefix(crate::storage::prefix(&resource, "").ok()?) };
         let found = store.range(&range).ok()?;
         let bytes: usize = found.kvs.iter().map(|kv| kv.value.len()).sum();
         let size = Size { revision, count: found.count, average: bytes / found.kvs.len().max(1) };

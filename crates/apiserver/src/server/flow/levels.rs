@@ -90,7 +90,7 @@ impl Drop for Seat {
         if let Some(room) = state.levels.get_mut(&self.level) {
             room.leave(&self.schema, self.width);
         }
-        state.dispatch(&self.level);
+        state.dispatch();
     }
 }
 
@@ -115,6 +115,10 @@ impl Levels {
     /// Takes another configuration. Who is at work or waits in a level that is gone, stays until done.
     pub fn set<'a>(&self, levels: impl Iterator<Item = &'a Arc<Level>>) {
         self.lock().set(levels);
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.lock().levels.values().any(|room| room.requests > 0 || room.waiting > 0)
     }
 
     /// Seats in a level, now or when they are free.
@@ -270,7 +274,7 @@ impl Drop for Abandoned<'_> {
         if given {
             // It got its seats in the same moment.
             room.leave(self.schema, self.width);
-            state.dispatch(self.level);
+            state.dispatch();
         } else {
             room.queues.forget_the_gone();
             room.waiting = room.queues.waiting();
@@ -332,10 +336,7 @@ impl State {
                 .map_or(seats, |percent| u64::from(room.nominal) + borrowed(percent));
             room.most = u32::try_from(most).unwrap_or(u32::MAX).max(room.nominal);
         }
-        let names: Vec<Arc<str>> = self.levels.keys().cloned().collect();
-        for name in names {
-            self.dispatch(&name);
-        }
+        self.dispatch();
     }
 
     /// Whether a level may have one more request of so many seats at work.
@@ -376,7 +377,7 @@ impl State {
         room.queues.push(&queuing, waiter).map_err(|_| Refusal::QueueFull)?;
         room.waiting += 1;
         // With room for the first of those who waited, it is their turn.
-        self.dispatch(level);
+        self.dispatch();
         Ok((Some(receiver), width))
     }
 
@@ -386,25 +387,16 @@ impl State {
         }
     }
 
-    /// Gives free seats to those who wait: in this level first, then where seats were lent from it.
-    fn dispatch(&mut self, level: &Arc<str>) {
-        self.dispatch_in(level);
-        let others: Vec<Arc<str>> =
-            self.levels.iter().filter(|(_, room)| room.waiting > 0).map(|(name, _)| name.clone()).collect();
-        for other in others {
-            self.dispatch_in(&other);
-        }
-    }
-
-    fn dispatch_in(&mut self, level: &Arc<str>) {
+    /// Gives free seats to those who wait, each time in the level that has borrowed least.
+    fn dispatch(&mut self) {
         loop {
-            let Some(width) = self.levels.get(level).and_then(|room| room.queues.next_width()) else {
-                return;
+            let is_served = |(name, room): &(&Arc<str>, &Room)| {
+                room.waiting > 0 && room.queues.next_width().is_some_and(|width| self.has_room(name, width))
             };
-            if !self.has_room(level, width) {
-                return;
-            }
-            let Some(room) = self.levels.get_mut(level) else { return };
+            let borrowed = |room: &Room| (room.executing + 1).saturating_sub(room.nominal);
+            let next = self.levels.iter().filter(is_served).min_by_key(|(_, room)| borrowed(room));
+            let next = next.map(|(name, _)| name.clone());
+            let Some(room) = next.and_then(|name| self.levels.get_mut(&name)) else { return };
             let Some(waiter) = room.queues.pop() else { return };
             room.waiting -= 1;
             if waiter.turn.send(()).is_ok() {
@@ -443,6 +435,24 @@ mod tests {
         };
         let (_seat, first) = enter().await;
         assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
+    }
+
+    #[test]
+    fn what_is_lent_is_shared() {
+        let levels = Levels::new(6);
+        let queue = Some(Queuing { queues: 1, hand: 1, length: 9 });
+        let all = [level("a", 1, 0, queue), level("b", 1, 0, queue), level("lender", 4, 100, None)];
+        levels.set(all.iter());
+        let ask = |at: usize| {
+            let name = &all[at].name;
+            levels.lock().enter(Claim { level: name, schema: name, flow: String::new(), width: 1 }).unwrap()
+        };
+        let _waiting: Vec<_> = [0, 1].into_iter().flat_map(|at| [at; 9]).map(ask).collect();
+        assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (5, 1));
+        for _ in 0..4 {
+            drop(Seat { levels: levels.clone(), level: "a".into(), schema: "a".into(), width: 1 });
+        }
+        assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (3, 3));
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@
 //! instead of every ten seconds, and a write takes no seats for its watchers. Other requests that stay open (logs,
 //! exec) take no seat.
 
+mod busy;
 mod classify;
 mod dump;
 mod estimate;
@@ -23,6 +24,7 @@ use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use tree::Value;
 
+pub use self::busy::busy;
 use self::classify::Rules;
 pub use self::levels::Refusal;
 use self::levels::{Claim, Levels, Seat};
@@ -54,7 +56,7 @@ pub struct FlowControl {
     sizes: estimate::Sizes,
 }
 
-/// Where a request belongs, and its seat if it takes one. Dropped when the answer is there.
+/// Where a request belongs, and its seat if it takes one. Dropped when the answer is there: see [`Admitted::leave_after`].
 #[derive(Default)]
 pub struct Admitted {
     flow_schema_uid: Option<Arc<str>>,
@@ -115,7 +117,7 @@ impl FlowControl {
     /// There are too many already.
     pub async fn admit(
         &self,
-        store: &etcd::Store,
+        server: &super::ApiServer,
         user: &UserInfo,
         info: &RequestInfo,
         query: &Query,
@@ -128,7 +130,7 @@ impl FlowControl {
         if info.is_long_running() && info.verb != "watch" {
             return Ok(Admitted::default());
         }
-        self.catch_up(store);
+        self.catch_up(server.storage.store());
         let rules = self.rules.load();
         let class = rules.classify(user, &Attributes::from(info));
         let mut admitted = Admitted {
@@ -136,7 +138,7 @@ impl FlowControl {
             priority_level_uid: class.level.uid.clone(),
             ..Admitted::default()
         };
-        let width = if class.level.limited.is_some() { self.sizes.estimate(store, info, query) } else { 1 };
+        let width = if class.level.limited.is_some() { self.sizes.estimate(server, info, query) } else { 1 };
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
@@ -148,6 +150,12 @@ impl FlowControl {
             }
             Err(refusal) => Err((admitted, refusal)),
         }
+    }
+
+    /// Whether a request is at work or waits for it. Those that stay open count only while they begin.
+    pub fn is_busy(&self) -> bool {
+        let (reads, writes) = &self.in_flight;
+        self.levels.is_busy() || [reads, writes].iter().any(|count| count.load(Ordering::Acquire) > 0)
     }
 
     /// The two limits of old.

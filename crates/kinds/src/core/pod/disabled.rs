@@ -26,15 +26,16 @@ fn remove(object: &mut Value, field: &str) {
     }
 }
 
-/// Drops what is off from a pod's spec; `old` is the one it replaces, if any.
-pub fn spec(spec: &mut Value, old: Option<&Value>) {
-    let old = old.unwrap_or(&Value::Null);
+/// Drops what is off from a pod's spec; `old` is the one it replaces, or null.
+pub fn spec(spec: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
     if !spec.is_object() {
         return;
     }
-    for source in ["clusterTrustBundle", "podCertificate"] {
+    for (source, feature) in
+        [("clusterTrustBundle", "ClusterTrustBundleProjection"), ("podCertificate", "PodCertificateRequest")]
+    {
         let uses = |spec: &Value| volumes::projections(spec).any(|own| present(own, source).is_some());
-        if uses(spec) && !uses(old) {
+        if uses(spec) && !uses(old) && !enabled(feature) {
             each_mut(spec, &["volumes"], |volume| {
                 if let Some(projected) = volume.get_mut("projected") {
                     each_mut(projected, &["sources"], |own| remove(own, source));
@@ -43,7 +44,8 @@ pub fn spec(spec: &mut Value, old: Option<&Value>) {
         }
     }
     // KEP-4671.
-    if present(old, "schedulingGroup").is_none() {
+    let has_group = |spec| present(spec, "schedulingGroup").is_some();
+    if has_group(spec) && !has_group(old) && !enabled("GenericWorkload") {
         remove(spec, "schedulingGroup");
     }
     // KEP-4960.
@@ -82,13 +84,6 @@ pub fn status(status: &mut Value, old: &Value) {
     }
 }
 
-/// Drops what is off from a template; `old` is `null` for a new one.
-pub fn template(template: &mut Value, old: &Value) {
-    if let Some(own) = template.get_mut("spec") {
-        spec(own, old.get("spec"));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,15 +97,18 @@ mod tests {
             "volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "x"}}, {"podCertificate": {}}]}}],
         });
         let mut new = full.clone();
-        spec(&mut new, None);
+        spec(&mut new, &Value::Null, &|_| false);
         assert_eq!(
             new,
             json!({"containers": [{"name": "a"}, {"name": "b", "lifecycle": {"preStop": {}}}],
             "volumes": [{"name": "v", "projected": {"sources": [{}, {}]}}]})
         );
         let mut kept = full.clone();
-        spec(&mut kept, Some(&full));
+        spec(&mut kept, &full, &|_| false);
         assert_eq!(kept, full);
+        spec(&mut kept, &Value::Null, &|feature| feature != "ClusterTrustBundleProjection");
+        assert_eq!(kept["volumes"][0]["projected"]["sources"], json!([{}, {"podCertificate": {}}]));
+        assert_eq!(kept["schedulingGroup"], full["schedulingGroup"]);
         let mounted = json!({"containerStatuses": [{"volumeMounts": [{"name": "v", "volumeStatus": {}}]}],
             "nodeAllocatableResourceClaimStatuses": [{}]});
         let mut new = mounted.clone();

@@ -31,6 +31,7 @@ use crate::strategy::{GENERIC, Strategy};
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
     returns_deleted: true,
+    pod_spec: Some("/spec"),
     prepare_for_create,
     prepare_for_update,
     validate: validate::create,
@@ -79,9 +80,6 @@ fn prepare_for_create(object: &mut Value) {
         }]);
     }
     object["status"] = status;
-    if let Some(spec) = object.get_mut("spec") {
-        disabled::spec(spec, None);
-    }
     add_label_keys(object);
     annotations::fill_app_armor(object);
 }
@@ -93,7 +91,11 @@ fn add_label_keys(pod: &mut Value) {
         let mut added = Vec::new();
         for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
             for key in meta::texts(owner, field) {
-                if let Some(value) = labels.get(key) {
+                // A longer one is refused later, and is not to be copied for each key before that.
+                let is_short = |value: &&Value| {
+                    value.as_str().is_some_and(|text| text.len() <= apimachinery::names::LABEL_MAX)
+                };
+                if let Some(value) = labels.get(key).filter(is_short) {
                     added.push(json!({"key": key, "operator": operator, "values": [value]}));
                 }
             }
@@ -140,7 +142,7 @@ fn add_label_keys(pod: &mut Value) {
 
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     match subresource {
-        "status" => return status::prepare(new, old),
+        "status" => status::prepare(new, old),
         "ephemeralcontainers" => {
             let added = new["spec"].get_mut("ephemeralContainers").map(Value::take);
             new["spec"] = old["spec"].clone();
@@ -152,9 +154,6 @@ fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
         }
         "resize" => resize::prepare(new, old),
         _ => {}
-    }
-    if let Some(spec) = new.get_mut("spec") {
-        disabled::spec(spec, old.get("spec"));
     }
 }
 

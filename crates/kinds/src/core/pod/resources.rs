@@ -189,11 +189,13 @@ pub fn aggregate(spec: &Value, list: &str) -> Amounts {
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for container in items(spec, "initContainers") {
         let own = of(container);
-        let mut now = sidecars.clone();
+        // Of what it does not name, the sidecars need no more than before.
+        let mut now: Amounts =
+            own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
         add(&mut now, &own);
         if text(container, "restartPolicy") == "Always" {
             add(&mut sum, &own);
-            sidecars = now.clone();
+            sidecars.extend(now.clone());
         }
         raise(&mut peak, now);
     }

@@ -9,7 +9,8 @@ use tree::Value;
 
 use super::env::{field_selector, resource_selector};
 use super::options::Options;
-use crate::check::{descending, entries, int, items, label, mode, one_of, present, text};
+use crate::certificates::pod_request;
+use crate::check::{descending, int, items, label, mode, one_of, present, text};
 use crate::core::claim;
 use crate::core::volume::sources::{self, Holder, LONG_PORTAL};
 use crate::meta;
@@ -369,29 +370,18 @@ fn pod_certificate(certificate: &Value, path: &Path<'_>, errors: &mut ErrorList)
     const KEYS: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
     let signer = text(certificate, "signerName");
     meta::signer_name(signer, &path.child("signerName"), errors);
-    let at = path.child("userAnnotations");
-    for (key, _) in entries(certificate, "userAnnotations") {
-        let key = key.to_lowercase();
-        let faults = names::is_qualified_name(&key);
-        if faults.is_empty() && !key.contains('/') {
-            let why = "must be a domain-prefixed key (such as \"acme.io/foo\")";
-            errors.push(Error::invalid(&at, key.as_str(), why));
-        }
-        errors.extend(faults.into_iter().map(|why| Error::invalid(&at, key.as_str(), why)));
-    }
+    pod_request::user_annotations(certificate, "userAnnotations", path, errors);
     let key = text(certificate, "keyType");
     if !KEYS.contains(&key) {
         errors.push(Error::not_supported(&path.child("keyType"), key, KEYS));
     }
     if let Some(seconds) = int(certificate, "maxExpirationSeconds") {
         let at = path.child("maxExpirationSeconds");
-        if seconds < 3600 {
-            let why = "if provided, maxExpirationSeconds must be >= 3600";
+        let (least, most) = pod_request::lifetimes(signer);
+        if seconds < least {
+            let why = format!("if provided, maxExpirationSeconds must be >= {least}");
             errors.push(Error::invalid(&at, seconds, why));
         }
-        let domain = signer.split('/').next().unwrap_or_default();
-        let own = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
-        let most = if own { 24 * 60 * 60 } else { 91 * 24 * 60 * 60 };
         if seconds > most {
             let why = format!("if provided, maxExpirationSeconds must be <= {most}");
             errors.push(Error::invalid(&at, seconds, why));

@@ -1,4 +1,6 @@
-//! Priority classes.
+//! Priority classes, and groups of pods.
+
+mod group;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
@@ -24,7 +26,12 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         },
         ..GENERIC
     };
-    (kind == "PriorityClass").then_some(&PRIORITY_CLASS)
+    Some(match kind {
+        "PriorityClass" => &PRIORITY_CLASS,
+        "PodGroup" => &group::POD_GROUP,
+        "Workload" => &group::WORKLOAD,
+        _ => return None,
+    })
 }
 
 fn class(class: &Value, errors: &mut ErrorList) {

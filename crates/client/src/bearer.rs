@@ -1,0 +1,10 @@
+//! Bearer tokens, for the servers' side.
+
+use http::{HeaderMap, header};
+
+/// The token in `Authorization: Bearer …` (RFC 6750), with the scheme in any case. As upstream, it ends at a blank.
+pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let mut parts = headers.get(header::AUTHORIZATION)?.to_str().ok()?.trim().split(' ');
+    let (scheme, token) = (parts.next()?, parts.next()?);
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
+}

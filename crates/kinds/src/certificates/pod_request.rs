@@ -1,0 +1,308 @@
+//! PodCertificateRequest (KEP-4317, upstream `apis/certificates/validation`): a kubelet asks for the certificate of a
+//! pod's key, and a signer answers once.
+
+use apimachinery::field::{Error, ErrorList, ErrorType, Path};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use tree::Value;
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use super::key::{self, Key};
+use super::pem::{self, Block};
+use crate::check::{self, entries, int, items, text};
+use crate::meta;
+
+const SPEC: Path<'static> = Path::new("spec");
+const STATUS: Path<'static> = Path::new("status");
+const ANSWERS: [&str; 3] = ["Issued", "Denied", "Failed"];
+
+// In seconds.
+const MINUTE: i64 = 60;
+const HOUR: i64 = 60 * MINUTE;
+
+// In bytes.
+const LONGEST_UID: usize = 128;
+const LONGEST_KEY: usize = 10 << 10;
+const LONGEST_CHAIN: usize = 100 << 10;
+const MOST_ANNOTATIONS: usize = 256 << 10;
+
+/// The shortest and the longest life, in seconds, that may be asked of a signer.
+pub fn lifetimes(signer: &str) -> (i64, i64) {
+    let domain = signer.split('/').next().unwrap_or_default();
+    let own = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
+    (HOUR, if own { 24 * HOUR } else { 91 * 24 * HOUR })
+}
+
+/// What a pod's author tells the signer, in a field of `owner`.
+pub fn user_annotations(owner: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
+    let (at, mut size) = (path.child(field), 0);
+    for (key, value) in entries(owner, field) {
+        size += key.len() + value.as_str().map_or(0, str::len);
+        let key = key.to_lowercase();
+        let faults = apimachinery::names::is_qualified_name(&key);
+        if faults.is_empty() && !key.contains('/') {
+            let why = "must be a domain-prefixed key (such as \"acme.io/foo\")";
+            errors.push(Error::invalid(&at, key.as_str(), why));
+        }
+        errors.extend(faults.into_iter().map(|why| Error::invalid(&at, key.as_str(), why)));
+    }
+    if size > MOST_ANNOTATIONS {
+        errors.push(Error::too_long(&at, MOST_ANNOTATIONS));
+    }
+}
+
+pub fn request(object: &Value, errors: &mut ErrorList) {
+    let spec = &object["spec"];
+    let signer = text(spec, "signerName");
+    meta::signer_name(signer, &SPEC.child("signerName"), errors);
+    user_annotations(spec, "unverifiedUserAnnotations", &SPEC, errors);
+    for (name, uid) in
+        [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
+    {
+        check::subdomain(text(spec, name), &SPEC.child(name), errors);
+        match text(spec, uid).len() {
+            0 => errors.push(Error::invalid(&SPEC.child(uid), "", "must not be empty")),
+            1..=LONGEST_UID => {}
+            _ => errors.push(Error::too_long(&SPEC.child(uid), LONGEST_UID)),
+        }
+    }
+    let (seconds, (least, most)) = (int(spec, "maxExpirationSeconds").unwrap_or(0), lifetimes(signer));
+    if !(least..=most).contains(&seconds) {
+        let why = format!("must be in the range [{least}, {most}]");
+        errors.push(Error::invalid(&SPEC.child("maxExpirationSeconds"), seconds, why));
+    }
+    errors.extend(possession(spec).err());
+}
+
+/// A fault whose value is too long, or too opaque, to be repeated.
+fn invalid(path: &Path<'_>, detail: &str) -> Error {
+    Error { kind: ErrorType::Invalid, field: path.text(), bad_value: None, detail: detail.to_owned() }
+}
+
+fn bytes(spec: &Value, field: &str) -> Vec<u8> {
+    STANDARD.decode(text(spec, field)).unwrap_or_default()
+}
+
+/// The key is of a kind that pods may have, and whoever asks has its private half.
+fn possession(spec: &Value) -> Result<(), Error> {
+    let fields = ["stubPKCS10Request", "pkixPublicKey", "proofOfPossession"];
+    let given = fields.map(|field| bytes(spec, field));
+    if !matches!(given.each_ref().map(Vec::is_empty), [false, true, true] | [true, false, false]) {
+        return Err(invalid(
+            &SPEC,
+            "needs either stubPKCS10Request, or pkixPublicKey with proofOfPossession",
+        ));
+    }
+    if let Some((field, _)) = fields.iter().zip(&given).find(|(_, value)| value.len() > LONGEST_KEY) {
+        return Err(Error::too_long(&SPEC.child(field), LONGEST_KEY));
+    }
+    let ([stub, der, proof], [at_stub, at_key, at_proof]) = (given, fields.map(|field| SPEC.child(field)));
+    if stub.is_empty() {
+        let key = Key::from_der(&der).ok_or_else(|| invalid(&at_key, "is no public key in PKIX's DER"))?;
+        supported(&key, &at_key)?;
+        let proven = key.has_signed(text(spec, "podUID").as_bytes(), &proof);
+        return proven
+            .then_some(())
+            .ok_or_else(|| invalid(&at_proof, "is not this key's signature of podUID"));
+    }
+    let Ok(([], request)) = X509CertificationRequest::from_der(&stub) else {
+        return Err(invalid(&at_stub, "must be a valid PKCS#10 CSR"));
+    };
+    supported(&Key::of(&request.certification_request_info.subject_pki), &at_stub)?;
+    key::is_self_signed(&request).then_some(()).ok_or_else(|| invalid(&at_stub, "invalid signature"))
+}
+
+fn supported(key: &Key, path: &Path<'_>) -> Result<(), Error> {
+    match key {
+        Key::Rsa { modulus, .. } if ![3072, 4096].contains(&(modulus.len() * 8)) => Err(Error::invalid(
+            path,
+            format!("{}-bit modulus", modulus.len() * 8),
+            "must have 3072 or 4096 bits",
+        )),
+        Key::Other => {
+            Err(invalid(path, "the key must be of Ed25519, of RSA, or of ECDSA over P-256, P-384 or P-521"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The faults of a write to the status at the time `now`.
+pub fn status_update(new: &Value, old: &Value, now: Timestamp) -> ErrorList {
+    let mut errors = ErrorList::new();
+    let (status, before) = (&new["status"], &old["status"]);
+    conditions(items(status, "conditions"), &mut errors);
+    if !errors.is_empty() {
+        return errors;
+    }
+    let answer = |status: &Value| items(status, "conditions").first().map(|one| text(one, "type").to_owned());
+    let more = || entries(new, "status").any(|(field, _)| field != "conditions");
+    match (answer(before), answer(status).as_deref()) {
+        (Some(_), _) if status != before => {
+            errors.push(invalid(&STATUS, "cannot change once it has an answer"))
+        }
+        (None, Some("Issued")) => return issued(&old["spec"], status, now).err().unwrap_or_default(),
+        (None, _) if more() => {
+            errors.push(invalid(&STATUS, "has nothing but conditions unless one is \"Issued\""))
+        }
+        _ => {}
+    }
+    errors
+}
+
+/// At most one, which is an answer, and true.
+fn conditions(list: &[Value], errors: &mut ErrorList) {
+    let (path, mut answered) = (STATUS.child("conditions"), false);
+    for (index, condition) in list.iter().enumerate() {
+        // Upstream's spelling, `conditions.[0]`.
+        let place = format!("[{index}]");
+        let (at, kind) = (path.child(&place), text(condition, "type"));
+        if !ANSWERS.contains(&kind) {
+            errors.push(Error::not_supported(&at.child("type"), kind, ANSWERS));
+            continue;
+        }
+        if std::mem::replace(&mut answered, true) {
+            errors.push(Error::invalid(&at.child("type"), kind, "a request has only one answer"));
+        }
+        if text(condition, "status") != "True" {
+            errors.push(Error::not_supported(&at.child("status"), text(condition, "status"), ["True"]));
+        }
+    }
+    meta::conditions(list, &path, errors);
+}
+
+/// The chain begins with a certificate of the key, and the times are that certificate's.
+fn issued(spec: &Value, status: &Value, now: Timestamp) -> Result<(), ErrorList> {
+    let (chain, at) = (text(status, "certificateChain"), STATUS.child("certificateChain"));
+    if chain.len() > LONGEST_CHAIN {
+        return Err(Error::too_long(&at, LONGEST_CHAIN).into());
+    }
+    let blocks = pem::blocks(chain.as_bytes());
+    let (leaf, rest) = blocks.split_first().ok_or_else(|| invalid(&at, "has no certificate"))?;
+    let leaf = certificate(leaf, &at)?;
+    let mut errors = ErrorList::new();
+    names(&leaf, &at, &mut errors);
+    if Some(Key::of(leaf.public_key())) != requested_key(spec) {
+        errors.push(invalid(&at, "begins with a certificate of another key than the request's"));
+        return Err(errors);
+    }
+    for field in
+        ["notBefore", "notAfter", "beginRefreshAt"].into_iter().filter(|f| text(status, f).is_empty())
+    {
+        errors.push(Error::required(&STATUS.child(field), "belongs to an issued certificate"));
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    times(spec, status, &leaf, now)?;
+    Ok(rest.iter().try_for_each(|block| certificate(block, &at).map(drop))?)
+}
+
+fn certificate<'a>(block: &'a Block, path: &Path<'_>) -> Result<X509Certificate<'a>, Error> {
+    match X509Certificate::from_der(&block.content) {
+        Ok(([], certificate)) if block.label == "CERTIFICATE" => Ok(certificate),
+        _ => Err(invalid(path, "has a block that is no CERTIFICATE of X.509")),
+    }
+}
+
+fn requested_key(spec: &Value) -> Option<Key> {
+    match X509CertificationRequest::from_der(&bytes(spec, "stubPKCS10Request")) {
+        Ok((_, request)) => Some(Key::of(&request.certification_request_info.subject_pki)),
+        Err(_) => Key::from_der(&bytes(spec, "pkixPublicKey")),
+    }
+}
+
+/// Names that some clients of TLS would refuse, and others take.
+fn names(leaf: &X509Certificate<'_>, path: &Path<'_>, errors: &mut ErrorList) {
+    let Ok(names) = leaf.subject_alternative_name() else {
+        return errors.push(invalid(path, "begins with a certificate whose names cannot be read"));
+    };
+    let has_gap = |name: &str| name.split('.').any(str::is_empty);
+    let is_part = |part: &str| !has_gap(part) && !part.contains(|c| " \t\"(),:;<>@[\\]".contains(c));
+    let is_address = |name: &str| name.split_once('@').is_some_and(|(who, at)| is_part(who) && is_part(at));
+    for name in names.iter().flat_map(|names| &names.value.general_names) {
+        match name {
+            GeneralName::DNSName(name) if has_gap(name) => {
+                errors.push(Error::invalid(path, *name, "a DNS name has no empty label"));
+            }
+            GeneralName::RFC822Name(name) if !is_address(name) => {
+                errors.push(Error::invalid(path, *name, "is no address of e-mail"));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn times(spec: &Value, status: &Value, leaf: &X509Certificate<'_>, now: Timestamp) -> Result<(), Error> {
+    let (from, to) = (leaf.validity.not_before.timestamp(), leaf.validity.not_after.timestamp());
+    let must = |field: &str, is_good: &dyn Fn(i64) -> bool, why: &str| {
+        let time = text(status, field).parse::<Timestamp>().ok().filter(|time| is_good(time.as_second()));
+        time.map(drop).ok_or_else(|| Error::invalid(&STATUS.child(field), text(status, field), why))
+    };
+    must("notBefore", &|time| time == from, "is not the certificate's")?;
+    let is_now = |time: i64| (time - now.as_second()).abs() < 5 * MINUTE;
+    must("notBefore", &is_now, "is five minutes or more from the API server's time")?;
+    must("notAfter", &|time| time == to, "is not the certificate's")?;
+    let most = int(spec, "maxExpirationSeconds").unwrap_or(0);
+    if !(HOUR..=most).contains(&(to - from)) {
+        let why = format!("a certificate lives from {HOUR} seconds to spec.maxExpirationSeconds ({most})");
+        return Err(Error::invalid(&STATUS.child("certificateChain"), to - from, why));
+    }
+    let is_within = |time| (from + 10 * MINUTE..=to - 10 * MINUTE).contains(&time);
+    must(
+        "beginRefreshAt",
+        &is_within,
+        "must lie between notBefore and notAfter, ten minutes or more from each",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use crate::table::Table;
+
+    #[test]
+    fn keys_and_who_has_them() {
+        let keys = include_str!("testdata/keys.txt").lines().skip(1);
+        let keys: Vec<Vec<&str>> = keys.map(|line| line.split(' ').collect()).collect();
+        let spec = json!({"signerName": "example.com/a", "podName": "p", "podUID": "uid", "serviceAccountName": "s",
+            "serviceAccountUID": "s", "nodeName": "n", "nodeUID": "n", "stubPKCS10Request": keys[0][3]});
+        let table =
+            Table::new("certificates.k8s.io", "v1beta1", "PodCertificateRequest", json!({ "spec": spec }));
+        let (stub, proof) = (["spec.stubPKCS10Request: Invalid"], ["spec.proofOfPossession: Invalid"]);
+        for key in &keys {
+            let bare = |uid: &str| json!({"spec": {"podUID": uid, "stubPKCS10Request": null, "pkixPublicKey": key[1], "proofOfPossession": key[2]}});
+            let asked = |request: &str| json!({"spec": {"stubPKCS10Request": request}});
+            if ["rsa2048", "p224"].contains(&key[0]) {
+                table.create(&[(bare("uid"), &["spec.pkixPublicKey: Invalid"]), (asked(key[3]), &stub)]);
+                continue;
+            }
+            let mut forged = super::bytes(&asked(key[3])["spec"], "stubPKCS10Request");
+            *forged.last_mut().unwrap() ^= 1;
+            let forged = base64::Engine::encode(&super::STANDARD, forged);
+            table.create(&[
+                (bare("uid"), &[]),
+                (bare("other"), &proof),
+                (asked(key[3]), &[]),
+                (asked(&forged), &stub),
+            ]);
+        }
+        let life = ["spec.maxExpirationSeconds: Invalid"];
+        table.create(&[
+            (json!({"spec": {"pkixPublicKey": keys[0][1]}}), &["spec: Invalid"]),
+            (
+                json!({"spec": {"podUID": "", "nodeName": "N"}}),
+                &["spec.podUID: Invalid", "spec.nodeName: Invalid"],
+            ),
+            (json!({"spec": {"maxExpirationSeconds": 3599}}), &life),
+            (json!({"spec": {"maxExpirationSeconds": 86401}}), &[]),
+            (json!({"spec": {"maxExpirationSeconds": 86401, "signerName": "kubernetes.io/a"}}), &life),
+            (
+                json!({"spec": {"unverifiedUserAnnotations": {"a": ""}}}),
+                &["spec.unverifiedUserAnnotations: Invalid"],
+            ),
+        ]);
+    }
+}

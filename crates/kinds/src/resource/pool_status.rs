@@ -1,0 +1,102 @@
+//! ResourcePoolStatusRequest (KEP-5677): somebody asks how many devices of a driver are free, and is answered once.
+
+use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::names;
+use tree::Value;
+
+use super::parts::{self, pool_name};
+use crate::check::{int, items, messages, present, subdomain, text};
+use crate::declared::{immutable, minimum, required, required_minimum};
+use crate::meta;
+
+const MOST_POOLS: usize = 1000;
+const MOST_CONDITIONS: usize = 10;
+/// In bytes.
+const LONGEST_ERROR: usize = 256;
+
+fn driver(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
+    messages(names::is_dns1123_subdomain(&name.to_lowercase()), name, path, errors);
+}
+
+pub fn request(object: &Value, errors: &mut ErrorList) {
+    let (spec, path) = (&object["spec"], Path::new("spec"));
+    required(spec, "driver", driver, &path, errors);
+    if present(spec, "poolName").is_some() {
+        pool_name(text(spec, "poolName"), &path.child("poolName"), errors);
+    }
+    if let Some(limit) = int(spec, "limit").filter(|limit| *limit > MOST_POOLS as i64) {
+        errors.push(Error::invalid(
+            &path.child("limit"),
+            limit,
+            format!("must be less than or equal to {MOST_POOLS}"),
+        ));
+    }
+    minimum(spec, "limit", 1, &path, errors);
+}
+
+pub fn update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
+    immutable(&new["spec"], &old["spec"], &Path::new("spec"), errors);
+    let path = Path::new("status");
+    if present(old, "status").is_some() {
+        return meta::unchanged(&new["status"], &old["status"], &path, errors);
+    }
+    let Some(status) = present(new, "status") else { return };
+    let conditions = items(status, "conditions");
+    meta::conditions(conditions, &path.child("conditions"), errors);
+    if int(status, "poolCount").is_none() {
+        errors.push(Error::required(&path.child("poolCount"), ""));
+    }
+    minimum(status, "poolCount", 0, &path, errors);
+    parts::list(items(status, "pools"), MOST_POOLS, &path.child("pools"), errors, &mut pool);
+    if conditions.len() > MOST_CONDITIONS {
+        errors.push(Error::too_many(&path.child("conditions"), conditions.len(), MOST_CONDITIONS));
+    }
+}
+
+fn pool(pool: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    required(pool, "driver", driver, path, errors);
+    required(pool, "poolName", pool_name, path, errors);
+    required_minimum(pool, "generation", 0, path, errors);
+    minimum(pool, "resourceSliceCount", 1, path, errors);
+    for field in ["totalDevices", "allocatedDevices", "availableDevices", "unavailableDevices"] {
+        minimum(pool, field, 0, path, errors);
+    }
+    if present(pool, "nodeName").is_some() {
+        subdomain(text(pool, "nodeName"), &path.child("nodeName"), errors);
+    }
+    if text(pool, "validationError").len() > LONGEST_ERROR {
+        errors.push(Error::too_long(&path.child("validationError"), LONGEST_ERROR));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use crate::table::Table;
+
+    #[test]
+    fn asked_and_answered_once() {
+        let table = Table::new(
+            "resource.k8s.io",
+            "v1alpha3",
+            "ResourcePoolStatusRequest",
+            json!({"spec": {"driver": "A.b"}}),
+        );
+        table.create(&[(
+            json!({"spec": {"driver": "", "limit": 1001}}),
+            &["spec.driver: Required", "spec.limit: Invalid"],
+        )]);
+        table.update(&[(json!({"spec": {"limit": 1}}), &["spec: Invalid"])]);
+        let (none, answer) = (json!({}), json!({"status": {"poolCount": 0}}));
+        table.change(&none, &answer, "status", &[]);
+        table.change(&answer, &json!({"status": {"poolCount": 1}}), "status", &["status: Invalid"]);
+        let pools = json!({"status": {"pools": [{"driver": "a", "poolName": "p"}]}});
+        table.change(
+            &none,
+            &pools,
+            "status",
+            &["status.poolCount: Required", "status.pools[0].generation: Required"],
+        );
+    }
+}
