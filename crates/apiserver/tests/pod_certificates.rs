@@ -43,7 +43,7 @@ async fn a_node_asks_for_its_own_pods_only() {
     let (w, request) = cluster(&KeyPair::generate().unwrap()).await;
     let two = w.post("/api/v1/nodes", json!({"metadata": {"name": "two"}})).await.ok();
     let code = async |node: &str, method: Method, rest: &str, spec: Value| {
-        let user = UserInfo::new(&format!("system:node:{node}"), &["system:nodes", "system:authenticated"]);
+        let user = UserInfo::new(format!("system:node:{node}"), &["system:nodes", "system:authenticated"]);
         let object = apimachinery::patch::merge::apply(request.clone(), json!({ "spec": spec })).unwrap();
         w.server
             .call(user, method, &format!("{REQUESTS}{rest}"), Some(&object))
