@@ -196,6 +196,8 @@ impl Quantity {
             // Go would read another number out of the text: it takes an exponent's last 32 bits.
             keep &= digits().next() != Some(b'0') && exponent < MAX_EXPONENT;
         }
+        // Zeros in front can make it as long as a body, and it is read again and again.
+        keep &= text.len() <= 64;
         keep |= text == "0";
         if scale < NANO {
             let divisor = pow10(NANO.abs_diff(scale)).unwrap_or(i128::MAX);

@@ -233,20 +233,19 @@ fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<
 
 /// The clauses of an `Accept` header, the best first.
 pub(crate) fn ranked(accept: &str) -> impl Iterator<Item = &str> {
-    let mut clauses: Vec<(f32, &str)> = accept
-        .split(',')
-        .map(str::trim)
-        .filter(|clause| !clause.is_empty())
-        .map(|clause| (quality(clause), clause))
-        .collect();
+    /// Anybody may send a mebibyte of them, and they are looked at before it is known who has.
+    const MOST: usize = 64;
     // Higher quality first; among equals the more exact type, then the client's order.
     let rank = |clause: &str| match media_type(clause).as_str() {
         "*/*" => 2,
         t if t.ends_with("/*") => 1,
         _ => 0,
     };
-    clauses.sort_by(|(qa, a), (qb, b)| qb.total_cmp(qa).then(rank(a).cmp(&rank(b))));
-    clauses.into_iter().map(|(_, clause)| clause)
+    let clauses = accept.split(',').map(str::trim).filter(|clause| !clause.is_empty()).take(MOST);
+    let mut clauses: Vec<(f32, u8, &str)> =
+        clauses.map(|clause| (quality(clause), rank(clause), clause)).collect();
+    clauses.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    clauses.into_iter().map(|(.., clause)| clause)
 }
 
 fn quality(clause: &str) -> f32 {

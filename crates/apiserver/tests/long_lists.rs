@@ -175,7 +175,16 @@ async fn nothing_in_a_pod_is_copied_for_each_of_its_parts() {
     summed["spec"]["initContainers"] = many(|_| json!({}));
     summed["spec"]["initContainers"][0] = json!({"restartPolicy": "Always", "resources": {"limits": limits}});
     summed["spec"]["resources"] = json!({"limits": {"cpu": "1"}});
-    for pod in [mounted, keyed, summed] {
+    let mut named = pod(json!({}), many(|n| json!({"name": format!("v{n}"), "ephemeral": {}})));
+    named["metadata"]["name"] = long.as_str().into();
+    let mut armed = pod(json!({}), json!([]));
+    armed["metadata"]["annotations"]["container.apparmor.security.beta.kubernetes.io/i"] =
+        format!("localhost/{long}").into();
+    armed["spec"]["initContainers"] = many(|_| json!({"name": "i"}));
+    let mut padded = pod(json!({}), json!([]));
+    padded["spec"]["resources"] = json!({"limits": {"cpu": "0".repeat(1 << 20) + "1"}});
+    padded["spec"]["containers"] = many(|_| json!({"resources": {"limits": {"cpu": "1"}}}));
+    for pod in [mounted, keyed, summed, named, armed, padded] {
         refused(&w.post(PODS, pod).await, 422);
     }
 }
@@ -204,4 +213,36 @@ async fn many_owners_many_labels_and_many_ports() {
         .send("GET", endpoints, &[("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")], Vec::new())
         .await;
     assert!(table.text.contains(" + 899999997 more..."));
+}
+
+#[tokio::test]
+async fn a_long_accept_and_many_ports_in_a_dry_run() {
+    let w = world().await;
+    let accept = format!("a{};q=0{}{}", " ".repeat(500_000), ",a;q=0".repeat(1000), ",a".repeat(250_000));
+    assert_eq!(w.send("GET", MAPS, &[("accept", &accept)], Vec::new()).await.code, 406);
+    let ports = many(|n| json!({"name": format!("p{n}"), "port": n + 1}));
+    let service = json!({"metadata": {"name": "s"}, "spec": {"type": "NodePort", "ports": ports}});
+    let answer = w.post("/api/v1/namespaces/default/services?dryRun=All", service).await;
+    assert!(answer.text.contains("range is full"), "{:.300}", answer.text);
+}
+
+#[tokio::test]
+async fn nothing_in_a_custom_object_is_walked_for_each_of_its_parts() {
+    use crate::custom::{WIDGETS, serving, widget, widgets};
+    let list = |more: Value| {
+        json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
+            "items": {"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "inner": more}}})
+    };
+    let mut definition = widgets();
+    let spec = &mut definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    spec["properties"]["map"] = json!({"type": "object", "additionalProperties": {"type": "object"}});
+    spec["properties"]["outer"] = list(list(json!({"type": "string"})));
+    let w = serving(definition).await;
+    let unknown: tree::Map = (0..MANY).map(|n| (tree::Text::from(format!("a{n}")), 0.into())).collect();
+    let pruned = widget("a", json!({"size": 1, "map": {("k".repeat(1 << 20)): unknown}}));
+    refused(&w.post(&format!("{WIDGETS}?fieldValidation=Strict"), pruned).await, 400);
+    let inner: Value = (0..10_000).map(|n| json!({"name": format!("a{n}")})).collect();
+    w.post(WIDGETS, widget("b", json!({"size": 1, "outer": [{"name": "a", "inner": inner}]}))).await.ok();
+    let again = json!({"spec": {"outer": many(|_| json!({"name": "a", "inner": [{"name": "x"}]}))}});
+    refused(&w.patch("merge", &format!("{WIDGETS}/b"), again).await, 422);
 }

@@ -173,6 +173,8 @@ pub fn tail_text(path: &Path, lines: usize, bytes: usize) -> String {
     let end = end_of(path, LOOKED_AT).unwrap_or_default();
     let from = tail_offset(&mut io::Cursor::new(&end), end.len() as u64, lines).unwrap_or_default();
     let text = Formatter::new(Options::default()).push(&end[from as usize..]);
+    // All of it is the end of one record.
+    let text = if text.is_empty() && end.len() == LOOKED_AT { end } else { text };
     String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
 }
 

@@ -108,9 +108,9 @@ impl Walk<'_> {
                     return Ok(());
                 };
                 let declared = at.declared.and_then(|it| super::compile::declared_element(it));
-                let before = Items::new(at.schema, at.old.and_then(Value::as_array));
+                let mut before = Items::new(at.schema, at.old.and_then(Value::as_array));
                 for (index, value) in items.iter().enumerate() {
-                    let old = before.get(value);
+                    let old = before.in_turn(value);
                     let (pair, parent) = at.ratchet.item(value, old);
                     let ratchet = Ratchet { current: pair.as_ref(), parent };
                     let path = at.path.index(index);

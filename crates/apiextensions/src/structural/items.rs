@@ -1,7 +1,7 @@
 //! Items of lists of type `map` by their keys, as upstream's `common.MapList` finds them.
 
 use std::cell::OnceCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use tree::{List, Value};
 
@@ -36,6 +36,9 @@ pub(crate) struct Items<'a> {
     old: &'a [Value],
     /// Made for lists longer than [`FEW`].
     index: OnceCell<HashMap<Vec<Part<'a>>, &'a Value>>,
+    /// Of [`Items::in_turn`]: how often, and the addresses of what it gave.
+    asked: usize,
+    given: BTreeSet<usize>,
 }
 
 /// Items up to which searching is faster than an index.
@@ -47,7 +50,7 @@ impl<'a> Items<'a> {
             Some(ListType::Map) if !schema.list_keys.is_empty() => old.map_or(&[][..], List::as_slice),
             _ => &[],
         };
-        Items { keys: &schema.list_keys, old, index: OnceCell::new() }
+        Items { keys: &schema.list_keys, old, index: OnceCell::new(), asked: 0, given: BTreeSet::new() }
     }
 
     /// The first old item with the keys of `item`.
@@ -59,6 +62,13 @@ impl<'a> Items<'a> {
         self.old.iter().find(|old| {
             self.keys.iter().all(|key| part(old, key).is_some_and(|old| part(item, key) == Some(old)))
         })
+    }
+
+    /// The same for one item after the other. In a long list an old one is given once: of thousands of duplicates, which are
+    /// refused later, each would be held against all that is in it.
+    pub fn in_turn(&mut self, item: &Value) -> Option<&'a Value> {
+        self.asked += 1;
+        self.get(item).filter(|old| self.asked <= FEW || self.given.insert(std::ptr::from_ref(*old).addr()))
     }
 
     fn index(&self) -> &HashMap<Vec<Part<'a>>, &'a Value> {

@@ -21,6 +21,7 @@ pub fn coerce(
     meta: (&Schema, TypeId),
     path: &Path<'_>,
 ) -> Result<Vec<String>, Error> {
+    const MOST_UNKNOWN: usize = 256;
     let mut unknown = Vec::new();
     walk(value, schema, path, &mut |object, path| {
         for field in ["apiVersion", "kind"] {
@@ -33,7 +34,8 @@ pub fn coerce(
         match normal::conform(meta.0, meta.1, metadata.clone()) {
             Ok(conforming) => {
                 let field = |said: &String| said.split('"').nth(1).unwrap_or_default().to_owned();
-                unknown.extend(conforming.unknown.iter().map(|said| format!("{at}.{}", field(said))));
+                let told = conforming.unknown.iter().take(MOST_UNKNOWN - unknown.len());
+                unknown.extend(told.map(|said| format!("{}.{}", at.text(), field(said))));
                 *metadata = without_time(conforming.value);
                 Ok(())
             }

@@ -7,7 +7,7 @@ use super::{Additional, META_FIELDS, Structural};
 /// Removes what `schema` does not know from an object that is a resource. Returns the paths of what went, sorted
 /// (`spec.a[0].b`), for strict field validation.
 pub fn prune(object: &mut Value, schema: &Structural) -> Vec<String> {
-    let mut walk = Walk { path: String::new(), gone: Vec::new() };
+    let mut walk = Walk { path: String::new(), gone: Vec::new(), said: 0 };
     let root = Node { schema: Some(schema), embedded: true };
     walk.prune(object, root);
     walk.gone.sort();
@@ -16,7 +16,7 @@ pub fn prune(object: &mut Value, schema: &Structural) -> Vec<String> {
 
 /// As [`prune`], for a value anywhere in a resource (a default).
 pub fn prune_value(value: &mut Value, schema: &Structural) -> Vec<String> {
-    let mut walk = Walk { path: String::new(), gone: Vec::new() };
+    let mut walk = Walk { path: String::new(), gone: Vec::new(), said: 0 };
     walk.prune(value, Node::of(Some(schema)));
     walk.gone.sort();
     walk.gone
@@ -38,6 +38,8 @@ impl<'a> Node<'a> {
 struct Walk {
     path: String,
     gone: Vec<String>,
+    /// Bytes of them.
+    said: usize,
 }
 
 impl Walk {
@@ -50,8 +52,12 @@ impl Walk {
     }
 
     fn record(&mut self, key: &str) {
+        if self.said >= apimachinery::codec::MOST_SAID {
+            return;
+        }
         let mut path = self.path.clone();
         append(&mut path, key);
+        self.said += path.len();
         self.gone.push(path);
     }
 

@@ -465,12 +465,12 @@ fn array(
     outcome: &mut Outcome,
 ) {
     if let Some(element) = &schema.items {
-        let before = Items::new(schema, old.and_then(Value::as_array));
+        let mut before = Items::new(schema, old.and_then(Value::as_array));
         for (index, item) in items.iter().enumerate() {
             if outcome.is_full() {
                 break;
             }
-            outcome.merge(below(item, element, before.get(item), &at.index(index)));
+            outcome.merge(below(item, element, before.in_turn(item), &at.index(index)));
         }
     }
     let size = i64::try_from(items.len()).unwrap_or(i64::MAX);

@@ -29,7 +29,7 @@ pub const MAX_DEPTH: usize = 192;
 
 /// After so many bytes of what is said of unknown and duplicate fields, repetitions included, nothing more is: one path can be
 /// as long as a body.
-const MOST_SAID: usize = 64 << 10;
+pub const MOST_SAID: usize = 64 << 10;
 
 pub use budget::{Encoding, is_readable};
 

@@ -1,5 +1,5 @@
 //! The three plugins about groups of pods (KEP-4671; upstream `plugin/pkg/admission/{scheduling/podgroupprotection,
-//! podgroup,job}`). Without the feature GenericWorkload there are no groups, and they do nothing.
+//! podgroup,job}`). They do not look at the feature GenericWorkload: without it, no groups are made.
 
 use apimachinery::status::Status;
 use tree::Value;

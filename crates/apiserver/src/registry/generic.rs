@@ -733,8 +733,7 @@ impl Scope<'_> {
         )))
     }
 
-    /// The time of this write, in RFC 3339.
-    /// What a client's write stores. A deletion's marks do not come by here: whatever is there can be deleted.
+    /// What a write stores. A deletion's marks do not come by here: whatever is there can be deleted.
     async fn encode(
         &self,
         object: &mut Value,
@@ -744,6 +743,7 @@ impl Scope<'_> {
         storage::check_readable(self.resource, object, value.len()).map(|()| value)
     }
 
+    /// The time of this write, in RFC 3339.
     fn now(&self) -> String {
         apimachinery::time::format(self.server.clock.now())
     }

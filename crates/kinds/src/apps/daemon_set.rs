@@ -36,7 +36,7 @@ fn prepare_for_create(object: &mut Value) {
 /// Clients do not set it; it counts changes of the template.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     let changed = subresource != "status" && new["spec"]["template"] != old["spec"]["template"];
-    let generation = template_generation(old) + i64::from(changed);
+    let generation = template_generation(old).saturating_add(changed.into());
     new["metadata"]["annotations"][TEMPLATE_GENERATION] = generation.to_string().into();
 }
 

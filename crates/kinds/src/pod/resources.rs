@@ -45,21 +45,22 @@ pub fn limits_of_containers(spec: &PodSpec) -> Amounts {
 /// what it wants, was promised and has; when the node has refused for good, what it wants does not count.
 pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
     let Some(spec) = &pod.spec else { return Default::default() };
+    let (resized, is_infeasible) = (resized(pod, spec), is_infeasible(pod));
     let requests = effective(spec, |container| {
         let wanted = given(container, |r| r.requests.as_ref());
-        let Some((status, has)) = resized(pod, container) else { return wanted };
+        let Some((status, has)) = resized.get(container.name.as_str()) else { return wanted };
         let mut most = has.requests.as_ref().map(parsed).unwrap_or_default();
         raise(&mut most, &status.allocated_resources.as_ref().map(parsed).unwrap_or_default());
-        if !is_infeasible(pod) {
+        if !is_infeasible {
             raise(&mut most, &wanted);
         }
         most
     });
     let limits = effective(spec, |container| {
         let wanted = given(container, |r| r.limits.as_ref());
-        let Some((_, has)) = resized(pod, container) else { return wanted };
+        let Some((_, has)) = resized.get(container.name.as_str()) else { return wanted };
         let mut most = has.limits.as_ref().map(parsed).unwrap_or_default();
-        if !is_infeasible(pod) {
+        if !is_infeasible {
             raise(&mut most, &wanted);
         }
         most
@@ -72,19 +73,21 @@ pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
     (requests, limits)
 }
 
-/// The status of a container that goes on running, when it tells what the container has.
+/// By name, the statuses of containers that go on running, where they tell what the container has.
 fn resized<'a>(
     pod: &'a Pod,
-    container: &Container,
-) -> Option<(&'a ContainerStatus, &'a ResourceRequirements)> {
-    let status = pod.status.as_ref()?;
-    let is_init = pod.spec.as_ref()?.init_containers.iter().flatten().any(|init| init.name == container.name);
-    if is_init && !is_sidecar(container) {
-        return None;
+    spec: &PodSpec,
+) -> BTreeMap<&'a str, (&'a ContainerStatus, &'a ResourceRequirements)> {
+    let all = pod
+        .status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
+    let mut told: BTreeMap<_, _> =
+        all.flatten().filter_map(|own| Some((own.name.as_str(), (own, own.resources.as_ref()?)))).collect();
+    for ended in spec.init_containers.iter().flatten().filter(|init| !is_sidecar(init)) {
+        told.remove(ended.name.as_str());
     }
-    let mut all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let own = all.find(|status| status.name == container.name)?;
-    Some((own, own.resources.as_ref()?))
+    told
 }
 
 fn is_infeasible(pod: &Pod) -> bool {

@@ -25,8 +25,8 @@ pub struct Auth {
     client: Client,
     anonymous: bool,
     authorization: Authorization,
-    tokens: Kept<Vec<u8>, Option<User>>,
-    answers: Kept<Question, bool>,
+    tokens: Mutex<BTreeMap<Vec<u8>, (Instant, User)>>,
+    answers: Mutex<BTreeMap<Question, (Instant, bool)>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,8 +38,6 @@ struct User {
 }
 
 type Question = (User, String, String);
-/// Answers, each with its end.
-type Kept<K, V> = Mutex<BTreeMap<K, (Instant, V)>>;
 
 /// A request that is not answered.
 pub struct Refusal {
@@ -130,7 +128,7 @@ impl Auth {
         let key = Sha256::digest(token).to_vec();
         let now = Instant::now();
         let known = lock(&self.tokens).get(&key).filter(|(until, _)| now < *until).map(|(_, u)| u.clone());
-        if let Some(known) = known {
+        if known.is_some() {
             return Ok(known);
         }
         let review = TokenReview {
@@ -139,22 +137,22 @@ impl Auth {
         };
         let review = self.client.create(&review).await.map_err(|e| e.chain())?;
         let status = review.status.unwrap_or_default();
-        if let Some(error) = status.error.filter(|error| !error.is_empty()) {
-            return Err(error);
+        if status.authenticated != Some(true) {
+            return Ok(None);
         }
         let info = status.user.unwrap_or_default();
-        let user = (status.authenticated == Some(true)).then(|| User {
+        let user = User {
             name: info.username.unwrap_or_default(),
             uid: info.uid,
             groups: info.groups.unwrap_or_default(),
             extra: info.extra.unwrap_or_default(),
-        });
+        };
         let mut tokens = lock(&self.tokens);
         if tokens.len() >= MOST {
             tokens.clear();
         }
-        tokens.insert(key, (now + if user.is_some() { TOKEN_FOR } else { DENIED_FOR }, user.clone()));
-        Ok(user)
+        tokens.insert(key, (now + TOKEN_FOR, user.clone()));
+        Ok(Some(user))
     }
 
     async fn allowed(&self, user: &User, verb: &str, subresource: &str, node: &str) -> Result<bool, String> {

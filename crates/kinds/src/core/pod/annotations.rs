@@ -50,10 +50,12 @@ pub fn check(metadata: &Value, spec: &Value, options: Options, path: &Path<'_>, 
     for (key, _, profile) in prefixed(metadata, SECCOMP_CONTAINER) {
         seccomp(profile, &path.child(key), errors);
     }
+    let mut containers = std::collections::BTreeSet::new();
     for (key, name, profile) in prefixed(metadata, APP_ARMOR) {
-        let mut found = false;
-        visit(spec, path, |container, _| found |= text(container, "name") == name);
-        if !found {
+        if containers.is_empty() {
+            visit(spec, path, |container, _| containers.extend([text(container, "name")]));
+        }
+        if !containers.contains(name) {
             errors.push(Error::invalid(&path.key(key), name, "container not found"));
         }
         let good =
@@ -190,14 +192,17 @@ pub fn fill_app_armor(pod: &mut Value) {
     if text(&pod["spec"]["os"], "name") == "windows" {
         return;
     }
-    let metadata = pod["metadata"].clone();
+    // Once for a name: a second container of it is refused later.
+    let mut profiles: std::collections::BTreeMap<String, String> = prefixed(&pod["metadata"], APP_ARMOR)
+        .map(|(_, name, profile)| (name.to_owned(), profile.to_owned()))
+        .collect();
     let whole = pod.pointer("/spec/securityContext/appArmorProfile").filter(|p| !p.is_null()).cloned();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
-            let key = format!("{APP_ARMOR}{}", text(container, "name"));
+            let noted = profiles.remove(text(container, "name"));
             let own = container.pointer("/securityContext/appArmorProfile").is_some_and(|p| !p.is_null());
-            let Some(profile) = get(&metadata, &key).filter(|_| !own).and_then(app_armor_profile) else {
+            let Some(profile) = noted.as_deref().filter(|_| !own).and_then(app_armor_profile) else {
                 continue;
             };
             let mut errors = ErrorList::new();

@@ -60,6 +60,8 @@ pub fn volumes<'a>(
     errors: &mut ErrorList,
 ) -> BTreeMap<&'a str, &'a Value> {
     let mut good = BTreeMap::new();
+    // A longer name is refused anyway, and is not to be copied for each volume.
+    let pod = if pod.len() > names::SUBDOMAIN_MAX { "" } else { pod };
     let created: BTreeSet<String> = list
         .iter()
         .filter(|volume| !pod.is_empty() && present(volume, "ephemeral").is_some())

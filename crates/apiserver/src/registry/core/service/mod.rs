@@ -213,6 +213,7 @@ impl Allocators {
             dry_run,
             addresses: Vec::new(),
             ports: Vec::new(),
+            shown: BTreeSet::new(),
             obsolete_addresses: Vec::new(),
             obsolete_ports: Vec::new(),
         };
@@ -441,7 +442,9 @@ impl Allocators {
         reservation: &mut Reservation,
         known: &Addresses<'_>,
     ) -> Result<u16, &'static str> {
-        let free = self.ports.free(&*self.entropy, |port| state.is_port_taken(port as u16, known));
+        let free = self.ports.free(&*self.entropy, |port| {
+            reservation.shown.contains(&(port as u16)) || state.is_port_taken(port as u16, known)
+        });
         let port = free.ok_or("range is full")? as u16;
         reservation.hold_port(state, port);
         Ok(port)
@@ -481,6 +484,8 @@ pub struct Reservation {
     dry_run: bool,
     addresses: Vec<IpAddr>,
     ports: Vec<u16>,
+    /// The ports of a dry run: it finds the range full where a write would.
+    shown: BTreeSet<u16>,
     obsolete_addresses: Vec<IpAddr>,
     obsolete_ports: Vec<u16>,
 }
@@ -498,7 +503,9 @@ impl Reservation {
 
     /// A dry run shows a port, but does not hold it.
     fn hold_port(&mut self, state: &mut State, port: u16) {
-        if !self.dry_run {
+        if self.dry_run {
+            self.shown.insert(port);
+        } else {
             state.reserved_ports.insert(port);
             self.ports.push(port);
         }
