@@ -234,7 +234,8 @@ async fn nothing_in_a_custom_object_is_walked_for_each_of_its_parts() {
             "items": {"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "inner": more}}})
     };
     let mut definition = widgets();
-    let spec = &mut definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    definition["spec"]["versions"].as_array_mut().unwrap().remove(0);
+    let spec = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
     spec["properties"]["map"] = json!({"type": "object", "additionalProperties": {"type": "object"}});
     spec["properties"]["outer"] = list(list(json!({"type": "string"})));
     let w = serving(definition).await;
