@@ -155,7 +155,7 @@ fn split_path(path: &str) -> impl Iterator<Item = &str> {
 fn pinned_name(selector: &str) -> Option<String> {
     let selector = apimachinery::fields::Selector::parse(selector).ok()?;
     let name = selector.requires_exact_match("metadata.name")?;
-    let usable = !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%']);
+    let usable = !name.is_empty() && apimachinery::names::is_path_segment_name(name).is_empty();
     usable.then(|| name.to_owned())
 }
 

@@ -67,6 +67,11 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// An `Invalid` that does not show the value.
+pub fn invalid_without_value(path: &Path<'_>, why: &str) -> Error {
+    Error { bad_value: None, ..Error::invalid(path, Value::Null, why) }
+}
+
 /// Every message about a value as an `Invalid`.
 pub fn messages(
     faults: Vec<String>,

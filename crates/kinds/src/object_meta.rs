@@ -9,7 +9,7 @@ use crate::strategy::{NameRule, path_segment};
 
 pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
-const ANNOTATION_BYTES: usize = 256 * 1024;
+pub(crate) const ANNOTATION_BYTES: usize = 256 * 1024;
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", FOREGROUND, ORPHAN];
 
 /// Every fault of the metadata at `path`, of a new object, or of any object on update.

@@ -217,19 +217,21 @@ fn user_agent(headers: &HeaderMap) -> String {
     text
 }
 
-/// A body as an object, whatever its form; `None` for what is none.
-pub(super) fn object(bytes: &[u8], headers: &HeaderMap, without_managed_fields: bool) -> Option<Value> {
-    let unpacked;
-    let bytes = match headers.get(header::CONTENT_ENCODING) {
-        None => bytes,
+/// The object in an answer, which may be compressed. A request is read as it comes, whatever its headers claim.
+pub(super) fn answer(bytes: &[u8], headers: &HeaderMap, without_managed_fields: bool) -> Option<Value> {
+    match headers.get(header::CONTENT_ENCODING) {
+        None => object(bytes, without_managed_fields),
         Some(encoding) if encoding == "gzip" => {
             let mut out = Vec::new();
             flate2::read::GzDecoder::new(bytes).take(LARGEST).read_to_end(&mut out).ok()?;
-            unpacked = out;
-            &unpacked
+            object(&out, without_managed_fields)
         }
-        Some(_) => return None,
-    };
+        Some(_) => None,
+    }
+}
+
+/// A body as an object, whatever its form; `None` for what is none.
+pub(super) fn object(bytes: &[u8], without_managed_fields: bool) -> Option<Value> {
     let object = if envelope::is_envelope(bytes) {
         let whole = envelope::unwrap(bytes).ok()?;
         let ty = storage::type_of(whole.api_version, whole.kind)?;
@@ -292,20 +294,16 @@ mod tests {
 
     #[test]
     fn objects() {
-        let headers = HeaderMap::new();
         let list = json!({"items": [{"metadata": {"name": "a", "managedFields": [{}]}}]});
         let bytes = list.to_string();
-        assert_eq!(object(bytes.as_bytes(), &headers, false), Some(list));
-        assert_eq!(
-            object(bytes.as_bytes(), &headers, true),
-            Some(json!({"items": [{"metadata": {"name": "a"}}]}))
-        );
-        assert_eq!(object(b"kind: Pod\n", &headers, true), Some(json!({"kind": "Pod"})));
-        assert_eq!(object(b"ok", &headers, true), None);
-        assert_eq!(object(b"k8s\0nonsense", &headers, true), None);
+        assert_eq!(object(bytes.as_bytes(), false), Some(list));
+        assert_eq!(object(bytes.as_bytes(), true), Some(json!({"items": [{"metadata": {"name": "a"}}]})));
+        assert_eq!(object(b"kind: Pod\n", true), Some(json!({"kind": "Pod"})));
+        assert_eq!(object(b"ok", true), None);
+        assert_eq!(object(b"k8s\0nonsense", true), None);
         let ty = storage::type_of("v1", "ConfigMap").unwrap();
         let stored = storage::codec::encode(ty, "v1", "ConfigMap", &json!({"metadata": {"name": "c"}}));
-        let read = object(&stored.unwrap(), &headers, true).unwrap();
+        let read = object(&stored.unwrap(), true).unwrap();
         assert_eq!((&read["kind"], &read["metadata"]["name"]), (&json!("ConfigMap"), &json!("c")));
     }
 }

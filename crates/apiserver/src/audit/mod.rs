@@ -179,11 +179,10 @@ impl Trail {
         }
         let (mut parts, mut body) = request.into_parts();
         if reads_object {
-            // A body is read as it comes, whatever encoding its headers claim.
-            let (trail, headers) = (self.clone(), http::HeaderMap::new());
+            let trail = self.clone();
             body = recorded(body, true, move |bytes| {
                 let omit = trail.0.wanted.omit_managed_fields;
-                if let Some(object) = event::object(&bytes, &headers, omit) {
+                if let Some(object) = event::object(&bytes, omit) {
                     trail.event().requested(object);
                 }
             });
@@ -219,7 +218,7 @@ impl Trail {
         let body = recorded(body, reads, move |bytes| {
             if !stays_open {
                 let omit = trail.0.wanted.omit_managed_fields;
-                let object = if bytes.is_empty() { None } else { event::object(&bytes, &headers, omit) };
+                let object = if bytes.is_empty() { None } else { event::answer(&bytes, &headers, omit) };
                 trail.event().answered(code, object);
             }
             trail.0.complete();

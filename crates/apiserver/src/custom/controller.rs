@@ -16,6 +16,7 @@ use http::Method;
 use tree::Value;
 
 use crate::handlers::options::DeleteOptions;
+use crate::registry::deletion::AT_ONCE;
 use crate::registry::generic::{Scope, Warnings};
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
@@ -27,8 +28,6 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often to look whether the objects of a definition are gone, and how long before it is said that they stay.
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How many objects are deleted at once.
-const TOGETHER: usize = 64;
 
 /// What is kept of every definition: all but its schemas, which are most of it.
 #[derive(Default)]
@@ -236,7 +235,7 @@ impl Cleanup {
             };
             scope.delete_unasked(&DeleteOptions::default()).await.err().filter(|error| !error.is_not_found())
         };
-        let faults = futures::stream::iter(0..all.len()).map(delete).buffered(TOGETHER);
+        let faults = futures::stream::iter(0..all.len()).map(delete).buffered(AT_ONCE);
         Ok(faults.fold(None, |first, fault| async { first.or(fault) }).await.map(|status| status.message))
     }
 }

@@ -19,8 +19,7 @@ use crate::{
     storage,
 };
 
-/// So many objects of a collection are deleted at a time: they become durable together.
-const AT_ONCE: usize = 64;
+use crate::registry::deletion::AT_ONCE;
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;

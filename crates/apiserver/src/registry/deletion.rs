@@ -14,6 +14,9 @@ use crate::{
     storage,
 };
 
+/// So many objects of a collection are deleted at a time: they become durable together.
+pub const AT_ONCE: usize = 64;
+
 /// What a deletion comes to.
 pub enum Deletion {
     /// It is under way already.

@@ -13,7 +13,7 @@ use hyper_util::{
 use tokio::{
     io::{self, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{
@@ -83,7 +83,7 @@ async fn accept(
             Err(error) => {
                 // Out of file descriptors or the like: give the others time to close theirs.
                 tracing::warn!(%error, "accepting a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                sleep(Duration::from_millis(50)).await;
             }
         }
     }
@@ -91,15 +91,19 @@ async fn accept(
     // Watches would hold their connections until the drain is over.
     server.stop();
     connections.close();
-    let (began, mut patience, mut was_busy) = (Instant::now(), DRAIN, false);
-    while timeout(patience, connections.wait()).await.is_err() {
-        // Once more after the last, whose answer is still on its way.
-        let goes_on = std::mem::replace(&mut was_busy, server.flow.is_busy()) || was_busy;
-        if !goes_on || began.elapsed() > server.settings.request_timeout {
-            tracing::warn!(connections = connections.len(), "connections still open at the end of the drain");
-            return;
+    let is_over = async {
+        sleep(DRAIN).await;
+        let last = Instant::now() + server.settings.request_timeout.saturating_sub(DRAIN);
+        while server.flow.is_busy() && Instant::now() < last {
+            sleep(Duration::from_millis(100)).await;
         }
-        patience = Duration::from_secs(1);
+        // The last answer is still on its way.
+        sleep(Duration::from_secs(1)).await;
+    };
+    tokio::select! {
+        biased;
+        () = connections.wait() => {}
+        () = is_over => tracing::warn!(connections = connections.len(), "connections still open at the end of the drain"),
     }
 }
 

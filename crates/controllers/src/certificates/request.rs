@@ -36,7 +36,9 @@ impl Asked {
     pub(super) fn parse(text: &[u8]) -> Result<Asked, String> {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
-        request.verify_signature().map_err(|_| "unable to verify certificate request signature")?;
+        if !kinds::certificates::is_self_signed(&request) {
+            return Err("unable to verify certificate request signature".into());
+        }
         let info = &request.certification_request_info;
         let mut asked = Asked {
             subject: subject(&info.subject),
@@ -261,5 +263,14 @@ mod tests {
         *broken.last_mut().unwrap() ^= 1;
         let broken = pem::encode("CERTIFICATE REQUEST", &broken);
         assert_eq!(error(broken.as_bytes()), "unable to verify certificate request signature");
+    }
+
+    #[test]
+    fn a_request_on_p521_is_read_as_the_api_server_has_taken_it() {
+        let keys = include_str!("../../../kinds/src/certificates/testdata/keys.txt");
+        let request = keys.lines().find_map(|line| line.strip_prefix("p521 ")?.rsplit(' ').next()).unwrap();
+        let pem =
+            format!("-----BEGIN CERTIFICATE REQUEST-----\n{request}\n-----END CERTIFICATE REQUEST-----\n");
+        assert_eq!(Asked::parse(pem.as_bytes()).err(), None);
     }
 }

@@ -7,8 +7,8 @@ use apimachinery::field::{Error, ErrorList};
 use apimachinery::time::timestamp;
 use tree::Value;
 
-use super::{indexes, invalid_without_value};
-use crate::check::{flag, int, items, present, text};
+use super::indexes;
+use crate::check::{flag, int, invalid_without_value, items, present, text};
 use crate::workload::{self, STATUS};
 
 /// Whether a condition of a status holds.

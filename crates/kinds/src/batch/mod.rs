@@ -6,9 +6,6 @@ mod job;
 mod job_status;
 mod policies;
 
-use apimachinery::field::{Error, Path};
-use tree::Value;
-
 use crate::strategy::Strategy;
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
@@ -17,11 +14,6 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         "Job" => &job::STRATEGY,
         _ => return None,
     })
-}
-
-/// An `Invalid` that does not show the value.
-fn invalid_without_value(path: &Path<'_>, why: &str) -> Error {
-    Error { bad_value: None, ..Error::invalid(path, Value::Null, why) }
 }
 
 /// `["a" "b"]`, as Go prints a list of texts.

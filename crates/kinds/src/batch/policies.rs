@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-use super::{indexes, invalid_without_value, quoted_list};
-use crate::check::{int, items, not_negative, present, qualified, text};
+use super::{indexes, quoted_list};
+use crate::check::{int, invalid_without_value, items, not_negative, present, qualified, text};
 
 const MAX_RULES: usize = 20;
 const MAX_EXIT_CODES: usize = 255;

@@ -9,6 +9,7 @@ mod subject;
 
 use apimachinery::field::Path;
 
+pub use self::key::is_self_signed;
 pub use self::subject::{Subject, attribute_text, request_der};
 use crate::meta::{keep_for_status, unchanged};
 use crate::strategy::{GENERIC, Strategy};

@@ -1,7 +1,7 @@
 //! PodCertificateRequest (KEP-4317, upstream `apis/certificates/validation`): a kubelet asks for the certificate of a
 //! pod's key, and a signer answers once.
 
-use apimachinery::field::{Error, ErrorList, ErrorType, Path};
+use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -11,8 +11,9 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::key::{self, Key};
 use super::pem::{self, Block};
-use crate::check::{self, entries, int, items, text};
+use crate::check::{self, entries, int, invalid_without_value as invalid, items, text};
 use crate::meta;
+use crate::object_meta::ANNOTATION_BYTES;
 
 const SPEC: Path<'static> = Path::new("spec");
 const STATUS: Path<'static> = Path::new("status");
@@ -26,7 +27,6 @@ const HOUR: i64 = 60 * MINUTE;
 const LONGEST_UID: usize = 128;
 const LONGEST_KEY: usize = 10 << 10;
 const LONGEST_CHAIN: usize = 100 << 10;
-const MOST_ANNOTATIONS: usize = 256 << 10;
 
 /// The shortest and the longest life, in seconds, that may be asked of a signer.
 pub fn lifetimes(signer: &str) -> (i64, i64) {
@@ -48,8 +48,8 @@ pub fn user_annotations(owner: &Value, field: &str, path: &Path<'_>, errors: &mu
         }
         errors.extend(faults.into_iter().map(|why| Error::invalid(&at, key.as_str(), why)));
     }
-    if size > MOST_ANNOTATIONS {
-        errors.push(Error::too_long(&at, MOST_ANNOTATIONS));
+    if size > ANNOTATION_BYTES {
+        errors.push(Error::too_long(&at, ANNOTATION_BYTES));
     }
 }
 
@@ -74,11 +74,6 @@ pub fn request(object: &Value, errors: &mut ErrorList) {
         errors.push(Error::invalid(&SPEC.child("maxExpirationSeconds"), seconds, why));
     }
     errors.extend(possession(spec).err());
-}
-
-/// A fault whose value is too long, or too opaque, to be repeated.
-fn invalid(path: &Path<'_>, detail: &str) -> Error {
-    Error { kind: ErrorType::Invalid, field: path.text(), bad_value: None, detail: detail.to_owned() }
 }
 
 fn bytes(spec: &Value, field: &str) -> Vec<u8> {
