@@ -94,6 +94,24 @@ async fn version_1_needs_its_key_in_a_handshake() {
     }
 }
 
+#[tokio::test]
+async fn a_client_that_would_resume_its_session_is_asked_again() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let authority = Authority::new();
+    let (chain, key) = authority.certificate();
+    let acceptor = TlsAcceptor::from(tls::server_config(shown(chain, key)).unwrap());
+    let connector = TlsConnector::from(Arc::new(authority.client(&[])));
+    for _ in 0..2 {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let connect = connector.connect(ServerName::try_from("127.0.0.1").unwrap(), near);
+        let (mut server, mut client) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+        assert_eq!(server.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        // Tickets come after the handshake.
+        server.write_u8(1).await.unwrap();
+        client.read_u8().await.unwrap();
+    }
+}
+
 #[test]
 fn a_subject_may_have_a_uid() {
     let authority = Authority::new();

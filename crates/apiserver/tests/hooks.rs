@@ -52,10 +52,10 @@ impl Hooks {
         let key = KeyPair::generate().unwrap();
         let names = ["127.0.0.1", "localhost", "hooks.default.svc"].map(String::from).to_vec();
         let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &issuer).unwrap();
-        Self::serve(certificate.der().clone(), &key, issuer.pem(), Arc::new(answer)).await
+        Self::serve(certificate.der().clone(), &key, issuer.pem(), b"h2", Arc::new(answer)).await
     }
 
-    /// With a certificate that vouches for itself, as `openssl req -x509` makes it.
+    /// With a certificate that vouches for itself, as `openssl req -x509` makes it. It speaks HTTP/1.1, and answers in chunks.
     pub async fn self_signed(names: &[&str]) -> Self {
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -63,13 +63,14 @@ impl Hooks {
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
         let allow = |_: &str, _: &Value| Reply::Response(json!({"allowed": true}));
-        Self::serve(certificate.der().clone(), &key, certificate.pem(), Arc::new(allow)).await
+        Self::serve(certificate.der().clone(), &key, certificate.pem(), b"http/1.1", Arc::new(allow)).await
     }
 
     async fn serve(
         certificate: rustls::pki_types::CertificateDer<'static>,
         key: &KeyPair,
         pem: String,
+        protocol: &[u8],
         answer: Arc<Answer>,
     ) -> Self {
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
@@ -79,7 +80,7 @@ impl Hooks {
             .with_no_client_auth()
             .with_single_cert(vec![certificate], key)
             .unwrap();
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = vec![protocol.to_vec(), b"http/1.1".to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -129,6 +130,7 @@ async fn respond(
     let path = request.uri().path().trim_start_matches('/').to_owned();
     assert!(request.uri().query().unwrap_or_default().starts_with("timeout="));
     assert_eq!(request.headers()[header::CONTENT_TYPE], "application/json");
+    let is_older = request.version() == http::Version::HTTP_11;
     let authorization = request.headers().get(header::AUTHORIZATION).cloned();
     let bytes = request.into_body().collect().await.map_err(std::io::Error::other)?.to_bytes();
     let mut review: Value = serde_json::from_slice(&bytes).unwrap();
@@ -163,6 +165,7 @@ async fn respond(
     };
     let answer = Response::builder().status(code).header(header::CONTENT_TYPE, kind);
     let answer = if code == 302 { answer.header(header::LOCATION, "/elsewhere") } else { answer };
+    let answer = if is_older { answer.header(header::TRANSFER_ENCODING, "chunked") } else { answer };
     answer.body(body).map_err(std::io::Error::other)
 }
 

@@ -107,6 +107,8 @@ impl Streams {
                 let (acceptor, got) = (acceptor.clone(), got.clone());
                 tokio::spawn(async move {
                     let stream = acceptor.accept(stream).await.unwrap();
+                    // This kubelet would resume a session, and never see a certificate that was renewed since.
+                    assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
                     let service = service_fn(move |request| {
                         let got = got.clone();
                         async move { Ok::<_, Infallible>(answer(request, got).await) }

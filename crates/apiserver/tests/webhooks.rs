@@ -272,6 +272,16 @@ async fn mutation() {
 }
 
 #[tokio::test]
+async fn an_answer_in_chunks_leaves_its_connection_to_the_next() {
+    let (w, hooks) = (World::new().await, Hooks::self_signed(&["127.0.0.1"]).await);
+    ask_about(&w, &hooks, "validating", "CREATE", "configmaps").await;
+    for name in ["a", "b", "c"] {
+        w.post("/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": name}})).await.ok();
+    }
+    assert_eq!((hooks.asked().len(), hooks.connections()), (3, 1));
+}
+
+#[tokio::test]
 async fn versions_scales_and_connections() {
     let hooks = Hooks::new(|path, asked| {
         Reply::Response(match path {

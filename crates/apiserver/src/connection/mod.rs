@@ -192,7 +192,9 @@ impl Server {
                 let answer = answer.map_err(|mut error| (error.take_message(), why(error.error())))?;
                 Ok(answer.map(|content| {
                     let mut kept = Kept { content, then: Some((self.clone(), to.clone(), sender)) };
-                    kept.rest_if_read();
+                    if kept.content.is_end_stream() {
+                        kept.rest();
+                    }
                     kept.boxed_unsync()
                 }))
             }
@@ -253,10 +255,8 @@ struct Kept {
 }
 
 impl Kept {
-    fn rest_if_read(&mut self) {
-        if self.content.is_end_stream()
-            && let Some((server, to, sender)) = self.then.take()
-        {
+    fn rest(&mut self) {
+        if let Some((server, to, sender)) = self.then.take() {
             let mut open = server.open();
             if open.older.len() < KEPT {
                 open.older.push((to, sender, Instant::now()));
@@ -276,8 +276,10 @@ impl http_body::Body for Kept {
         let polled = Pin::new(&mut self.content).poll_frame(context);
         match &polled {
             Poll::Ready(Some(Err(_))) => self.then = None,
-            Poll::Ready(_) => self.rest_if_read(),
-            Poll::Pending => {}
+            // One in chunks does not know its end before.
+            Poll::Ready(None) => self.rest(),
+            Poll::Ready(_) if self.content.is_end_stream() => self.rest(),
+            _ => {}
         }
         polled.map_err(Into::into)
     }

@@ -49,6 +49,8 @@ impl Trust<'_> {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        // As Go's clients: a resumed session would go on with an identity that has been replaced.
+        config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
 

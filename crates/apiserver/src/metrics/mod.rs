@@ -229,14 +229,15 @@ impl Metrics {
         match user {
             Some(user) => {
                 good.inc();
-                // As upstream, which tells only those apart of whom there are few.
-                let name = if user.name.starts_with("system:")
-                    && !user.name.starts_with("system:node:")
-                    && !user.name.starts_with("system:serviceaccount:")
-                {
-                    user.name.as_str()
-                } else {
-                    "other"
+                // Upstream's values of the label.
+                let name = match user.name.as_str() {
+                    name @ ("admin"
+                    | "client"
+                    | "kube_proxy"
+                    | "kubelet"
+                    | "system:serviceaccount:kube-system:default") => name,
+                    name if name.contains('@') => "email_id",
+                    _ => "other",
                 };
                 self.users.get_or_create(&vec![("username", name.to_owned())]).inc();
             }

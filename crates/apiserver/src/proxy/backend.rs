@@ -41,15 +41,16 @@ impl Backend {
     /// `tls` trusts the CA of the kubelets' serving certificates and presents the API server's client
     /// certificate (through a resolver, if that is rotated).
     pub fn new(way: Way, tls: Arc<rustls::ClientConfig>) -> Self {
-        Self { way, tls: Some(tls), kubelet: true }
+        let mut tls = Arc::unwrap_or_clone(tls);
+        // A resumed session goes on with the certificates that it began with: one that was replaced, or never verified.
+        tls.resumption = rustls::client::Resumption::disabled();
+        Self { way, tls: Some(Arc::new(tls)), kubelet: true }
     }
 
     /// The same for who takes any certificate: so that the logs of a node whose own has expired can be read (KEP-1295).
     pub fn unverified(&self) -> Self {
         let tls = self.tls.as_deref().cloned().map(|mut tls| {
             tls.dangerous().set_certificate_verifier(crate::server::tls::any_server());
-            // Or who does verify could resume a session that began here.
-            tls.resumption = rustls::client::Resumption::disabled();
             Arc::new(tls)
         });
         Self { tls, ..self.clone() }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use client::Access;
+use client::{Access, Secret};
 use rustls::client::ResolvesClientCert;
+use rustls::sign::CertifiedKey;
 
 use crate::connection::trust;
 
@@ -16,6 +17,54 @@ pub struct Credential {
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
     /// Says what the Authorization header is now.
     pub access: Access,
+}
+
+/// A certificate and its key as their files have them now.
+struct Renewed {
+    secrets: [Secret; 2],
+    /// The last texts that could be used, and what they say.
+    last: Mutex<([String; 2], Arc<dyn ResolvesClientCert>)>,
+}
+
+impl Renewed {
+    fn new(secrets: [Secret; 2]) -> Result<Self, String> {
+        let texts = Self::read(&secrets)?;
+        let identity = trust::identity(&texts[0], &texts[1])?;
+        Ok(Self { secrets, last: Mutex::new((texts, identity)) })
+    }
+
+    fn read([certificate, key]: &[Secret; 2]) -> Result<[String; 2], String> {
+        let pem = |secret: &Secret, what: &str| {
+            let bytes = secret.read(what).map_err(|e| crate::remote::with_causes(&e))?;
+            Ok::<_, String>(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        Ok([pem(certificate, "a certificate")?, pem(key, "its key")?])
+    }
+}
+
+impl std::fmt::Debug for Renewed {
+    /// Without the texts.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.secrets.fmt(f)
+    }
+}
+
+impl ResolvesClientCert for Renewed {
+    /// The very same while the files are, so that connections stay open.
+    fn resolve(&self, hints: &[&[u8]], schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let texts = Self::read(&self.secrets);
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(texts) = texts.ok().filter(|texts| *texts != last.0)
+            && let Ok(identity) = trust::identity(&texts[0], &texts[1])
+        {
+            *last = (texts, identity);
+        }
+        last.1.resolve(hints, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 /// The users of a file.
@@ -34,14 +83,9 @@ impl Credentials {
     pub fn read(text: &str, directory: &Path) -> Result<Self, String> {
         let (users, current) = Access::users(text, directory).map_err(|e| crate::remote::with_causes(&e))?;
         let users = users.into_iter().map(|(name, access)| {
-            let pem = |secret: &client::Secret, what: &str| {
-                let bytes = secret.read(what).map_err(|e| crate::remote::with_causes(&e))?;
-                Ok::<_, String>(String::from_utf8_lossy(&bytes).into_owned())
-            };
             let identity = match (&access.client_certificate, &access.client_key) {
                 (Some(certificate), Some(key)) => {
-                    let pair = (pem(certificate, "a certificate")?, pem(key, "its key")?);
-                    Some(trust::identity(&pair.0, &pair.1)? as Arc<dyn ResolvesClientCert>)
+                    Some(Arc::new(Renewed::new([certificate.clone(), key.clone()])?) as _)
                 }
                 _ => None,
             };
@@ -68,6 +112,25 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_certificate_is_as_its_file_has_it_now() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("both.pem");
+        let write = || {
+            let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+            std::fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
+            made.cert.der().clone()
+        };
+        write();
+        let renewed = Renewed::new([Secret::File(file.clone()), Secret::File(file.clone())]).unwrap();
+        let shown = || renewed.resolve(&[], &[]).unwrap();
+        assert!(Arc::ptr_eq(&shown(), &shown()));
+        let second = [write()];
+        assert_eq!(shown().cert, second);
+        std::fs::write(&file, "half").unwrap();
+        assert_eq!(shown().cert, second);
+    }
 
     /// Rows of upstream's `authentication_test.go`.
     #[test]

@@ -122,7 +122,7 @@ pub async fn rotate(
     wanted: Wanted,
     identities: Identities,
     clock: Arc<dyn Clock>,
-    renewed: impl Fn(&Bundle) -> Result<()>,
+    mut renewed: impl FnMut(&Bundle) -> Result<()>,
     shutdown: CancellationToken,
 ) {
     let pause = look_every(store.validity());

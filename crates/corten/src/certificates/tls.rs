@@ -1,13 +1,16 @@
-//! TLS identities that can be exchanged while connections are served.
+//! TLS identities and authorities that can be exchanged while connections are served.
 
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, RootCertStore};
 
 use super::issue::Pair;
 
@@ -50,6 +53,66 @@ impl rustls::client::ResolvesClientCert for Identity {
     }
 }
 
+/// Who signs the certificates of servers; [`Authorities::set`] exchanges them for the next handshake.
+#[derive(Debug)]
+pub struct Authorities(ArcSwap<WebPkiServerVerifier>);
+
+impl Authorities {
+    pub fn new(pem: &str) -> Result<Arc<Authorities>> {
+        Ok(Arc::new(Authorities(ArcSwap::new(verifier(pem)?))))
+    }
+
+    pub fn set(&self, pem: &str) -> Result<()> {
+        verifier(pem).map(|verifier| self.0.store(verifier))
+    }
+}
+
+fn verifier(pem: &str) -> Result<Arc<WebPkiServerVerifier>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(pem)? {
+        roots.add(certificate).context("reading an authority")?;
+    }
+    let provider = apiserver::server::tls::provider();
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .context("reading authorities")
+}
+
+impl ServerCertVerifier for Authorities {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.0.load().verify_server_cert(end_entity, intermediates, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.load().verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.load().verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+        self.0.load().supported_verify_schemes()
+    }
+}
+
 fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
     let chain = certificates(&pair.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).context("reading a private key")?;
@@ -62,4 +125,24 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .context("reading a certificate")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn authorities_are_exchanged() {
+        let [old, new] =
+            [(); 2].map(|()| rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap().cert);
+        let authorities = Authorities::new(&old.pem()).unwrap();
+        let (name, now) =
+            ("node".try_into().unwrap(), UnixTime::since_unix_epoch(std::time::Duration::from_secs(1 << 30)));
+        let believed =
+            || [&old, &new].map(|it| authorities.verify_server_cert(it.der(), &[], &name, &[], now).is_ok());
+        assert_eq!(believed(), [true, false]);
+        authorities.set(&new.pem()).unwrap();
+        assert!(authorities.set("half").is_err());
+        assert_eq!(believed(), [false, true]);
+    }
 }

@@ -81,7 +81,11 @@ impl AuditLog {
         let length = text.len() as u64;
         let full = self.rotation.bytes > 0 && self.written > 0 && self.written + length > self.rotation.bytes;
         if let Some(path) = self.path.clone().filter(|_| full) {
-            fs::rename(&path, aside(&path, now))?;
+            match fs::rename(&path, aside(&path, now)) {
+                // Somebody has taken it away, or the last attempt ended here.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                renamed => renamed?,
+            }
             let (file, written) = append(&path)?;
             (self.out, self.written) = (Box::new(file), written);
             if let Err(error) = tidy(&path, self.rotation, now) {
@@ -188,5 +192,7 @@ mod tests {
         );
         // A day later the others are too old.
         assert_eq!(write("last", 30).1, ["audit-2026-02-01T21-00-00.500.log.gz", "audit.log"]);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(write("after that", 1).0, "after that\n");
     }
 }

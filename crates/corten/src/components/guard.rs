@@ -38,18 +38,22 @@ pub struct Delegation {
 impl Delegation {
     pub fn guard(&self, name: &str, world: &World) -> Result<Guard> {
         let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
-        let verifier = |pem: String| x509::Verifier::new(pem.as_bytes()).context("reading the client CA");
-        let verifier =
-            |file: &Option<PathBuf>| file.as_deref().map(read).transpose()?.map(verifier).transpose();
+        self.authorities()?;
         Ok(Guard {
-            given: Authorities {
-                certificates: verifier(&self.client_ca_file)?,
-                proxies: self.proxies.or_usual().verifier()?,
-            },
-            look_up: !self.authentication_skip_lookup,
+            flags: self.clone(),
             clock: world.clock.clone(),
             authentication: ask(&self.authentication_kubeconfig)?,
             authorization: ask(&self.authorization_kubeconfig)?,
+        })
+    }
+
+    /// Those of the files, as they are now.
+    fn authorities(&self) -> Result<Authorities> {
+        let pem = self.client_ca_file.as_deref().map(read).transpose()?;
+        let certificates = pem.map(|pem| x509::Verifier::new(pem.as_bytes())).transpose();
+        Ok(Authorities {
+            certificates: certificates.context("reading the client CA")?,
+            proxies: self.proxies.or_usual().verifier()?,
         })
     }
 }
@@ -87,8 +91,7 @@ impl Authorities {
 
 /// Who may see more than the health: the API server says. Without anybody to ask, nobody.
 pub struct Guard {
-    given: Authorities,
-    look_up: bool,
+    flags: Delegation,
     clock: Arc<dyn Clock>,
     authentication: Option<Client>,
     authorization: Option<Client>,
@@ -105,16 +108,23 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
 }
 
 impl Guard {
-    /// What the cluster says where the flags say nothing. It is asked every time, as it is for the reviews.
-    async fn published(&self) -> Authorities {
-        let wanted = self.look_up && (self.given.certificates.is_none() || self.given.proxies.is_none());
-        let Some(client) = self.authentication.as_ref().filter(|_| wanted) else {
-            return Authorities::default();
+    /// What the files say, and the cluster where no flag names one. Both are asked every time, as is for the reviews.
+    async fn authorities(&self) -> Result<Authorities> {
+        let given = self.flags.authorities()?;
+        let lacks = given.certificates.is_none() || given.proxies.is_none();
+        let Some(client) =
+            self.authentication.as_ref().filter(|_| lacks && !self.flags.authentication_skip_lookup)
+        else {
+            return Ok(given);
         };
-        let found = Authorities::of_cluster(client).await;
-        found
+        let published = Authorities::of_cluster(client)
+            .await
             .inspect_err(|error| tracing::warn!("asking who signs certificates: {error:#}"))
-            .unwrap_or_default()
+            .unwrap_or_default();
+        Ok(Authorities {
+            certificates: given.certificates.or(published.certificates),
+            proxies: given.proxies.or(published.proxies),
+        })
     }
 
     /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody.
@@ -123,23 +133,21 @@ impl Guard {
             tracing::warn!(error = %error.chain(), "asking who may see a page");
             StatusCode::INTERNAL_SERVER_ERROR
         };
-        let published = if chain.is_empty() { Authorities::default() } else { self.published().await };
-        let proxied = match self.given.proxies.as_ref().or(published.proxies.as_ref()) {
-            // A client of another authority speaks for itself, whatever its headers say.
-            Some(proxies) if !chain.is_empty() => {
-                proxies.authenticate(chain, request.headers(), self.clock.now()).ok().flatten()
-            }
-            _ => None,
-        };
+        let believed = if chain.is_empty() { Ok(Authorities::default()) } else { self.authorities().await };
+        let Authorities { certificates, proxies } = believed.map_err(|error| {
+            tracing::warn!("reading who signs certificates: {error:#}");
+            StatusCode::INTERNAL_SERVER_ERROR
+        })?;
+        // A client of another authority speaks for itself, whatever its headers say.
+        let proxied = proxies
+            .and_then(|proxies| proxies.authenticate(chain, request.headers(), self.clock.now()).ok()?);
         let token = client::bearer_token(request.headers());
-        let verified = match self.given.certificates.as_ref().or(published.certificates.as_ref()) {
-            Some(verifier) if !chain.is_empty() && proxied.is_none() => {
-                match verifier.authenticate(chain, self.clock.now()) {
-                    Ok(user) => user,
-                    Err(_) if token.is_some() => None,
-                    Err(_) => return Err(StatusCode::UNAUTHORIZED),
-                }
-            }
+        let verified = match certificates {
+            Some(verifier) if proxied.is_none() => match verifier.authenticate(chain, self.clock.now()) {
+                Ok(user) => user,
+                Err(_) if token.is_some() => None,
+                Err(_) => return Err(StatusCode::UNAUTHORIZED),
+            },
             _ => None,
         };
         let user = match (proxied.or(verified), token) {
@@ -177,5 +185,43 @@ impl Guard {
         };
         let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
         if said.allowed { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Program {
+        #[command(flatten)]
+        flags: Delegation,
+    }
+
+    #[tokio::test]
+    async fn masters_of_the_authority_that_the_file_has_now() {
+        let [old, new] = [(); 2].map(|()| {
+            let mut params = CertificateParams::default();
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, old.pem()).unwrap();
+        let flags = Program::parse_from(["", "--client-ca-file", file.path().to_str().unwrap()]).flags;
+        let guard = flags.guard("test", &World::real()).unwrap();
+        let check = async |issuer: &CertifiedIssuer<'_, KeyPair>, group: &str| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::OrganizationName, group);
+            let certificate = params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
+            guard.check(&Request::new(()), &[certificate.der().to_vec()].into()).await
+        };
+        assert_eq!(check(&old, "system:masters").await, Ok(()));
+        assert_eq!(check(&old, "others").await, Err(StatusCode::FORBIDDEN));
+        std::fs::write(&file, new.pem()).unwrap();
+        assert_eq!(check(&old, "system:masters").await, Err(StatusCode::UNAUTHORIZED));
+        assert_eq!(check(&new, "system:masters").await, Ok(()));
     }
 }

@@ -26,7 +26,7 @@ use super::request_header::RequestHeaderFlags;
 use super::{Common, duration, execute, read};
 use crate::certificates::Pair;
 use crate::certificates::issue::Subject;
-use crate::certificates::tls::Identity;
+use crate::certificates::tls::{Authorities, Identity};
 use crate::wiring::{World, api_server, store};
 
 #[derive(Args)]
@@ -296,6 +296,11 @@ fn watched(
     let mut all = vec![pair(flags.tls.files(), identity)];
     all.extend(certificates.named().map(|(files, identity)| pair(files.clone(), identity)));
     all.extend(shown.all().map(|(files, identity)| pair(files.clone(), identity)));
+    if let Some((file, authorities)) =
+        flags.kubelet.kubelet_certificate_authority.clone().zip(shown.of_kubelets.clone())
+    {
+        all.push(Watched::new(vec![file], move |texts| authorities.set(&texts.concat())));
+    }
     let who = &flags.authentication;
     if let Some(file) = &who.client_ca_file {
         let server = server.clone();
@@ -478,7 +483,7 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
         anonymous: true,
         service_cidrs: flags.service_cluster_ip_range.clone(),
         advertise: advertise.map(|address| (address, flags.secure_port)),
-        kubelets: kubelets(&flags.kubelet, shown)?,
+        kubelets: kubelets(shown),
         kubelet_address_types: flags.kubelet.kubelet_preferred_address_types.clone(),
     })
 }
@@ -486,8 +491,9 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
 /// Files of a certificate and its key, and what was read there.
 type Read = ([PathBuf; 2], Arc<Identity>);
 
-/// Who this server is to others.
+/// Who this server is to others, and who vouches for kubelets.
 struct Shown {
+    of_kubelets: Option<Arc<Authorities>>,
     kubelets: Option<Read>,
     extensions: Option<Read>,
 }
@@ -503,7 +509,13 @@ impl Shown {
             _ => Ok(None),
         };
         let (kubelet, who) = (&flags.kubelet, &flags.authentication);
+        let authority = kubelet.kubelet_certificate_authority.as_deref().map(read).transpose()?;
         Ok(Self {
+            of_kubelets: authority
+                .as_deref()
+                .map(Authorities::new)
+                .transpose()
+                .context("--kubelet-certificate-authority")?,
             kubelets: pair(&kubelet.kubelet_client_certificate, &kubelet.kubelet_client_key)?,
             extensions: pair(&who.proxy_client_cert_file, &who.proxy_client_key_file)?,
         })
@@ -514,13 +526,12 @@ impl Shown {
     }
 }
 
-fn kubelets(flags: &KubeletFlags, shown: &Shown) -> Result<api_server::Kubelets> {
-    let authority = flags.kubelet_certificate_authority.as_deref().map(read).transpose()?;
-    if authority.is_none() {
+fn kubelets(shown: &Shown) -> api_server::Kubelets {
+    if shown.of_kubelets.is_none() {
         tracing::warn!("without --kubelet-certificate-authority, kubelets are not asked who they are");
     }
     let identity = shown.kubelets.as_ref().map(|(_, identity)| identity.clone() as _);
-    Ok(api_server::Kubelets { authority, identity })
+    api_server::Kubelets { authority: shown.of_kubelets.clone(), identity }
 }
 
 #[cfg(test)]
@@ -567,12 +578,9 @@ mod tests {
 
     #[test]
     fn kubelets_are_reached_without_a_certificate_too() {
-        let authority = tempfile::NamedTempFile::new().unwrap();
-        let flag = format!("--kubelet-certificate-authority={}", authority.path().display());
-        let flags = Program::try_parse_from(["x", &flag].into_iter().chain(KUBEADM.split_whitespace()))
-            .unwrap()
-            .flags;
-        let way = kubelets(&flags.kubelet, &Shown { kubelets: None, extensions: None }).unwrap();
+        let authority = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        let of_kubelets = Some(Authorities::new(&authority).unwrap());
+        let way = kubelets(&Shown { of_kubelets, kubelets: None, extensions: None });
         assert!(way.authority.is_some() && way.identity.is_none());
     }
 

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
-use crate::certificates::tls::certificates;
+use crate::certificates::tls::Authorities;
 use crate::components::{kube_apiserver_etcd::EtcdFlags, read};
 
 /// Upstream's default issuer of service account tokens.
@@ -54,7 +54,7 @@ pub struct Options {
 /// The way to the kubelets.
 pub struct Kubelets {
     /// Who signs their serving certificates; without it nobody checks them (upstream's default).
-    pub authority: Option<String>,
+    pub authority: Option<Arc<Authorities>>,
     /// What to show them; without it only those answer that let anybody in.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
@@ -144,12 +144,11 @@ pub async fn encryption(
 fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
     let builder = match kubelets.authority {
         Some(authority) => {
-            let mut roots = rustls::RootCertStore::empty();
-            for certificate in certificates(&authority)? {
-                roots.add(certificate).context("reading the CA of the kubelets")?;
-            }
             let builder = rustls::ClientConfig::builder_with_provider(tls::provider());
-            builder.with_safe_default_protocol_versions()?.with_root_certificates(roots)
+            builder
+                .with_safe_default_protocol_versions()?
+                .dangerous()
+                .with_custom_certificate_verifier(authority)
         }
         None => tls::trusting_anybody(),
     };

@@ -1,7 +1,6 @@
 //! A whole cluster of one node in this process, to which others may be joined; or such a joined node.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
@@ -15,11 +14,12 @@ use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::kubeconfigs::Kubeconfigs;
 use super::{World, api_server, joined, node, store, transport, volumes};
+use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
-use crate::certificates::{self, store::write_file};
+use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-use crate::cluster::{Directory, kubeconfig};
 use crate::commands::up::Progress;
 use crate::snapshots::{self, Snapshots, State};
 
@@ -74,8 +74,9 @@ async fn begin(
     let wanted = wanted(settings);
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
-    let kubeconfigs = kubeconfig_paths(directory, settings);
-    write_kubeconfigs(&kubeconfigs, settings, &bundle)?;
+    let of_kubelets = certificates::tls::Authorities::new(&bundle.authority.certificate)?;
+    let mut kubeconfigs = Kubeconfigs::new(directory, settings);
+    kubeconfigs.write(&bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
     let opened = store::of_cluster(directory, settings, &world).await?;
@@ -95,7 +96,7 @@ async fn begin(
         service_cidrs: settings.ranges.services.to_string(),
         advertise: Some((settings.advertise_address, settings.secure_port)),
         kubelets: api_server::Kubelets {
-            authority: Some(bundle.authority.certificate.clone()),
+            authority: Some(of_kubelets.clone()),
             identity: Some(identities.api_server_kubelet_client.clone()),
         },
         kubelet_address_types: Vec::new(),
@@ -121,12 +122,13 @@ async fn begin(
         config.aggregator.identity = Some(identities.front_proxy_client.clone());
         Ok(())
     })?;
-    let (trusting, cluster) = (server.clone(), settings.clone());
+    let trusting = server.clone();
     let renewed = move |bundle: &Bundle| {
         // The authorities are renewed too, and one that has expired vouches for nobody.
         trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
         trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
-        write_kubeconfigs(&kubeconfigs, &cluster, bundle)
+        of_kubelets.set(&bundle.authority.certificate)?;
+        kubeconfigs.write(bundle)
     };
     parts.spawn(rotate::rotate(
         pki,
@@ -312,22 +314,6 @@ fn wanted(settings: &Settings) -> Wanted {
         node_name: settings.node_name.clone(),
         node_addresses: vec![settings.advertise_address, IpAddr::V4(Ipv4Addr::LOCALHOST)],
     }
-}
-
-fn kubeconfig_paths(directory: &Directory, settings: &Settings) -> Vec<PathBuf> {
-    std::iter::once(directory.admin_conf()).chain(settings.kubeconfig.clone()).collect()
-}
-
-fn write_kubeconfigs(paths: &[PathBuf], settings: &Settings, bundle: &Bundle) -> Result<()> {
-    let server = format!("https://127.0.0.1:{}", settings.secure_port);
-    let text = kubeconfig::render(
-        "corten",
-        &server,
-        &bundle.authority.certificate,
-        "kubernetes-admin",
-        &bundle.admin,
-    );
-    paths.iter().try_for_each(|path| write_file(Path::new(path), text.as_bytes(), 0o600))
 }
 
 fn start_controllers(

@@ -3,6 +3,7 @@
 pub mod api_server;
 pub mod cluster;
 pub mod joined;
+mod kubeconfigs;
 pub mod node;
 pub mod store;
 pub mod teardown;

@@ -79,5 +79,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<TlsAcceptor, TlsEr
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
     let mut config = builder.with_single_cert(read(cert)?, private).map_err(|e| fail(cert, e.to_string()))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would go on with the client's first certificate, however long ago that ran out.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

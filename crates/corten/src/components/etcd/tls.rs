@@ -185,6 +185,8 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     };
     let mut config = builder.with_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would go on with the client's first certificate, however long ago that ran out.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Arc::new(config))
 }
 
