@@ -20,14 +20,16 @@ pub trait Read: Sized {
     /// The same of what an API server has sent: times that the type has no value for become times nearby, and what
     /// lies too deep is left out.
     fn read(json: &str) -> serde_json::Result<Self> {
-        Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_times(&shallow(json))))
+        Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_values(&shallow(json))))
     }
 }
 
 /// API servers store times that our types have no value for: none at all in a condition, and the last two days of the year
-/// 9999. Whoever may write one such object would stop the lists and watches of its kind for all.
-fn with_readable_times(object: &str) -> String {
+/// 9999. Whoever may write one such object would stop the lists and watches of its kind for all. So would, in free JSON, a
+/// key that `serde_json` keeps for itself.
+fn with_readable_values(object: &str) -> String {
     object
+        .replace(r#""$serde_json::private::"#, r#""serde_json::private::"#)
         .replace(r#""lastTransitionTime":null"#, r#""lastTransitionTime":"0001-01-01T00:00:00Z""#)
         .replace(r#":"9999-12-31T"#, r#":"9999-12-29T"#)
         .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
@@ -121,5 +123,12 @@ mod tests {
         let json = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
         assert!(core::v1::Pod::read_exactly(&json).is_err());
         assert_eq!(core::v1::Pod::read(&json).unwrap().metadata.name.as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn nor_does_a_key_of_the_library() {
+        let json = r#"{"data":{"$serde_json::private::RawValue":1},"revision":7}"#;
+        assert!(apps::v1::ControllerRevision::read_exactly(json).is_err());
+        assert_eq!(apps::v1::ControllerRevision::read(json).unwrap().revision, 7);
     }
 }

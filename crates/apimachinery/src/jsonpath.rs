@@ -83,7 +83,7 @@ impl JsonPath {
 
     /// What the path leads to; nothing where it leads nowhere, or through more than a quarter of a million values.
     pub fn find<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
-        Search { left: MOST }.follow(&self.steps, value).unwrap_or_default()
+        Search::default().find(self, value)
     }
 }
 
@@ -96,6 +96,8 @@ fn steps(text: &str, depth: usize) -> Result<Vec<Step>, Error> {
     while let Some(first) = rest.chars().next() {
         rest = match first {
             ' ' | '@' | '$' => &rest[1..],
+            // `.ready}/{.total` in a column's braces is a template, of which only the first path counts.
+            '}' if depth == 0 => break,
             '.' if rest[1..].starts_with('.') => {
                 steps.push(Step::Recursive);
                 // What follows two dots is a field without a dot of its own.
@@ -125,8 +127,7 @@ fn field<'t>(text: &'t str, steps: &mut Vec<Step>) -> &'t str {
                 escaped = false;
             }
             '\\' => escaped = true,
-            '.' | '[' | ']' | ' ' | ')' | '(' | '@' | '$' | '\'' | '"' | '=' | '<' | '>' | '!' | ','
-            | '|' => {
+            '.' | '[' | ']' | ' ' | '@' | '$' | ',' | '{' | '}' => {
                 end = at;
                 break;
             }
@@ -193,8 +194,8 @@ fn subscript(text: &str, depth: usize) -> Result<Step, Error> {
     let numbers: Vec<&str> = text.split(':').collect();
     match numbers[..] {
         [index] => {
-            let index = number(index)?.ok_or_else(wrong)?;
-            Ok(Step::Slice { from: Some(index), to: None, step: None, single: true })
+            // `[]` is the first.
+            Ok(Step::Slice { from: number(index)?, to: None, step: None, single: true })
         }
         [from, to] => Ok(Step::Slice { from: number(from)?, to: number(to)?, step: None, single: false }),
         [from, to, step] => {
@@ -276,15 +277,22 @@ fn operand(text: &str, depth: usize) -> Result<Operand, Error> {
     Ok(Operand::Path(steps(text, depth)?))
 }
 
-/// One way through a value. Its functions give `None` when it has looked at too much.
-struct Search {
-    left: usize,
+/// Several paths that may together look at as many values as one.
+#[derive(Debug, Default)]
+pub struct Search {
+    seen: usize,
 }
 
 impl Search {
+    /// See [`JsonPath::find`].
+    pub fn find<'v>(&mut self, path: &JsonPath, value: &'v Value) -> Vec<&'v Value> {
+        self.follow(&path.steps, value).unwrap_or_default()
+    }
+
+    /// `None`, here and below: it has looked at too much.
     fn spend(&mut self, values: usize) -> Option<()> {
-        self.left = self.left.checked_sub(values)?;
-        Some(())
+        self.seen += values;
+        (self.seen <= MOST).then_some(())
     }
 
     fn follow<'v>(&mut self, steps: &[Step], from: &'v Value) -> Option<Vec<&'v Value>> {
@@ -395,7 +403,7 @@ mod tests {
     #[test]
     fn paths() {
         let object = json!({
-            "metadata": {"name": "n", "annotations": {"a.b/c": "dotted"}},
+            "metadata": {"name": "n", "annotations": {"a.b/c": "dotted", "a=(b)|c": "odd"}},
             "spec": {"list": [{"name": "x", "n": 1}, {"name": "y", "n": 5}], "numbers": [0, 1, 2, 3, 4]},
             "status": {"conditions": [{"type": "Ready", "status": "True"}, {"type": "Synced", "status": "False"}]},
         });
@@ -414,6 +422,9 @@ mod tests {
         check(".metadata.annotations['a.b/c']", json!(["dotted"]));
         check(r".metadata.annotations.a\.b/c", json!(["dotted"]));
         check(".spec.list[0].name", json!(["x"]));
+        check(".spec.list[].name", json!(["x"]));
+        check(".metadata.annotations.a=(b)|c", json!(["odd"]));
+        check(".metadata.name}/{.spec.list[0].name", json!(["n"]));
         check(".spec.list[-1].name", json!(["y"]));
         check(".spec.list[*].name", json!(["x", "y"]));
         check(".spec.list[7].name", json!([]));
@@ -440,7 +451,7 @@ mod tests {
 
     #[test]
     fn faults() {
-        for path in [".a[", ".a[x]", ".a[?(@.b]", ".a[1:2:3:4]", ".a|b", ".a[?(@.b=c)]"] {
+        for path in [".a[", ".a[x]", ".a[?(@.b]", ".a[1:2:3:4]", ".a | b", ".a[?(@.b=c)]"] {
             assert!(JsonPath::parse(path).is_err(), "{path}");
         }
         assert!(JsonPath::parse(&format!("{}{}", ".a[?(@".repeat(1000), ")]".repeat(1000))).is_err());

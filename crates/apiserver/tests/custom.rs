@@ -88,6 +88,44 @@ async fn what_upstream_has_stored_is_not_stored_anew() {
 }
 
 #[tokio::test]
+async fn no_definition_ends_the_server() {
+    let mut definition = widgets();
+    for version in definition["spec"]["versions"].as_array_mut().unwrap() {
+        version["subresources"]["scale"]["specReplicasPath"] =
+            format!(".spec{}", ".a".repeat(200_000)).into();
+    }
+    let world = serving(definition).await;
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": {"replicas": 1}});
+    assert_eq!(world.put(&format!("{WIDGETS}/a/scale"), scale).await.code, 413);
+    for list in ["/spec/versions", "/spec/names/shortNames", "/spec/names/categories"] {
+        let mut definition = widgets();
+        let list = definition.pointer_mut(list).unwrap();
+        *list = vec![list[0].clone(); 129].into();
+        let refused = world.post(DEFINITIONS, definition).await;
+        assert!(refused.text.contains("must have at most 128 items"), "{:.300}", refused.text);
+    }
+}
+
+#[tokio::test]
+async fn a_schema_with_a_built_in_name_spoils_no_document() {
+    let world = world().await;
+    for (group, kind) in
+        [("admission.api.k8s.io", "AdmissionReview"), ("meta.apis.pkg.apimachinery.k8s.io", "Time")]
+    {
+        let mut definition = widgets();
+        definition["metadata"] = json!({"name": format!("things.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+        definition["spec"]["group"] = group.into();
+        definition["spec"]["names"] = json!({"plural": "things", "kind": kind});
+        world.post(DEFINITIONS, definition).await.ok();
+        until(&world, &format!("/apis/{group}/v1"), |code| code == 200).await;
+    }
+    let all = &world.get("/openapi/v2").await.ok()["definitions"];
+    assert_eq!(all["io.k8s.api.admission.v1.AdmissionReview"]["type"], "object");
+    assert_eq!(all["io.k8s.apimachinery.pkg.apis.meta.v1.Time"]["type"], "string");
+}
+
+#[tokio::test]
 async fn a_definition_is_served() {
     let world = world().await;
     let definition = world.get(&format!("{DEFINITIONS}/widgets.example.com")).await.ok();
@@ -107,6 +145,9 @@ async fn a_definition_is_served() {
         list["resources"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["widgets", "widgets/status", "widgets/scale"]);
     assert_eq!(list["resources"][0]["shortNames"], json!(["w"]));
+    let older = world.get("/apis/example.com/v1beta1").await.ok();
+    let hash = |list: &Value| list["resources"][0]["storageVersionHash"].as_str().unwrap().to_owned();
+    assert_eq!(hash(&older), hash(&list));
     assert_eq!(world.get("/apis/example.com/v1/gadgets").await.code, 404);
     assert_eq!(world.get("/apis/example.com/v2/widgets").await.code, 404);
 }

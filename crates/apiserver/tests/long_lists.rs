@@ -216,6 +216,41 @@ async fn many_owners_many_labels_and_many_ports() {
 }
 
 #[tokio::test]
+async fn owners_of_a_review_that_anybody_may_ask_for() {
+    let w = world().await;
+    let entry = |manager: &str, operation: &str, fields: &str| {
+        format!(
+            r#"{{"manager":"{manager}","operation":"{operation}","apiVersion":"authentication.k8s.io/v1","fieldsType":"FieldsV1","fieldsV1":{fields}}}"#
+        )
+    };
+    let all =
+        |count: usize, each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
+    let wide = all(100_000, &|n| format!(r#""f:{n}":{{}}"#));
+    let again =
+        entry("a", "Update", &format!(r#"{{"f:a":{{{wide}}},{}}}"#, all(150_000, &|_| r#""f:a":{}"#.into())));
+    let updaters = entry("a", "Update", &format!("{{{wide}}}"))
+        + ","
+        + &all(12_000, &|n| entry(&format!("m{n}"), "Update", r#"{"f:z":{}}"#));
+    let appliers =
+        all(9_000, &|n| entry(&format!("m{n}"), "Apply", r#"{"f:metadata":{"f:labels":{"f:a":{}}}}"#));
+    for (entries, label) in [(again, 1), (updaters, 1), (appliers, 1 << 20)] {
+        let body = format!(
+            r#"{{"metadata":{{"labels":{{"{}":""}},"managedFields":[{entries}]}}}}"#,
+            "<".repeat(label)
+        );
+        let (path, headers) =
+            ("/apis/authentication.k8s.io/v1/selfsubjectreviews", [("content-type", "application/json")]);
+        assert_eq!(w.send("POST", path, &headers, body.into_bytes()).await.code, 201);
+    }
+    let mut controllers = many(|n| json!({"controller": true, "uid": n.to_string()}));
+    controllers[0]["name"] = "n".repeat(1 << 19).into();
+    assert_eq!(
+        w.post(MAPS, json!({"metadata": {"name": "m", "ownerReferences": controllers}})).await.code,
+        422
+    );
+}
+
+#[tokio::test]
 async fn a_long_accept_and_many_ports_in_a_dry_run() {
     let w = world().await;
     let accept = format!("a{};q=0{}{}", " ".repeat(500_000), ",a;q=0".repeat(1000), ",a".repeat(250_000));

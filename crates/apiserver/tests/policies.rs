@@ -206,6 +206,12 @@ async fn actions_and_failures() {
             422,
             None,
         ),
+        (
+            json!({"variables": [{"name": "n", "expression": "dyn(variables).n"}], "validations": [{"expression": "variables.n == 2"}]}),
+            json!(["Deny"]),
+            422,
+            None,
+        ),
     ] {
         let binding = json!({ "validationActions": actions });
         policy(&w, "validating", "p", spec.clone(), binding).await;

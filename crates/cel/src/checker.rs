@@ -58,11 +58,14 @@ pub fn check(ast: Ast, source: &str, environment: &Environment) -> Result<Checke
     let root = checker.ast.root;
     checker.check(root);
     let Checker { ast, issues, bindings, types, overloads, type_names, .. } = checker;
-    if !issues.is_empty() {
-        return Err(issues);
-    }
     let settle = |it: Option<Type>| it.map_or(Type::Dyn, |it| bindings.substitute(&it, true));
-    Ok(Checked { ast, types: types.into_iter().map(settle).collect(), overloads, type_names })
+    let types = types.into_iter().map(settle).collect();
+    if bindings.has_overflowed() {
+        let mut only = Issues::new(source);
+        only.report(ast.offset(root), "the types of the expression are too large".to_owned());
+        return Err(only);
+    }
+    if issues.is_empty() { Ok(Checked { ast, types, overloads, type_names }) } else { Err(issues) }
 }
 
 struct Checker<'e> {
@@ -82,7 +85,7 @@ impl Checker<'_> {
     }
 
     fn set(&mut self, id: Id, kind: Type) {
-        self.types[id as usize] = Some(kind);
+        self.types[id as usize] = Some(self.bindings.bounded(kind));
     }
 
     fn kind(&self, id: Id) -> Type {

@@ -10,9 +10,13 @@ use std::sync::Arc;
 use crate::cost::{LIST, MAP, OBJECT, Rule};
 use crate::error::Error;
 use crate::library::{self, regex};
-use crate::ops;
 use crate::plan::{Fold, Function, Node, NodeId, Operator, Program, empty_map, set_key};
 use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
+use crate::{ops, re2};
+
+/// Work that has no price, or much too low a one, is counted beside the cost, in steps: a node is one. So many are allowed for each
+/// unit of the limit. Upstream ends such evaluations by the clock.
+const STEPS_PER_COST: u64 = 20;
 
 /// What an evaluation gave, and what it cost.
 #[derive(Debug)]
@@ -27,7 +31,7 @@ impl Program {
     pub fn evaluate<'a>(&'a self, variables: &'a [Option<Value<'a>>], limit: u64) -> Outcome<'a> {
         let mut places = Vec::new();
         places.resize_with(self.places, || Place::Ready(Ok(Value::Null)));
-        let mut run = Run { program: self, variables, places, cost: 0, limit };
+        let mut run = Run { program: self, variables, places, cost: 0, steps: 0, limit };
         let value = run.eval(self.root);
         Outcome { value, cost: run.cost }
     }
@@ -46,6 +50,7 @@ struct Run<'a> {
     variables: &'a [Option<Value<'a>>],
     places: Vec<Place<'a>>,
     cost: u64,
+    steps: u64,
     limit: u64,
 }
 
@@ -85,8 +90,16 @@ impl<'a> Run<'a> {
         if self.cost > self.limit { Err(Error::CostExceeded) } else { Ok(()) }
     }
 
+    fn work(&mut self, steps: u64) -> Result<()> {
+        self.steps = self.steps.saturating_add(steps);
+        // What is left of a budget may be next to nothing, and still enough by the cost.
+        let most = self.limit.max(crate::cost::PER_CALL_LIMIT).saturating_mul(STEPS_PER_COST);
+        if self.steps > most { Err(Error::CostExceeded) } else { Ok(()) }
+    }
+
     // The arms are functions of their own so that this one, which recurses, needs little stack.
     fn eval(&mut self, id: NodeId) -> Result<Value<'a>> {
+        self.steps = self.steps.saturating_add(1);
         match self.node(id) {
             Node::Constant(value) => Ok(value.clone()),
             Node::Variable { .. } | Node::Local(_) => {
@@ -310,7 +323,15 @@ impl<'a> Run<'a> {
             Function::Operator(operator) => operate(*operator, values),
             Function::Library { run, overload } => run(values, overload),
             Function::Pattern { name, pattern } => regex::apply(name, pattern, values),
+            Function::Compiling(run) => {
+                let pattern = values.get(1).and_then(Value::as_str).unwrap_or_default();
+                self.work(re2::check(pattern).unwrap_or(pattern.len() as u64).saturating_mul(4))?;
+                run(values, "")
+            }
         };
+        if let Ok(Value::String(text)) = &result {
+            self.work(text.len() as u64 / 16)?;
+        }
         if matches!(rule, Rule::Output | Rule::Joined) {
             self.charge(rule.cost(values, result.as_ref().ok()))?;
         }
@@ -396,7 +417,9 @@ impl<'a> Run<'a> {
                 }
             }
             Value::Map(map) => {
-                for key in map.keys() {
+                let keys = map.keys();
+                self.work(keys.len() as u64)?;
+                for key in keys {
                     if let Some(second) = fold.second {
                         let value = map.find(&key).map(|it| it.unwrap_or(Value::Null));
                         self.places[second] = Place::Ready(value);
@@ -424,6 +447,7 @@ impl<'a> Run<'a> {
 
     /// One item; whether to go on. Errors of the step are the accumulator's value.
     fn turn(&mut self, fold: &'a Fold) -> Result<bool> {
+        self.work(1)?;
         match self.eval(fold.condition) {
             Ok(Value::Bool(false)) => return Ok(false),
             Err(error) if error.is_final() => return Err(error),

@@ -39,6 +39,7 @@ mod issues;
 mod lexer;
 mod library;
 mod macros;
+mod nesting;
 mod numbers;
 mod ops;
 mod parser;

@@ -9,7 +9,7 @@ use tree::Value as Json;
 use crate::decl_type::{DeclType, Kind, ListType};
 use crate::error::Error;
 use crate::numbers;
-use crate::value::{List, Map, Result, Text, Value};
+use crate::value::{LONGEST, List, Map, Result, Text, Value};
 
 /// Comparisons within one: lists can hold the same list many times over, so that a short expression can make values
 /// that take for ever to compare.
@@ -247,7 +247,10 @@ fn concat<'a>(one: &List<'a>, other: &List<'a>) -> Result<Value<'a>> {
             return Ok(Value::List(one.clone()));
         }
         // Adding costs next to nothing, so it must not copy.
-        let length = one.len().saturating_add(other.len());
+        let length = one.len() + other.len();
+        if length > LONGEST {
+            return Err(Error::CostExceeded);
+        }
         return Ok(Value::List(List::Joined { parts: Arc::new((one.clone(), other.clone())), length }));
     }
     let mut items = one.to_vec()?;

@@ -1,10 +1,8 @@
 //! From a checked expression to what is evaluated: names become places, constants are worked out, functions are found,
-//! patterns compiled, and every call knows its cost rule.
+//! patterns checked, and every call knows its cost rule.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-use regex::Regex;
 
 use crate::ast::{Comprehension, Expr, Id, Literal};
 use crate::checker::Checked;
@@ -12,9 +10,13 @@ use crate::cost::Rule;
 use crate::environment::Environment;
 use crate::library::{self, Implementation};
 use crate::macros::ACCUMULATOR;
+use crate::re2::{self, Pattern};
 use crate::value::{Key, Map, Text, Value};
 
 pub(crate) type NodeId = u32;
+
+/// Of all constant patterns, which the program keeps compiled: see [`re2::check`].
+const HEAVIEST: u64 = 1_000_000;
 
 /// Operators, and functions that are evaluated like them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +40,16 @@ pub(crate) enum Operator {
 
 pub(crate) enum Function {
     Operator(Operator),
-    Library { run: Implementation, overload: &'static str },
-    Pattern { name: Arc<str>, pattern: Box<Regex> },
+    Library {
+        run: Implementation,
+        overload: &'static str,
+    },
+    Pattern {
+        name: Arc<str>,
+        pattern: Box<Pattern>,
+    },
+    /// One whose pattern is not known before.
+    Compiling(Implementation),
 }
 
 pub(crate) enum Node {
@@ -135,6 +145,7 @@ pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Progr
         planned: vec![None; checked.ast.nodes.len()],
         scopes: Vec::new(),
         places: 0,
+        weight: 0,
     };
     let root = planner.plan(checked.ast.root)?;
     Ok(Program { nodes: planner.nodes, root, places: planner.places })
@@ -148,6 +159,8 @@ struct Planner<'c> {
     planned: Vec<Option<NodeId>>,
     scopes: Vec<(Arc<str>, usize)>,
     places: usize,
+    /// Of the patterns so far.
+    weight: u64,
 }
 
 type Planned = Result<NodeId, String>;
@@ -305,9 +318,14 @@ impl Planner<'_> {
                 }
                 match args.get(1).and_then(|it| self.constant(*it)).and_then(Value::as_str) {
                     Some(pattern) if library::regex::takes_pattern(name) => {
-                        let pattern = Box::new(library::regex::compile(pattern)?);
+                        let pattern = Box::new(Pattern::new(pattern));
+                        self.weight = self.weight.saturating_add(re2::check(pattern.text())?);
+                        if self.weight > HEAVIEST {
+                            return Err("the regular expressions are too large".to_owned());
+                        }
                         Function::Pattern { name: name.clone(), pattern }
                     }
+                    None if library::regex::takes_pattern(name) => Function::Compiling(run),
                     _ => Function::Library { run, overload },
                 }
             }

@@ -1,8 +1,14 @@
 //! Which types fit where, and what that says about the types not yet known.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use crate::types::Type;
+
+/// Of one type, with what is known put in. Each step of an expression can double a type, or deepen it by hundreds.
+const MOST_PARTS: usize = 512;
+/// Of all types of an expression.
+const MOST_COPIED: usize = 1 << 20;
 
 /// What is known of the type variables so far.
 #[derive(Default)]
@@ -10,6 +16,8 @@ pub struct Bindings {
     known: Vec<Option<Type>>,
     /// Earlier values, so that a failed attempt leaves nothing behind.
     trail: Vec<(u32, Option<Type>)>,
+    copied: Cell<usize>,
+    overflowed: Cell<bool>,
 }
 
 impl Bindings {
@@ -47,26 +55,53 @@ impl Bindings {
         }
     }
 
+    /// A type was too large. No answer since then means anything.
+    pub fn has_overflowed(&self) -> bool {
+        self.overflowed.get()
+    }
+
+    /// Counts a part of a type that is walked; whether to go on.
+    fn step(&self, parts: &mut usize) -> bool {
+        *parts += 1;
+        if *parts > MOST_PARTS || self.copied.get() > MOST_COPIED {
+            self.overflowed.set(true);
+        }
+        !self.has_overflowed()
+    }
+
+    /// The type, unless it is too large.
+    pub fn bounded(&self, it: Type) -> Type {
+        if self.free_of(u32::MAX, &it, &mut 0) { it } else { Type::Error }
+    }
+
     /// The type with what is known put in; with `settle`, what is not known is `dyn`.
     pub fn substitute(&self, it: &Type, settle: bool) -> Type {
-        let inner = |it: &Arc<Type>| Arc::new(self.substitute(it, settle));
+        self.copy(it, settle, &mut 0)
+    }
+
+    fn copy(&self, it: &Type, settle: bool, parts: &mut usize) -> Type {
+        self.copied.update(|copied| copied + 1);
+        if !self.step(parts) {
+            return Type::Error;
+        }
+        let mut inner = |it: &Type| self.copy(it, settle, parts);
         match it {
             Type::Variable(variable) => match self.find(*variable) {
-                Some(known) => self.substitute(known, settle),
+                Some(known) => inner(known),
                 None if settle => Type::Dyn,
                 None => it.clone(),
             },
-            Type::List(it) => Type::List(inner(it)),
-            Type::Map(pair) => Type::map(self.substitute(&pair.0, settle), self.substitute(&pair.1, settle)),
-            Type::Opaque(name, Some(it)) => Type::Opaque(name.clone(), Some(inner(it))),
-            Type::Type(Some(it)) => Type::Type(Some(inner(it))),
+            Type::List(it) => Type::list(inner(it)),
+            Type::Map(pair) => Type::map(inner(&pair.0), inner(&pair.1)),
+            Type::Opaque(name, Some(it)) => Type::Opaque(name.clone(), Some(Arc::new(inner(it)))),
+            Type::Type(Some(it)) => Type::of(inner(it)),
             other => other.clone(),
         }
     }
 
     /// Whether the second type fits where the first one is wanted; variables are bound as needed if so.
     pub fn assignable(&mut self, one: &Type, other: &Type) -> bool {
-        self.attempt(|this| this.fits(one, other))
+        self.attempt(|this| this.fits(one, other, &mut 0))
     }
 
     pub fn all_assignable(&mut self, ones: &[Type], others: &[Type]) -> bool {
@@ -87,12 +122,16 @@ impl Bindings {
     }
 
     fn all_fit(&mut self, ones: &[Type], others: &[Type]) -> bool {
-        ones.len() == others.len() && ones.iter().zip(others).all(|(one, other)| self.fits(one, other))
+        ones.len() == others.len()
+            && ones.iter().zip(others).all(|(one, other)| self.fits(one, other, &mut 0))
     }
 
-    fn fits(&mut self, one: &Type, other: &Type) -> bool {
+    fn fits(&mut self, one: &Type, other: &Type, parts: &mut usize) -> bool {
+        if !self.step(parts) {
+            return false;
+        }
         if let Type::Variable(variable) = other {
-            let (valid, known) = self.stands_for(one, *variable);
+            let (valid, known) = self.stands_for(one, *variable, parts);
             if valid {
                 return true;
             }
@@ -101,7 +140,7 @@ impl Bindings {
             }
         }
         if let Type::Variable(variable) = one {
-            return self.stands_for(other, *variable).0;
+            return self.stands_for(other, *variable, parts).0;
         }
         if one.is_dyn_or_error() || other.is_dyn_or_error() {
             return true;
@@ -112,12 +151,14 @@ impl Bindings {
                 Type::Null | Type::Opaque(..) | Type::Struct(_) | Type::Duration | Type::Timestamp
             ),
             (Type::Type(_), Type::Type(_)) => true,
-            (Type::List(one), Type::List(other)) => self.fits(one, other),
-            (Type::Map(one), Type::Map(other)) => self.fits(&one.0, &other.0) && self.fits(&one.1, &other.1),
+            (Type::List(one), Type::List(other)) => self.fits(one, other, parts),
+            (Type::Map(one), Type::Map(other)) => {
+                self.fits(&one.0, &other.0, parts) && self.fits(&one.1, &other.1, parts)
+            }
             (Type::Opaque(one, first), Type::Opaque(other, second)) => {
                 one == other
                     && match (first, second) {
-                        (Some(first), Some(second)) => self.fits(first, second),
+                        (Some(first), Some(second)) => self.fits(first, second, parts),
                         (None, None) => true,
                         _ => false,
                     }
@@ -127,7 +168,7 @@ impl Bindings {
     }
 
     /// Whether a variable can stand for a type, and whether something was known of it already.
-    fn stands_for(&mut self, it: &Type, variable: u32) -> (bool, bool) {
+    fn stands_for(&mut self, it: &Type, variable: u32, parts: &mut usize) -> (bool, bool) {
         if *it == Type::Variable(variable) {
             return (true, true);
         }
@@ -135,30 +176,35 @@ impl Bindings {
             if *it == known {
                 return (true, true);
             }
-            if !self.fits(it, &known) {
+            if !self.fits(it, &known, parts) {
                 return (false, true);
             }
             let general = most_general(it, &known);
-            if self.free_of(variable, &general) {
+            if self.free_of(variable, &general, &mut 0) {
                 self.bind(variable, general);
             }
             return (true, true);
         }
-        if self.free_of(variable, it) {
+        if self.free_of(variable, it, &mut 0) {
             self.bind(variable, it.clone());
             return (true, false);
         }
         (false, false)
     }
 
-    fn free_of(&self, variable: u32, within: &Type) -> bool {
+    fn free_of(&self, variable: u32, within: &Type, parts: &mut usize) -> bool {
         match within {
+            _ if !self.step(parts) => false,
             Type::Variable(other) if *other == variable => false,
-            Type::Variable(other) => self.find(*other).is_none_or(|known| self.free_of(variable, known)),
-            Type::List(inner) | Type::Opaque(_, Some(inner)) | Type::Type(Some(inner)) => {
-                self.free_of(variable, inner)
+            Type::Variable(other) => {
+                self.find(*other).is_none_or(|known| self.free_of(variable, known, parts))
             }
-            Type::Map(pair) => self.free_of(variable, &pair.0) && self.free_of(variable, &pair.1),
+            Type::List(inner) | Type::Opaque(_, Some(inner)) | Type::Type(Some(inner)) => {
+                self.free_of(variable, inner, parts)
+            }
+            Type::Map(pair) => {
+                self.free_of(variable, &pair.0, parts) && self.free_of(variable, &pair.1, parts)
+            }
             _ => true,
         }
     }

@@ -3,14 +3,21 @@
 use crate::ast::{Expr, Id, Literal};
 use crate::checker::Checked;
 use crate::issues::Issues;
-use crate::library::{format_string, implementation, regex};
+use crate::library::{format_string, implementation};
 use crate::types::Type;
 use crate::value::Value;
+use crate::{nesting, re2};
 
 /// # Errors
 /// All faults.
 pub(crate) fn validate(checked: &Checked, source: &str) -> Result<(), Issues> {
     let mut issues = Issues::new(source);
+    if nesting::is_too_deep(&checked.ast) {
+        issues.report(
+            checked.ast.offset(checked.ast.root),
+            "the values of the expression are nested too deeply".to_owned(),
+        );
+    }
     mixed(checked, &mut issues);
     for id in 0..checked.ast.nodes.len() as Id {
         literal_argument(checked, id, &mut issues);
@@ -32,7 +39,7 @@ fn literal_argument(checked: &Checked, id: Id, issues: &mut Issues) {
             };
             implementation(function).is_some_and(|it| it(&[value], "").is_ok())
         }
-        ("matches", Literal::String(pattern)) => regex::compile(pattern).is_ok(),
+        ("matches", Literal::String(pattern)) => re2::check(pattern).is_ok(),
         _ => return,
     };
     if !good {

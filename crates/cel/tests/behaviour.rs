@@ -35,6 +35,48 @@ fn budgets() {
 }
 
 /// As deep and as long as anybody can write: an answer or a fault, and no more memory or stack than there is.
+/// Each of these ended the process, or kept it for hours.
+#[test]
+fn short_expressions_that_grow() {
+    let wrapped = format!("{}x{}", "[".repeat(20), "]".repeat(20));
+    let doubled = |first: &str, next: &str, body: &str| {
+        format!(
+            "cel.bind(a, {first}, {}{body}{})",
+            format!("cel.bind(a, {next}, ").repeat(40),
+            ")".repeat(40)
+        )
+    };
+    let late = (0..30).map(|n| format!("[].all(v{n}, ")).collect::<String>()
+        + &(0..29).map(|n| format!("v{n} == {{v{0}: v{0}}} && ", n + 1)).collect::<String>()
+        + "true"
+        + &")".repeat(30);
+    let free = format!("l.exists_one(a, l.exists_one(b, {}false))", "false || ".repeat(20));
+    for (source, expect) in [
+        (format!("[1]{}", ".map(a, {a: a})".repeat(40)), "types of the expression are too large"),
+        (late, "types of the expression are too large"),
+        (format!("[1]{}", format!(".map(x, {wrapped})").repeat(60)), "types of the expression are too large"),
+        (format!("[1]{}", format!(".map(x, dyn({wrapped}))").repeat(60)), "nested too deeply"),
+        (r"''.matches(r'\pL{200}') || ".repeat(400) + "true", "regular expressions are too large"),
+        (r"[r'(\pL{1000}){1000}'].all(p, ''.matches(p))".to_owned(), "cost limit"),
+        (format!("cel.bind(l, lists.range(100000), {free})"), "cost limit"),
+        (doubled("[1]", "a + a", "sets.intersects(a, [])"), "cost limit"),
+        (doubled(&format!("dyn('{}')", "x".repeat(999)), "dyn([a, a])", "'%s'.format([a])"), "cost limit"),
+    ] {
+        let environment = Environment::new().with_bindings();
+        let program = cel::compile(&source, &environment).map_err(|it| it.to_string());
+        let said = program.and_then(|compiled| compiled.program(&environment)).map(|program| {
+            program.evaluate(&[], 1_000_000).value.map_or_else(|it| it.to_string(), |it| it.show())
+        });
+        let said = said.unwrap_or_else(|why| why);
+        assert!(said.contains(expect), "{source:.80}: {said:.200}");
+    }
+    let unordered = format!("[2.0, 1.0, 1.0, 1.0, double('NaN'){}].sort()[22]", ", 1.0".repeat(19));
+    assert_eq!(evaluate(&unordered, 1_000_000).as_deref(), Ok("2"));
+    for pattern in ["{".repeat(3_000_000), r"(?i)[a\S]".repeat(7000)] {
+        assert!(cel::re2::compile(&pattern).is_err_and(|why| why.contains("too large")));
+    }
+}
+
 #[test]
 fn hostile() {
     let nested = |open: &str, inner: &str, close: &str, count: usize| {

@@ -22,6 +22,9 @@ const COLUMN_FORMATS: [&str; 8] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 /// Versions of ConversionReview that the server before this one spoke.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+/// Of versions, of short names and of categories. Upstream has no limit; but each version is a resource that has all the
+/// names, and is described from all of the definition.
+pub const MOST_LISTED: usize = 128;
 
 mod schemas;
 use schemas::Schemas;
@@ -87,6 +90,17 @@ fn definition(new: &Value, old: Option<&Value>, errors: &mut ErrorList) {
         }
     }
     let path = Path::new("spec");
+    let (before, at) = (old.map_or(&Value::Null, |old| &old["spec"]), path.child("names"));
+    for (now, before, at, field) in [
+        (spec, before, &path, "versions"),
+        (&spec["names"], &before["names"], &at, "shortNames"),
+        (&spec["names"], &before["names"], &at, "categories"),
+    ] {
+        let length = items(now, field).len();
+        if length > MOST_LISTED.max(items(before, field).len()) {
+            return errors.push(Error::too_many(&at.child(field), length, MOST_LISTED));
+        }
+    }
     self::spec(spec, old, &path, errors);
     if let Some(old) = old {
         if is_established(old) {

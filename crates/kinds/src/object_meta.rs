@@ -97,6 +97,9 @@ fn owners(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(all) = metadata["ownerReferences"].as_array() else { return };
     let mut controller: Option<String> = None;
     for owner in all {
+        if errors.is_full() {
+            return;
+        }
         let text = |key: &str| owner[key].as_str().unwrap_or_default();
         let version = gvk::split(text("apiVersion")).unwrap_or_default().1;
         if version.is_empty() {

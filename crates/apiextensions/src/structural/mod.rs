@@ -11,9 +11,9 @@
 //! Recursion follows a schema or an object, both of which the decoder keeps below [`apimachinery::codec::MAX_DEPTH`].
 
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use regex::Regex;
+use cel::re2::Pattern;
 use tree::Value;
 
 use apimachinery::schema::ListType;
@@ -208,35 +208,6 @@ pub struct Limits {
     pub any_of: Box<[Structural]>,
     pub one_of: Box<[Structural]>,
     pub not: Option<Box<Structural>>,
-}
-
-/// A regular expression that is compiled when it is first needed: most never are, and one costs kilobytes.
-#[derive(Clone, Debug)]
-pub struct Pattern {
-    text: Box<str>,
-    compiled: OnceLock<Result<Regex, String>>,
-}
-
-impl Pattern {
-    pub fn new(text: &str) -> Pattern {
-        Pattern { text: text.into(), compiled: OnceLock::new() }
-    }
-
-    pub fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// # Errors
-    /// The expression is none.
-    pub fn regex(&self) -> Result<&Regex, &str> {
-        self.compiled.get_or_init(|| cel::re2::compile(&self.text)).as_ref().map_err(String::as_str)
-    }
-}
-
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Pattern) -> bool {
-        self.text == other.text
-    }
 }
 
 impl PartialEq for Structural {

@@ -298,10 +298,12 @@ fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, ou
         }
     }
     if !limits.all_of.is_empty() {
-        let results: Vec<Outcome> =
-            limits.all_of.iter().map(|schema| check(value, schema, old, at)).collect();
-        let valid = results.iter().filter(|result| result.is_valid()).count();
-        results.into_iter().for_each(|result| outcome.merge(result));
+        let mut valid = 0;
+        for schema in &limits.all_of {
+            let result = check(value, schema, old, at);
+            valid += usize::from(result.is_valid());
+            outcome.merge(result);
+        }
         if valid != limits.all_of.len() {
             let none = if valid == 0 { ". None validated" } else { "" };
             outcome.add(Fault::whole(format!(
@@ -343,7 +345,7 @@ fn furthest(
     (valid, best)
 }
 
-fn string(text: &str, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
+fn string(text: &tree::Text, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
     let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
     if let Some(max) = limits.max_length.filter(|max| length() > *max) {
         let unit = if max == 1 { "byte" } else { "bytes" };
@@ -353,7 +355,7 @@ fn string(text: &str, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
     }
     if let Some(min) = limits.min_length.filter(|min| length() < *min) {
         let detail = format!("{at} in body should be at least {min} chars long");
-        outcome.add(Fault::new(ErrorType::Invalid, at, text, detail));
+        outcome.add(Fault::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
         return;
     }
     let Some(pattern) = &limits.pattern else { return };
@@ -363,7 +365,7 @@ fn string(text: &str, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
         Err(why) => format!("{}, but pattern is invalid: {why}", pattern.text()),
     };
     let detail = format!("{at} in body should match '{told}'");
-    outcome.add(Fault::new(ErrorType::Invalid, at, text, detail));
+    outcome.add(Fault::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
 }
 
 fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
@@ -562,7 +564,11 @@ fn values(value: &Value, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
         Value::String(text) => field::quote(text),
         other => field::quote(&field::go_json(other)),
     };
-    let all: Vec<String> = allowed.iter().map(shown).collect();
+    // Each of a thousand faults may tell them.
+    let mut room = 64_usize << 10;
+    let fits = |text: &String| room.checked_sub(text.len()).map(|left| room = left).is_some();
+    let mut all: Vec<String> = allowed.iter().map(shown).take_while(fits).collect();
+    all.extend((all.len() < allowed.len()).then(|| "...".to_owned()));
     let detail = format!("supported values: {}", all.join(", "));
     outcome.add(Fault::new(ErrorType::NotSupported, at, value.clone(), detail));
 }

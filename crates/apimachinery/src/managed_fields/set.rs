@@ -29,6 +29,17 @@ fn is_scalar(value: &Value) -> bool {
 }
 
 impl PathElement {
+    /// Bytes that its text has at least.
+    pub(super) fn least_length(&self) -> usize {
+        let of = |value: &Value| value.as_str().map_or(0, str::len);
+        match self {
+            PathElement::Field(name) => name.len(),
+            PathElement::Key(keys) => keys.iter().map(|(_, value)| of(value)).sum(),
+            PathElement::Value(value) => of(value),
+            PathElement::Index(_) => 0,
+        }
+    }
+
     fn rank(&self) -> u8 {
         match self {
             PathElement::Field(_) => 0,
@@ -541,14 +552,15 @@ fn read(tree: &Tree<'_>, at: usize) -> Option<Part> {
     }
     part.below.nodes.sort_by(|a, b| a.element.cmp(&b.element));
     // `i:0` and `i:-0` are one element, and so are keys in another order
-    part.below.nodes.dedup_by(|again, known| {
-        let one = again.element.cmp(&known.element).is_eq();
-        if one {
-            known.member |= again.member;
-            let (a, b) = (std::mem::take(&mut known.children), std::mem::take(&mut again.children));
-            known.children = a.union(b);
+    let mut sorted = std::mem::take(&mut part.below.nodes).into_iter().peekable();
+    while let Some(mut node) = sorted.next() {
+        let mut below = vec![node.children];
+        while let Some(again) = sorted.next_if(|again| again.element.cmp(&node.element).is_eq()) {
+            node.member |= again.member;
+            below.push(again.children);
         }
-        one
-    });
+        node.children = FieldSet::union_of(below);
+        part.below.nodes.push(node);
+    }
     Some(part)
 }

@@ -250,7 +250,8 @@ pub(super) fn cuts<'s>(
     let find = |(element, child): (&super::set::PathElement, super::set::Child<'s>)| {
         Some((children.find(escaped(&element.text(), &mut name))?, child))
     };
-    let mut cuts: Vec<_> = set.children().filter_map(find).collect();
+    let fits = |(element, _): &(&super::set::PathElement, _)| element.least_length() < tree.text.len();
+    let mut cuts: Vec<_> = set.children().filter(fits).filter_map(find).collect();
     cuts.sort_unstable_by_key(|(at, _)| *at);
     cuts
 }

@@ -1,9 +1,12 @@
 //! Writes that do not apply: whoever changes a field owns it, and nobody else does.
 
+use std::collections::BTreeMap;
+
 use tree::{List, Value};
 
 use super::compare::{Comparison, compare};
 use super::entries::{Entry, Operation, decode, encode};
+use super::set::FieldSet;
 use super::slot::{Slot, into_values};
 use super::{UNOWNED, Writer, is_reset, put_managed, take_managed};
 
@@ -163,20 +166,24 @@ fn cap(mut entries: Vec<Entry>) -> Vec<Entry> {
         ))
     });
     let mut kept: Vec<Entry> = Vec::with_capacity(entries.len());
+    // By version: where its first updater stands, and the fields that go to it.
+    let mut buckets: BTreeMap<String, (usize, Vec<FieldSet>)> = BTreeMap::new();
     for entry in entries {
-        let first = kept
-            .iter_mut()
-            .find(|known| known.operation == Operation::Update && known.api_version == entry.api_version);
-        match first {
-            Some(bucket) if left > MAX_UPDATE_ENTRIES && entry.operation == Operation::Update => {
+        if entry.operation == Operation::Update && left > MAX_UPDATE_ENTRIES {
+            let (at, fields) = buckets.entry(entry.api_version.clone()).or_insert((kept.len(), Vec::new()));
+            if let Some(bucket) = kept.get_mut(*at) {
                 bucket.manager = OLD_UPDATES.to_string();
                 bucket.subresource = String::new();
-                bucket.fields = std::mem::take(&mut bucket.fields).union(entry.fields);
                 bucket.time = entry.time;
+                fields.push(entry.fields);
                 left -= 1;
+                continue;
             }
-            _ => kept.push(entry),
         }
+        kept.push(entry);
+    }
+    for (at, fields) in buckets.into_values() {
+        kept[at].fields = std::mem::take(&mut kept[at].fields).union(FieldSet::union_of(fields));
     }
     kept
 }

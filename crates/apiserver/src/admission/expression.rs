@@ -7,6 +7,7 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use apimachinery::gvk::{GroupVersionKind, GroupVersionResource};
 use cel::authz::{self, Asker, Attributes, Check};
@@ -276,6 +277,7 @@ pub fn look<'e, T>(
         found: variables.iter().map(|_| OnceLock::new()).collect(),
         values: OnceLock::new(),
         spent: AtomicU64::new(0),
+        begun: Mutex::default(),
     };
     let handle = Handle(&lazy);
     let mut values = Vec::with_capacity(8);
@@ -313,7 +315,12 @@ struct Lazy<'a> {
     values: OnceLock<&'a [Option<Cel<'a>>]>,
     /// By variables, since it was last charged.
     spent: AtomicU64,
+    /// Those that wait for one another.
+    begun: Mutex<Vec<usize>>,
 }
+
+/// Variables of which each waits for the next, on the stack.
+const LONGEST_CHAIN: usize = 64;
 
 struct Handle<'a>(&'a Lazy<'a>);
 
@@ -322,7 +329,17 @@ impl<'a> Lazy<'a> {
         // Of two with one name the later one counts, as upstream has it.
         let at = self.variables.iter().rposition(|(it, _)| it == name)?;
         let (_, expression) = self.variables.get(at)?;
-        let found = self.found.get(at)?.get_or_init(|| {
+        let begun = || self.begun.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = self.found.get(at)?;
+        // Through `dyn(variables)` one can name itself.
+        if found.get().is_none()
+            && Some(begun()).is_some_and(|all| all.len() >= LONGEST_CHAIN || all.contains(&at))
+        {
+            return Some(Err(cel::Error::new(format!(
+                "composited variable {name:?} needs itself, or too long a chain of others"
+            ))));
+        }
+        let found = found.get_or_init(|| {
             let program = match &expression.program {
                 Ok(program) => program,
                 Err(why) => {
@@ -332,7 +349,9 @@ impl<'a> Lazy<'a> {
                 }
             };
             let values = self.values.get().copied().unwrap_or_default();
+            begun().push(at);
             let outcome = program.evaluate(values, cel::cost::PER_CALL_LIMIT);
+            begun().pop();
             self.spent.fetch_add(outcome.cost, Ordering::Relaxed);
             outcome.value.map_err(|why| {
                 cel::Error::new(format!("composited variable {name:?} fails to evaluate: {why}"))

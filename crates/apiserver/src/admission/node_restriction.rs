@@ -151,7 +151,8 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     }
     let mut plain = tree::json!({ "spec": pod["spec"] });
     plain["metadata"] = tree::json!({});
-    let references = node::references(&plain, a.namespace, text(pod, "/metadata/name"));
+    // Without its name, which is not validated yet and would be in that of each ephemeral volume's claim.
+    let references = node::references(&plain, a.namespace, "");
     let named = references.first().map(|(kind, ..)| match kind {
         node::Kind::Secret => "secrets",
         node::Kind::ConfigMap => "configmaps",

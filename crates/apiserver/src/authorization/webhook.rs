@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use apimachinery::{fields, labels};
 use cel::{DeclType, Environment, Program, Type, Value as CelValue};
+use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tree::{List, Map, Value, json};
 
@@ -20,6 +21,9 @@ use crate::request::UserInfo;
 const CACHED: usize = 8192;
 /// Questions as long as this are not kept: somebody may want to fill memory.
 const LONGEST: usize = 10_000;
+
+/// The hash of a question.
+type Key = [u8; 32];
 
 /// An expression over a SubjectAccessReview's spec, `request`, that must be true.
 pub struct Condition {
@@ -135,7 +139,7 @@ pub struct Webhook {
     endpoint: Endpoint,
     settings: WebhookSettings,
     conditions: Vec<Condition>,
-    cache: Mutex<HashMap<String, (Instant, Answer)>>,
+    cache: Mutex<HashMap<Key, (Instant, Answer)>>,
 }
 
 impl Webhook {
@@ -155,7 +159,8 @@ impl Webhook {
             Err(why) => return self.failed(why),
         }
         let spec = spec(user, a, &self.settings.subject_access_review_version);
-        let key = spec.to_string();
+        // Selectors and groups may be of any length.
+        let key: Key = Sha256::digest(spec.to_string()).into();
         if let Some(known) = self.known(&key) {
             return known.decision();
         }
@@ -224,13 +229,13 @@ impl Webhook {
         Ok(Answer { allowed: flag("allowed"), denied: flag("denied"), reason })
     }
 
-    fn known(&self, key: &str) -> Option<Answer> {
+    fn known(&self, key: &Key) -> Option<Answer> {
         let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let (until, answer) = cache.get(key)?;
         (Instant::now() < *until).then(|| answer.clone())
     }
 
-    fn remember(&self, key: String, answer: Answer, holds: Duration) {
+    fn remember(&self, key: Key, answer: Answer, holds: Duration) {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if cache.len() >= CACHED {

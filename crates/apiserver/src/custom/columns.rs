@@ -1,10 +1,13 @@
 //! `additionalPrinterColumns`: the columns of a custom resource's table (upstream's
 //! `registry/customresource/tableconvertor`).
 
-use apimachinery::jsonpath::JsonPath;
+use apimachinery::jsonpath::{JsonPath, Search};
 use jiff::Timestamp;
 use kinds::columns::human_duration;
 use tree::{Value, json};
+
+/// Bytes of text in a row, after which its cells are empty: any number of columns may each show all of an object.
+const MOST_TEXT: usize = 2 << 20;
 
 /// How objects of a custom resource are shown.
 #[derive(Debug)]
@@ -51,9 +54,13 @@ impl Columns {
     /// The cells of one object, one per definition.
     pub fn cells(&self, object: &Value, now: Timestamp) -> tree::List {
         let mut cells = vec![object["metadata"]["name"].clone()];
+        let (mut search, mut text) = (Search::default(), 0);
         cells.extend(self.rest.iter().map(|column| {
-            let found = column.path.as_ref().and_then(|path| path.find(object).first().copied());
-            found.map_or(Value::Null, |value| cell(&column.kind, value, now))
+            let path = column.path.as_ref().filter(|_| text < MOST_TEXT);
+            let found = path.and_then(|path| search.find(path, object).first().copied());
+            let cell = found.map_or(Value::Null, |value| cell(&column.kind, value, now));
+            text += cell.as_str().map_or(0, str::len);
+            cell
         }));
         cells.into()
     }
@@ -68,6 +75,10 @@ fn cell(kind: &str, value: &Value, now: Timestamp) -> Value {
             number.as_i64().or_else(|| number.as_f64().map(|f| f as i64)).into()
         }
         ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
+        // Go's zero time.
+        ("date", Value::String(text)) if matches!(&**text, "" | "null" | "0001-01-01T00:00:00Z") => {
+            "<unknown>".into()
+        }
         ("date", Value::String(text)) => match text.parse::<Timestamp>() {
             Ok(time) => human_duration(now.as_second() - time.as_second()).into(),
             Err(_) => "<invalid>".into(),
@@ -113,5 +124,18 @@ mod tests {
         );
         assert_eq!(columns.definitions()[3]["priority"], 1);
         assert_eq!(Columns::new(&Value::Null).cells(&object, now), [json!("n"), json!("60s")]);
+        assert_eq!(cell("date", &json!("0001-01-01T00:00:00Z"), now), "<unknown>");
+    }
+
+    #[test]
+    fn many_columns_do_not_multiply_an_object() {
+        let filled = |path: &str, spec: Value| {
+            let columns = vec![json!({"name": "a", "type": "string", "jsonPath": path}); 20_000];
+            let cells = Columns::new(&columns.into()).cells(&json!({"spec": spec}), Timestamp::UNIX_EPOCH);
+            cells.iter().filter(|cell| !cell.is_null()).count()
+        };
+        assert_eq!(filled(".spec", json!(["x".repeat(1 << 20)])), 2);
+        assert_eq!(filled("..x", json!({"x": 1, "many": vec![0; 100_000]})), 2);
+        assert_eq!(filled(".spec.x", json!({"x": 1})), 20_000);
     }
 }

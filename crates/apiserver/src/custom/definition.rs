@@ -95,7 +95,9 @@ fn text(value: &Value, field: &str) -> Box<str> {
 }
 
 fn names(value: &Value) -> Vec<Name> {
-    value.as_array().into_iter().flatten().filter_map(Value::as_str).map(Name::from).collect()
+    // A status, or what upstream has stored, may have more.
+    let all = value.as_array().into_iter().flatten().take(kinds::apiextensions::MOST_LISTED);
+    all.filter_map(Value::as_str).map(Name::from).collect()
 }
 
 impl Definition {
@@ -273,7 +275,11 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
         subresources.push(sub("scale", scale, api::object_type("autoscaling", "v1", "Scale")));
     }
     let prefix = format!("{}/{}", definition.group, definition.plural);
-    let hashed = Sha256::digest(format!("{}/{}/{}", kind.group, kind.version, kind.kind));
+    // Upstream tells none while the version that is stored is not served.
+    let hash = Some(&definition.versions[definition.storage]).filter(|stored| stored.served).map(|stored| {
+        let hashed = Sha256::digest(format!("{}/{}/{}", kind.group, stored.name, kind.kind));
+        base64::engine::general_purpose::STANDARD.encode(&hashed[..8])
+    });
     let custom = Custom { definition: definition.clone(), version, tag: definition.said.tags[version] };
     Resource {
         plural: owned(&definition.plural),
@@ -293,7 +299,7 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
             version: "".into(),
             object,
             converts: true,
-            hash: base64::engine::general_purpose::STANDARD.encode(&hashed[..8]).into(),
+            hash: hash.unwrap_or_default().into(),
         }),
         custom: Some(Arc::new(custom)),
         group: kind.group,

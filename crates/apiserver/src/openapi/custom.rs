@@ -1,6 +1,8 @@
 //! Custom resources in OpenAPI: the schemas of their definitions with what every resource has (upstream's
 //! `apiextensions-apiserver/pkg/controller/openapi/{builder,v2}`).
 
+use std::collections::BTreeSet;
+
 use std::sync::LazyLock;
 
 use api::Descriptions;
@@ -151,13 +153,13 @@ pub fn to_v2(mut schema: Value) -> Value {
 }
 
 fn simplify(schema: &mut Value) {
-    let nullable: Vec<tree::Text> = match schema["properties"].as_object() {
+    let nullable: BTreeSet<tree::Text> = match schema["properties"].as_object() {
         Some(fields) => fields
             .iter()
             .filter(|(_, field)| field["nullable"] == true)
             .map(|(name, _)| name.clone())
             .collect(),
-        None => Vec::new(),
+        None => BTreeSet::new(),
     };
     let values_are_nullable = schema["additionalProperties"]["nullable"] == true;
     let Some(fields) = schema.as_object_mut() else { return };
@@ -187,7 +189,7 @@ fn simplify(schema: &mut Value) {
     if values_are_nullable {
         fields.remove("required");
     } else if let Some(required) = fields.get_mut("required").and_then(Value::as_array_mut) {
-        required.retain(|name| !nullable.iter().any(|n| *name == *n.as_str()));
+        required.retain(|name| !name.as_str().is_some_and(|name| nullable.contains(name)));
         if required.is_empty() {
             fields.remove("required");
         }

@@ -154,8 +154,7 @@ impl Documents {
         let other = others::all(&self.served).into_iter().find(|(p, _)| p == path).map(|(_, other)| other);
         let made: Bytes = match (resources.is_empty(), other) {
             (false, _) => {
-                let more = resources.iter().flat_map(|resource| custom::schemas(resource));
-                write(paths::all(&resources), &resources, &[], more, protobuf)?.into()
+                write(paths::all(&resources), &resources, &[], std::iter::empty(), protobuf)?.into()
             }
             (true, Some(other)) => {
                 let types: Vec<&str> = other.answer.into_iter().collect();
@@ -201,7 +200,9 @@ fn write(
         for (path, item) in paths {
             out.write_all(&v3_protobuf::path(&path, &item))?;
         }
-        schemas::each(resources, types, |name, schema| out.write_all(&v3_protobuf::schema(name, &schema)))?;
+        schemas::each(resources, types, std::convert::identity, |name, schema| {
+            out.write_all(&v3_protobuf::schema(name, &schema))
+        })?;
         for (name, schema) in more {
             out.write_all(&v3_protobuf::schema(&name, &schema))?;
         }
@@ -217,7 +218,7 @@ fn write(
     }
     out.write_all(br#"},"components":{"schemas":{"#)?;
     let mut separator = "";
-    schemas::each(resources, types, |name, schema| {
+    schemas::each(resources, types, std::convert::identity, |name, schema| {
         write!(out, "{separator}{}:{schema}", Value::from(name))?;
         separator = ",";
         Ok(())

@@ -92,8 +92,26 @@ impl Reached {
     }
 }
 
-/// Makes the schema of every type that the resources and the named types reach, one after the other.
+/// Makes the schema of every type that the resources and the named types reach, one after the other; then those of custom
+/// resources, as `shape` leaves them.
 pub fn each(
+    resources: &[&Resource],
+    types: &[&str],
+    shape: fn(Value) -> Value,
+    mut take: impl FnMut(&str, Value) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut taken = BTreeSet::new();
+    built_in(resources, types, |name, schema| {
+        taken.insert(name.to_owned());
+        take(name, schema)
+    })?;
+    // A definition's group can be chosen so that its schema has the name of a built-in one, which then wins.
+    let custom = resources.iter().flat_map(|resource| super::custom::schemas(resource));
+    custom.filter(|(name, _)| !taken.contains(name)).try_for_each(|(name, schema)| take(&name, shape(schema)))
+}
+
+/// [`each`] without the custom resources' own.
+pub fn built_in(
     resources: &[&Resource],
     types: &[&str],
     mut take: impl FnMut(&str, Value) -> io::Result<()>,

@@ -28,7 +28,7 @@ pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
     let others = server.aggregator.specification(server.storage.store(), |take| {
         let all = server.resources();
         let resources: Vec<&Resource> = all.iter().map(|resource| &**resource).collect();
-        let known = schemas::each(&resources, &[], |name, schema| {
+        let known = schemas::built_in(&resources, &[], |name, schema| {
             take(name, older(schema));
             Ok(())
         });
@@ -94,11 +94,6 @@ fn write(
     }
     resources.extend(custom.iter().map(|resource| &**resource));
     let resources = &*resources;
-    // A definition's group can be chosen so that its schema has the name of a built-in one, which then wins.
-    let schemas_of_custom = || {
-        let all = custom.iter().flat_map(|resource| super::custom::schemas(resource));
-        all.filter(|(name, _)| api::schema().find(name).is_none())
-    };
     let others: Vec<others::Other> = others::all(served).into_iter().map(|(_, other)| other).collect();
     let types: Vec<&str> = others.iter().filter_map(|other| other.answer).collect();
     let all_paths = others.into_iter().map(|other| (other.path, other.item)).chain(paths::all(resources));
@@ -129,15 +124,8 @@ fn write(
             piece.message(9, &definitions);
             out.write_all(&piece.0)?;
         }
-        for (name, schema) in schemas_of_custom() {
-            let mut definitions = Message::default();
-            definitions.message(1, &named(&name, &older(super::custom::to_v2(schema))));
-            let mut piece = Message::default();
-            piece.message(9, &definitions);
-            out.write_all(&piece.0)?;
-        }
         // A message that comes in several pieces is put together by whoever reads it.
-        return schemas::each(resources, &types, |name, schema| {
+        return schemas::each(resources, &types, super::custom::to_v2, |name, schema| {
             let mut definitions = Message::default();
             definitions.message(1, &named(name, &older(schema)));
             let mut piece = Message::default();
@@ -158,15 +146,11 @@ fn write(
     }
     out.write_all(br#"},"definitions":{"#)?;
     let mut separator = "";
-    schemas::each(resources, &types, |name, schema| {
+    schemas::each(resources, &types, super::custom::to_v2, |name, schema| {
         write!(out, "{separator}{}:{}", Value::from(name), older(schema))?;
         separator = ",";
         Ok(())
     })?;
-    for (name, schema) in schemas_of_custom() {
-        write!(out, "{separator}{}:{}", Value::from(name), older(super::custom::to_v2(schema)))?;
-        separator = ",";
-    }
     for (name, definition) in &added.definitions {
         write!(out, "{separator}{}:{definition}", Value::from(name.as_str()))?;
         separator = ",";
@@ -256,6 +240,37 @@ impl Message {
         self
     }
 
+    /// What a schema says of its values' size and form. Both versions number that alike, from the tag `first` on.
+    pub fn bounds(&mut self, first: usize, schema: &Value) {
+        const DOUBLES: [&str; 3] = ["multipleOf", "maximum", "minimum"];
+        const ALL: [&str; 13] = [
+            "multipleOf",
+            "maximum",
+            "exclusiveMaximum",
+            "minimum",
+            "exclusiveMinimum",
+            "maxLength",
+            "minLength",
+            "pattern",
+            "maxItems",
+            "minItems",
+            "uniqueItems",
+            "maxProperties",
+            "minProperties",
+        ];
+        for (tag, name) in (first..).zip(ALL) {
+            match &schema[name] {
+                Value::Number(n) if DOUBLES.contains(&name) => {
+                    self.double(tag, n.as_f64().unwrap_or_default())
+                }
+                Value::Number(n) => self.number(tag, n.as_i64().unwrap_or_default() as usize),
+                Value::Bool(on) => self.flag(tag, *on),
+                Value::String(text) => self.text(tag, text),
+                _ => continue,
+            };
+        }
+    }
+
     /// gnostic's `Any`: the value as YAML, and JSON is YAML.
     pub fn any(&mut self, tag: usize, value: &Value) -> &mut Self {
         let mut any = Message::default();
@@ -279,7 +294,14 @@ pub fn encode(schema: &Value) -> Message {
             "$ref" => drop(out.text(1, text)),
             "format" => drop(out.text(2, text)),
             "description" => drop(out.text(4, text)),
+            "title" => drop(out.text(3, text)),
             "default" => drop(out.any(5, value)),
+            "example" => drop(out.any(30, value)),
+            "enum" => {
+                for one in value.as_array().into_iter().flatten() {
+                    out.any(20, one);
+                }
+            }
             "required" => {
                 for name in value.as_array().into_iter().flatten().filter_map(Value::as_str) {
                     out.text(19, name);
@@ -287,7 +309,10 @@ pub fn encode(schema: &Value) -> Message {
             }
             "additionalProperties" => {
                 let mut item = Message::default();
-                item.message(1, &encode(value));
+                match value {
+                    Value::Bool(allowed) => item.number(2, usize::from(*allowed)),
+                    schema => item.message(1, &encode(schema)),
+                };
                 out.message(21, &item);
             }
             "type" => {
@@ -315,6 +340,7 @@ pub fn encode(schema: &Value) -> Message {
             _ => {}
         }
     }
+    out.bounds(6, schema);
     out
 }
 
@@ -323,6 +349,15 @@ mod tests {
     use tree::json;
 
     use super::*;
+
+    #[test]
+    fn bounds_in_protobuf() {
+        let schema =
+            json!({"minimum": 2, "maxLength": 300, "pattern": "a", "uniqueItems": true, "minProperties": 1});
+        let two = [0x49, 0, 0, 0, 0, 0, 0, 0, 0x40];
+        let rest = [0x58, 0xac, 2, 0x6a, 1, b'a', 0x80, 1, 1, 0x90, 1, 1];
+        assert_eq!(encode(&schema).0, [&two[..], &rest].concat());
+    }
 
     #[test]
     fn a_schema_of_v2() {

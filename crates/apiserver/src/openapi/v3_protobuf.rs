@@ -22,6 +22,8 @@ enum Kind {
     Map(usize, &'static Form),
     /// A list of one, as `items` are.
     Items,
+    /// A schema that cannot be a reference.
+    Not,
     /// A schema or a boolean.
     Additional,
 }
@@ -37,18 +39,21 @@ struct Form {
 
 static SCHEMA: Form = Form {
     fields: &[
+        ("nullable", 1, Kind::Flag),
+        ("title", 9, Kind::Text),
         ("required", 23, Kind::Texts),
         ("enum", 24, Kind::Values),
         ("type", 25, Kind::Text),
         ("allOf", 26, Kind::Many(&SCHEMA)),
         ("oneOf", 27, Kind::Many(&SCHEMA)),
+        ("anyOf", 28, Kind::Many(&SCHEMA)),
+        ("not", 29, Kind::Not),
         ("items", 30, Kind::Items),
         ("properties", 31, Kind::Map(1, &SCHEMA)),
         ("additionalProperties", 32, Kind::Additional),
         ("default", 33, Kind::Default),
         ("description", 34, Kind::Text),
         ("format", 35, Kind::Text),
-        ("uniqueItems", 20, Kind::Flag),
     ],
     extensions: 36,
     or_reference: true,
@@ -177,6 +182,7 @@ fn plain(value: &Value, kind: &Form) -> Message {
                 }
                 out.message(tag, &inner);
             }
+            Kind::Not => drop(out.message(tag, &plain(field, &SCHEMA))),
             Kind::Items => {
                 inner.message(1, &message(field, &SCHEMA));
                 out.message(tag, &inner);
@@ -190,6 +196,8 @@ fn plain(value: &Value, kind: &Form) -> Message {
             }
         }
     }
+    // Only a schema has any.
+    out.bounds(10, value);
     for (name, value) in value.as_object().into_iter().flatten() {
         if name.starts_with("x-") {
             let mut one = Message::default();

@@ -14,6 +14,8 @@ use crate::custom;
 
 /// In place of replicas that a custom object does not name, so that a patch which names none either is noticed.
 const UNSAID: i64 = i32::MIN as i64;
+/// On the way to a custom object's replicas.
+const MOST_NAMES: usize = 100;
 
 /// The Scale of a workload, or of a custom object that says where it keeps its replicas.
 pub fn of(resource: &Resource, object: &Value) -> Value {
@@ -109,6 +111,10 @@ pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value
     }
     if !errors.is_empty() {
         return Err(Status::invalid("autoscaling", "Scale", meta::name(scale), &errors));
+    }
+    // Before it is made: a value of any depth cannot even be dropped.
+    if place(resource).len() > MOST_NAMES {
+        return Err(Status::request_entity_too_large("specReplicasPath has too many levels"));
     }
     let mut object = object.clone();
     match custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {

@@ -5,7 +5,8 @@ use std::sync::OnceLock;
 use apimachinery::names;
 
 use crate::error::Error;
-use crate::library::{regex, string, url};
+use crate::library::{string, url};
+use crate::re2;
 use crate::value::{Result, Value};
 
 /// A format that text can be checked against.
@@ -67,7 +68,7 @@ fn prefix(text: &str) -> String {
 fn is_uuid(text: &str) -> bool {
     static PATTERN: OnceLock<Option<::regex::Regex>> = OnceLock::new();
     let pattern = PATTERN.get_or_init(|| {
-        regex::compile("(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$").ok()
+        re2::compile("(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$").ok()
     });
     pattern.as_ref().is_some_and(|it| it.is_match(text))
 }
@@ -87,7 +88,7 @@ fn is_date(text: &str) -> bool {
 fn is_date_time(text: &str) -> bool {
     static PATTERN: OnceLock<Option<::regex::Regex>> = OnceLock::new();
     let pattern = PATTERN.get_or_init(|| {
-        regex::compile("^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$").ok()
+        re2::compile("^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$").ok()
     });
     let lower = text.to_lowercase();
     let mut parts = lower.split('t');

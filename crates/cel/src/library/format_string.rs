@@ -14,6 +14,8 @@ use crate::value::{List, Map, Result, Value};
 const PRECISION: usize = 6;
 /// More digits than this say nothing more, and cost memory.
 const MOST_PRECISE: usize = 1000;
+/// Bytes of a result: a list can hold the same list many times over.
+const LONGEST: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
 enum Clause {
@@ -118,7 +120,15 @@ fn wrong(clause: Clause, kind: &str) -> String {
 pub(super) fn format<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let text = super::string(args, 0)?;
     let Some(Value::List(list)) = args.get(1) else { return Err(Error::no_such_overload()) };
-    expand(text, list.len(), Error::new, |index, clause| one(clause, &list.at(index)?)).map(Value::string)
+    let mut length = 0;
+    let clause = |index, clause| counted(one(clause, &list.at(index)?)?, &mut length);
+    expand(text, list.len(), Error::new, clause).map(Value::string)
+}
+
+/// A part of a text that has `length` bytes so far.
+fn counted(part: String, length: &mut usize) -> Result<String> {
+    *length += part.len();
+    if *length > LONGEST { Err(Error::CostExceeded) } else { Ok(part) }
 }
 
 fn one(clause: Clause, value: &Value<'_>) -> Result<String> {
@@ -239,12 +249,14 @@ fn inner(value: &Value<'_>) -> Result<String> {
 }
 
 fn in_list(list: &List<'_>) -> Result<String> {
-    let items: Vec<String> = list.iter().map(|it| inner(&it?)).collect::<Result<_>>()?;
+    let mut length = 0;
+    let items: Vec<String> =
+        list.iter().map(|it| counted(inner(&it?)?, &mut length)).collect::<Result<_>>()?;
     Ok(format!("[{}]", items.join(", ")))
 }
 
 fn in_map(map: &Map<'_>) -> Result<String> {
-    let mut pairs = Vec::new();
+    let (mut pairs, mut length) = (Vec::new(), 0);
     for key in map.keys() {
         if !matches!(key, Value::String(_) | Value::Bool(_) | Value::Int(_) | Value::Uint(_)) {
             let kind = key.type_name();
@@ -253,7 +265,7 @@ fn in_map(map: &Map<'_>) -> Result<String> {
             )));
         }
         if let Some(value) = map.find(&key)? {
-            pairs.push((inner(&key)?, inner(&value)?));
+            pairs.push((inner(&key)?, counted(inner(&value)?, &mut length)?));
         }
     }
     pairs.sort();

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use crate::error::Error;
 use crate::library::{Implementation, int};
+use crate::numbers::is_nan;
 use crate::ops;
 use crate::value::{LONGEST, List, Result, Value};
 
@@ -168,7 +169,11 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
         return Err(Error::new("list elements must have the same type"));
     }
     let mut order: Vec<usize> = (0..keys.len()).collect();
-    order.sort_by(|one, other| ops::compare(&keys[*one], &keys[*other]).unwrap_or(Ordering::Equal));
+    // Sorting needs an order of all: what is not a number comes last.
+    order.sort_by(|one, other| {
+        let (one, other) = (&keys[*one], &keys[*other]);
+        is_nan(one).cmp(&is_nan(other)).then_with(|| ops::compare(one, other).unwrap_or(Ordering::Equal))
+    });
     Ok(Value::list(order.into_iter().map(|index| list.at(index)).collect::<Result<_>>()?))
 }
 

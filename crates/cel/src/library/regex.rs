@@ -4,7 +4,7 @@ use regex::Regex;
 
 use crate::error::Error;
 use crate::library::{Implementation, int, string};
-pub(crate) use crate::re2::compile;
+use crate::re2::{Pattern, compile};
 use crate::value::{Result, Value};
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
@@ -33,7 +33,8 @@ pub(crate) fn takes_pattern(function: &str) -> bool {
 }
 
 /// The same functions with their pattern compiled.
-pub(crate) fn apply<'a>(function: &str, pattern: &Regex, args: &[Value<'a>]) -> Result<Value<'a>> {
+pub(crate) fn apply<'a>(function: &str, pattern: &Pattern, args: &[Value<'a>]) -> Result<Value<'a>> {
+    let pattern = pattern.regex().map_err(Error::new)?;
     match function {
         "matches" => Ok(Value::Bool(pattern.is_match(string(args, 0)?))),
         "find" => find(pattern, args),

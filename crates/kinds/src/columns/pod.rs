@@ -1,5 +1,7 @@
 //! Pods: what became of their containers, in a few words.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::Timestamp;
 use tree::{Value, json};
 
@@ -74,14 +76,14 @@ fn summary(pod: &Value) -> Summary {
         reason = "SchedulingGated".to_string();
     }
     let init = list(&spec["initContainers"]);
-    let sidecar = |name: &Value| init.iter().any(|c| &c["name"] == name && c["restartPolicy"] == "Always");
-    let sidecars = init.iter().filter(|c| c["restartPolicy"] == "Always").count();
-    let total = list(&spec["containers"]).len() + sidecars;
+    let sidecars: BTreeSet<&str> =
+        init.iter().filter(|c| c["restartPolicy"] == "Always").map(|c| string(&c["name"])).collect();
+    let total = list(&spec["containers"]).len() + sidecars.len();
     let (mut all, mut of_sidecars, mut ready) = (Restarts::default(), Restarts::default(), 0);
 
     let mut initializing = false;
     for (at, container) in list(&status["initContainerStatuses"]).iter().enumerate() {
-        let is_sidecar = sidecar(&container["name"]);
+        let is_sidecar = sidecars.contains(string(&container["name"]));
         all.add(container);
         if is_sidecar {
             of_sidecars.add(container);
@@ -158,10 +160,15 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
         _ => restarts.count.to_string(),
     };
     let gates = list(&spec["readinessGates"]);
-    let passed = gates.iter().filter(|gate| is_true(condition(pod, string(&gate["conditionType"])))).count();
     let gates = match gates.len() {
         0 => "<none>".to_string(),
-        all => format!("{passed}/{all}"),
+        all => {
+            // Of two conditions of a type the first counts.
+            let conditions: BTreeMap<&str, &Value> =
+                list(&status["conditions"]).iter().rev().map(|c| (string(&c["type"]), c)).collect();
+            let is_passed = |gate: &&Value| is_true(conditions.get(string(&gate["conditionType"])).copied());
+            format!("{}/{all}", gates.iter().filter(is_passed).count())
+        }
     };
     vec![
         name(pod),

@@ -133,19 +133,26 @@ fn raise_by_overhead(limits: &mut Amounts, spec: &PodSpec) {
 }
 
 fn effective(spec: &PodSpec, amounts_of: impl Fn(&Container) -> Amounts) -> Amounts {
+    let first = spec.init_containers.iter().flatten().map(|it| (amounts_of(it), is_sidecar(it)));
+    together(spec.containers.iter().map(&amounts_of), first)
+}
+
+/// The sum of the containers and sidecars, or what an init container needs at its time if that is more (KEP-753). `first` are
+/// the init containers in their order, and whether each is a sidecar.
+pub(crate) fn together(
+    containers: impl Iterator<Item = Amounts>,
+    first: impl Iterator<Item = (Amounts, bool)>,
+) -> Amounts {
     let mut sum = Amounts::new();
-    for container in &spec.containers {
-        add(&mut sum, &amounts_of(container));
-    }
+    containers.for_each(|own| add(&mut sum, &own));
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in spec.init_containers.iter().flatten() {
-        let own = amounts_of(container);
+    for (own, is_sidecar) in first {
         // Of what it does not name, the sidecars need no more than before.
         let mut now: Amounts =
             own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
         add(&mut now, &own);
         raise(&mut peak, &now);
-        if is_sidecar(container) {
+        if is_sidecar {
             add(&mut sum, &own);
             sidecars.extend(now);
         }

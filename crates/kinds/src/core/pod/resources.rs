@@ -1,6 +1,6 @@
 //! What containers and pods ask for and are limited to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
@@ -9,9 +9,9 @@ use tree::Value;
 use super::visit;
 use crate::check::{entries, items, label, present, text};
 use crate::core::resources::{self, is_divisible, is_huge_page, is_overcommit_allowed, is_pod_level};
+use crate::pod::resources::{Amounts, together};
 
 /// Resource name → amount.
-pub type Amounts = BTreeMap<String, Quantity>;
 
 /// What the rules for names and amounts depend on.
 #[derive(Clone, Copy, Default)]
@@ -182,39 +182,9 @@ pub fn aggregate(spec: &Value, list: &str) -> Amounts {
         all.filter_map(|(name, amount)| Some((name.to_string(), Quantity::from_value(amount).ok()?)))
             .collect()
     };
-    let mut sum = Amounts::new();
-    for container in items(spec, "containers") {
-        add(&mut sum, &of(container));
-    }
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in items(spec, "initContainers") {
-        let own = of(container);
-        // Of what it does not name, the sidecars need no more than before.
-        let mut now: Amounts =
-            own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
-        add(&mut now, &own);
-        if text(container, "restartPolicy") == "Always" {
-            add(&mut sum, &own);
-            sidecars.extend(now.clone());
-        }
-        raise(&mut peak, now);
-    }
-    raise(&mut sum, peak);
-    sum
-}
-
-fn add(to: &mut Amounts, more: &Amounts) {
-    for (name, amount) in more {
-        to.entry(name.clone()).or_insert_with(Quantity::zero).add(amount);
-    }
-}
-
-fn raise(to: &mut Amounts, least: Amounts) {
-    for (name, amount) in least {
-        if to.get(&name).is_none_or(|present| *present < amount) {
-            to.insert(name, amount);
-        }
-    }
+    let first =
+        items(spec, "initContainers").iter().map(|it| (of(it), text(it, "restartPolicy") == "Always"));
+    together(items(spec, "containers").iter().map(of), first)
 }
 
 /// Any amount of huge pages that is not whole pages.

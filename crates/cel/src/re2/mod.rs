@@ -4,29 +4,66 @@
 //! or `&&` within a class is itself, `\Q…\E` quotes, `\z` ends and `\C` is refused. Repetition is limited to a
 //! thousand, as in RE2, and what compiles to more than sixteen megabytes is refused.
 
+mod weight;
+
+use std::sync::OnceLock;
+
 use regex::{Regex, RegexBuilder};
 
 /// Most repetitions of one thing: `a{1000}`.
 const MOST_REPETITIONS: u32 = 1000;
 /// Bytes that one compiled expression may take.
 const MOST_BYTES: usize = 16 << 20;
+/// Bytes of an expression's text.
+const LONGEST: usize = 64 << 10;
+/// What is heavier is not even tried: see [`check`].
+const HEAVIEST: u64 = 4_000_000;
+
+/// An expression that is compiled when it is first used: of thousands in a schema most never are.
+#[derive(Clone, Debug)]
+pub struct Pattern {
+    text: Box<str>,
+    compiled: OnceLock<Result<Regex, String>>,
+}
+
+impl Pattern {
+    pub fn new(text: &str) -> Pattern {
+        Pattern { text: text.into(), compiled: OnceLock::new() }
+    }
+
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// # Errors
+    /// As those of [`compile`].
+    pub fn regex(&self) -> Result<&Regex, &str> {
+        self.compiled.get_or_init(|| compile(&self.text)).as_ref().map_err(String::as_str)
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Pattern) -> bool {
+        self.text == other.text
+    }
+}
 
 /// Compiles an expression.
 ///
 /// # Errors
 /// A text such as Go's: ``error parsing regexp: missing closing ): `a(b` ``.
 pub fn compile(expression: &str) -> Result<Regex, String> {
-    let translated = translate(expression)?;
-    let mut builder = RegexBuilder::new(&translated);
-    builder.size_limit(MOST_BYTES).dfa_size_limit(MOST_BYTES).nest_limit(200);
-    let compiled = builder.build().map_err(|why| match why {
-        regex::Error::CompiledTooBig(_) => format!("expression is too large: `{expression}`"),
-        why => format!("error parsing regexp: {}", reason(&why, expression)),
-    })?;
-    match nested_repetition(expression) {
-        Some(part) => Err(fault("invalid nested repetition operator", part)),
-        None => Ok(compiled),
+    let too_large = || format!("expression is too large: `{expression}`");
+    let (translated, weight) = read(expression)?;
+    if weight > HEAVIEST {
+        return Err(too_large());
     }
+    let mut builder = RegexBuilder::new(&translated);
+    builder.size_limit(MOST_BYTES).dfa_size_limit(MOST_BYTES).nest_limit(weight::DEEPEST);
+    builder.build().map_err(|why| match why {
+        regex::Error::CompiledTooBig(_) => too_large(),
+        why => reason(&why.to_string(), expression),
+    })
 }
 
 /// The first repetition of a repetition, `a**`, in an expression that is well-formed otherwise.
@@ -64,6 +101,11 @@ fn nested_repetition(expression: &str) -> Option<&str> {
     None
 }
 
+/// Where the `:]` of a name such as `[:^xdigit:]` stands.
+fn name_end(bytes: &[u8]) -> Option<usize> {
+    bytes.windows(2).take(16).position(|two| two == b":]")
+}
+
 /// Where a class ends that begins at a bracket.
 fn class_end(bytes: &[u8], at: usize) -> usize {
     let mut at = at + 1;
@@ -73,30 +115,31 @@ fn class_end(bytes: &[u8], at: usize) -> usize {
         at += match (byte, bytes.get(at + 1)) {
             (b']', _) => return at + 1,
             (b'\\', _) => 2,
-            (b'[', Some(b':')) => {
-                bytes[at..].windows(2).position(|two| two == b":]").map_or(1, |length| length + 2)
-            }
+            (b'[', Some(b':')) => name_end(&bytes[at..]).map_or(1, |length| length + 2),
             _ => 1,
         };
     }
     at
 }
 
-/// Whether an expression is one, without the time and memory that compiling it takes: of thousands of patterns in a
-/// schema most are never used. That it would compile to too much is found only then.
+/// Whether an expression is one, without the time and memory that compiling it takes; and an estimate of those, its *weight*, in
+/// which a letter counts one. That it would compile to too much is found only then.
 ///
 /// # Errors
 /// As those of [`compile`].
-pub fn check(expression: &str) -> Result<(), String> {
-    let translated = translate(expression)?;
-    let mut parser = regex_syntax::ParserBuilder::new().nest_limit(200).build();
-    if let Err(why) = parser.parse(&translated) {
-        let why = regex::Error::Syntax(why.to_string());
-        return Err(format!("error parsing regexp: {}", reason(&why, expression)));
+pub fn check(expression: &str) -> Result<u64, String> {
+    read(expression).map(|(_, weight)| weight)
+}
+
+fn read(expression: &str) -> Result<(String, u64), String> {
+    if expression.len() > LONGEST {
+        return Err(format!("error parsing regexp: expression too large: more than {LONGEST} bytes"));
     }
+    let translated = translate(expression)?;
+    let weight = weight::of(&translated).map_err(|why| reason(&why, expression))?;
     match nested_repetition(expression) {
         Some(part) => Err(fault("invalid nested repetition operator", part)),
-        None => Ok(()),
+        None => Ok((translated, weight)),
     }
 }
 
@@ -105,8 +148,7 @@ fn fault(why: &str, part: &str) -> String {
 }
 
 /// What Go would say of an expression that does not compile, where its words are known.
-fn reason(error: &regex::Error, pattern: &str) -> String {
-    let text = error.to_string();
+fn reason(text: &str, pattern: &str) -> String {
     let last = text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
     let go = match last.as_str() {
         "unclosed group" => "missing closing )",
@@ -114,9 +156,9 @@ fn reason(error: &regex::Error, pattern: &str) -> String {
         "unclosed character class" => "missing closing ]",
         "repetition operator missing expression" => "missing argument to repetition operator",
         "look-around, including look-ahead and look-behind, is not supported" => {
-            return format!("invalid or unsupported Perl syntax: `{}`", perl(pattern));
+            return fault("invalid or unsupported Perl syntax", perl(pattern));
         }
-        _ => return last,
+        _ => return format!("error parsing regexp: {last}"),
     };
     let shown = match go {
         "missing argument to repetition operator" => {
@@ -125,7 +167,7 @@ fn reason(error: &regex::Error, pattern: &str) -> String {
         "missing closing ]" => pattern[pattern.find('[').unwrap_or(0)..].to_owned(),
         _ => pattern.to_owned(),
     };
-    format!("{go}: `{shown}`")
+    fault(go, &shown)
 }
 
 fn perl(pattern: &str) -> &str {
@@ -158,7 +200,7 @@ fn translate(expression: &str) -> Result<String, String> {
                     .unwrap_or(after)
             }
             ('[', Some(_)) => {
-                let named = after.starts_with(':').then(|| after.find(":]")).flatten();
+                let named = after.starts_with(':').then(|| name_end(after.as_bytes())).flatten();
                 if let Some(end) = named {
                     out.push('[');
                     out.push_str(&after[..end + 2]);
@@ -235,9 +277,10 @@ fn escape<'a>(rest: &'a str, in_class: bool, out: &mut String) -> Result<&'a str
             out.push('\\');
             out.push(c);
             // The braces of `\p{Greek}` and `\x{10FFFF}` repeat nothing.
-            if let (true, Some((name, after))) =
-                (after.starts_with('{') && matches!(c, 'x' | 'p' | 'P'), after.split_once('}'))
-            {
+            if after.starts_with('{') && matches!(c, 'x' | 'p' | 'P') {
+                let (name, after) = after
+                    .split_once('}')
+                    .ok_or_else(|| fault("invalid escape sequence", &format!("\\{rest}")))?;
                 out.push_str(name);
                 out.push('}');
                 return Ok(after);
@@ -262,7 +305,9 @@ fn escape<'a>(rest: &'a str, in_class: bool, out: &mut String) -> Result<&'a str
 /// What follows a brace: a repetition, or else the brace is itself. Returns what follows it, and whether it is one.
 fn repetition<'a>(rest: &'a str, out: &mut String) -> Result<(&'a str, bool), String> {
     let number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let inner = rest.split_once('}').map(|(inner, _)| inner);
+    let (inner, behind) =
+        rest.split_at(rest.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b',').count());
+    let inner = behind.starts_with('}').then_some(inner);
     let counts = inner.map(|inner| inner.split_once(',').unwrap_or((inner, inner)));
     match (inner, counts) {
         (Some(inner), Some((least, most))) if number(least) && (most.is_empty() || number(most)) => {
@@ -290,7 +335,7 @@ mod tests {
     fn differences() {
         let check = |expression: &str, text: &str, expect: bool| {
             let compiled = compile(expression).unwrap_or_else(|why| panic!("{expression}: {why}"));
-            assert_eq!(super::check(expression), Ok(()));
+            assert!(super::check(expression).is_ok());
             assert_eq!(compiled.is_match(text), expect, "{expression} on {text:?}");
         };
         check(r"^\d+$", "12", true);
@@ -337,6 +382,7 @@ mod tests {
         check("\\1", "error parsing regexp: invalid escape sequence: `\\1`");
         check("ax++", "error parsing regexp: invalid nested repetition operator: `++`");
         check("a*?{2}", "error parsing regexp: invalid nested repetition operator: `*?{2}`");
+        check(r"[\p{Nothing}]", "error parsing regexp: Unicode property not found");
         assert!(compile("(((a{1000}){1000}){1000})").is_err());
     }
 }
