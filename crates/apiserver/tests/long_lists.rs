@@ -251,6 +251,28 @@ async fn owners_of_a_review_that_anybody_may_ask_for() {
 }
 
 #[tokio::test]
+async fn keys_in_any_order_long_names_and_what_grows_when_stored() {
+    let w = world().await;
+    let keys = "k10a k11 k11a k13 k15 k17 k18a k19 k19a k2 k21a k22a k24 k24a k2a k3a k6 k6a k8 k8a k9a";
+    let data: tree::Map = keys.split(' ').map(|key| (tree::Text::from(key), "x".into())).collect();
+    w.post(MAPS, json!({"metadata": {"name": "m"}, "data": data})).await.ok();
+    let yaml = w.send("GET", &format!("{MAPS}/m"), &[("accept", "application/yaml")], Vec::new()).await;
+    assert_eq!(yaml.text.matches(": x\n").count(), 21);
+
+    let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
+    w.post(roles, json!({"metadata": {"name": "r".repeat(4096)}})).await.ok();
+    refused(&w.post(roles, json!({"metadata": {"name": "r".repeat(4097)}})).await, 422);
+
+    let conditions = json!(vec![json!({}); 80_000]).to_string();
+    let owners = many(|n| json!({"apiVersion": "a", "kind": "a", "name": "a", "uid": format!("{n:x}")}));
+    let scaler = json!({"spec": {"maxReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}},
+        "metadata": {"name": "h", "ownerReferences": owners, "annotations": {"autoscaling.alpha.kubernetes.io/conditions": conditions}}});
+    let scalers = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    assert_eq!(w.post(scalers, scaler).await.code, 413);
+    w.get(scalers).await.ok();
+}
+
+#[tokio::test]
 async fn a_long_accept_and_many_ports_in_a_dry_run() {
     let w = world().await;
     let accept = format!("a{};q=0{}{}", " ".repeat(500_000), ",a;q=0".repeat(1000), ",a".repeat(250_000));

@@ -17,6 +17,8 @@ use crate::{ops, re2};
 /// Work that has no price, or much too low a one, is counted beside the cost, in steps: a node is one. So many are allowed for each
 /// unit of the limit. Upstream ends such evaluations by the clock.
 const STEPS_PER_COST: u64 = 20;
+/// So many never show in the cost. More do, if they are out of proportion: many expressions share one budget.
+const FREE_STEPS: u64 = 1_000_000;
 
 /// What an evaluation gave, and what it cost.
 #[derive(Debug)]
@@ -33,7 +35,8 @@ impl Program {
         places.resize_with(self.places, || Place::Ready(Ok(Value::Null)));
         let mut run = Run { program: self, variables, places, cost: 0, steps: 0, limit };
         let value = run.eval(self.root);
-        Outcome { value, cost: run.cost }
+        let unpriced = run.steps.saturating_sub(FREE_STEPS) / STEPS_PER_COST;
+        Outcome { value, cost: run.cost.max(unpriced.min(limit)) }
     }
 }
 
@@ -92,8 +95,7 @@ impl<'a> Run<'a> {
 
     fn work(&mut self, steps: u64) -> Result<()> {
         self.steps = self.steps.saturating_add(steps);
-        // What is left of a budget may be next to nothing, and still enough by the cost.
-        let most = self.limit.max(crate::cost::PER_CALL_LIMIT).saturating_mul(STEPS_PER_COST);
+        let most = self.limit.saturating_mul(STEPS_PER_COST).saturating_add(FREE_STEPS);
         if self.steps > most { Err(Error::CostExceeded) } else { Ok(()) }
     }
 

@@ -319,8 +319,9 @@ impl Planner<'_> {
                 match args.get(1).and_then(|it| self.constant(*it)).and_then(Value::as_str) {
                     Some(pattern) if library::regex::takes_pattern(name) => {
                         let pattern = Box::new(Pattern::new(pattern));
-                        self.weight = self.weight.saturating_add(re2::check(pattern.text())?);
-                        if self.weight > HEAVIEST {
+                        let weight = re2::check(pattern.text())?;
+                        self.weight = self.weight.saturating_add(weight);
+                        if weight > re2::HEAVIEST || self.weight > HEAVIEST {
                             return Err("the regular expressions are too large".to_owned());
                         }
                         Function::Pattern { name: name.clone(), pattern }

@@ -35,7 +35,7 @@ fn budgets() {
 }
 
 /// As deep and as long as anybody can write: an answer or a fault, and no more memory or stack than there is.
-/// Each of these ended the process, or kept it for hours.
+/// Most of these ended the process, or kept it for hours.
 #[test]
 fn short_expressions_that_grow() {
     let wrapped = format!("{}x{}", "[".repeat(20), "]".repeat(20));
@@ -58,6 +58,13 @@ fn short_expressions_that_grow() {
         (format!("[1]{}", format!(".map(x, dyn({wrapped}))").repeat(60)), "nested too deeply"),
         (r"''.matches(r'\pL{200}') || ".repeat(400) + "true", "regular expressions are too large"),
         (r"[r'(\pL{1000}){1000}'].all(p, ''.matches(p))".to_owned(), "cost limit"),
+        (r"''.matches(r'^\pL{1,1000}$')".to_owned(), "regular expressions are too large"),
+        (
+            r"'a'.matches(r'^[^\p{Cc}\p{Zl}\p{Zp}]{0,1000}$') && 'a'.matches(r'^[\pL\pZ\pN_]{0,256}$')"
+                .to_owned(),
+            "true",
+        ),
+        ("[lists.range(50000)].all(a, a.all(i, !sets.intersects(a, [])))".to_owned(), "true"),
         (format!("cel.bind(l, lists.range(100000), {free})"), "cost limit"),
         (doubled("[1]", "a + a", "sets.intersects(a, [])"), "cost limit"),
         (doubled(&format!("dyn('{}')", "x".repeat(999)), "dyn([a, a])", "'%s'.format([a])"), "cost limit"),
@@ -68,7 +75,7 @@ fn short_expressions_that_grow() {
             program.evaluate(&[], 1_000_000).value.map_or_else(|it| it.to_string(), |it| it.show())
         });
         let said = said.unwrap_or_else(|why| why);
-        assert!(said.contains(expect), "{source:.80}: {said:.200}");
+        assert!(said == expect || expect != "true" && said.contains(expect), "{source:.80}: {said:.200}");
     }
     let unordered = format!("[2.0, 1.0, 1.0, 1.0, double('NaN'){}].sort()[22]", ", 1.0".repeat(19));
     assert_eq!(evaluate(&unordered, 1_000_000).as_deref(), Ok("2"));

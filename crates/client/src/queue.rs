@@ -11,6 +11,9 @@ use tokio::time::Instant;
 use crate::Metrics;
 use crate::metrics::Meter;
 
+/// Delays come from objects, and may be longer than a clock can count.
+const NEVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+
 /// client-go's exponential failure limiter: 5 ms, doubled by every failure, up to 1000 s.
 const FIRST_DELAY: Duration = Duration::from_millis(5);
 const LAST_DELAY: Duration = Duration::from_secs(1000);
@@ -71,7 +74,7 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(item);
         }
-        self.core().add_at(item, Instant::now() + delay);
+        self.core().add_at(item, Instant::now() + delay.min(NEVER));
         self.inner.changed.notify_one();
     }
 
@@ -294,6 +297,14 @@ mod tests {
         queue.done(&"a");
         queue.done(&"b");
         assert!(queue.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_may_be_of_any_length() {
+        let queue = WorkQueue::new();
+        queue.add_after("never", Duration::MAX);
+        queue.add_after("soon", Duration::from_secs(1));
+        assert_eq!(queue.get().await, Some("soon"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::hash::Hash;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use api::meta::v1::{LabelSelector, ObjectMeta, Time};
 use apimachinery::clock::{Clock, Entropy};
 use apimachinery::labels::Selector;
 use client::{Client, Key, Kind, Recorder, SharedInformers, WorkQueue};
+use futures::FutureExt as _;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -78,7 +80,15 @@ impl Context {
                 }
                 while let Some(item) = queue.get().await {
                     // On the heap only while there is something to do: of some syncs the state takes 50 KB for each worker.
-                    match Box::pin(sync(item.clone())).await {
+                    let synced = AssertUnwindSafe(Box::pin(sync(item.clone()))).catch_unwind().await;
+                    // Else a few objects that a fault trips over would leave no worker for all others.
+                    let Ok(synced) = synced else {
+                        tracing::error!(controller = name, ?item, "sync panicked");
+                        queue.add_rate_limited(item.clone());
+                        queue.done(&item);
+                        continue;
+                    };
+                    match synced {
                         Ok(()) => queue.forget(&item),
                         // Nothing can be made in a namespace that goes, and what is there goes with it.
                         Err(error) if error.client().is_some_and(|e| e.is_namespace_terminating()) => {

@@ -36,6 +36,8 @@ use crate::{
 const NAME_ATTEMPTS: usize = 8;
 /// How often a write without a deadline is tried again after a lost race.
 const RACES: usize = 100;
+/// Bytes of a name where its kind has no limit. It has to fit into URLs: its own, and that of the next page of any list.
+const LONGEST_NAME: usize = 4096;
 
 /// How long a pod waits for the service account of a namespace that was just made.
 const ACCOUNT_WAIT: Duration = Duration::from_secs(1);
@@ -432,6 +434,9 @@ impl Scope<'_> {
         let passed = faults.passed.take();
         errors.extend(faults);
         self.check_privileged(&object, &mut errors);
+        if errors.is_empty() && meta::name(&object).len() > LONGEST_NAME {
+            errors.push(field::Error::too_long(&Path::new("metadata.name"), LONGEST_NAME));
+        }
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&object), &errors));
         }

@@ -400,7 +400,9 @@ pub fn encode_after(
     let from = (&*resource.group, &*resource.version);
     conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
     codec::set_type_meta(&mut converted, &stored, &resource.kind);
-    codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)
+    let value = codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
+    // What is one annotation in a version may be a long list in another.
+    check_readable(resource, &converted, value.len()).map(|()| value)
 }
 
 /// Looks whether an object can be read again from the `length` bytes that it is stored as. One that cannot would fail every

@@ -35,6 +35,9 @@ impl Selection {
             Look::Nowhere
         } else if terms.iter().all(|term| matches!(&*term.field, "metadata.name" | "metadata.namespace")) {
             Look::InKey
+        } else if terms.len() > 8 {
+            // Each would walk all of the message.
+            Look::InObject
         } else {
             terms.iter().map(path).collect::<Option<_>>().map_or(Look::InObject, Look::InMessage)
         };

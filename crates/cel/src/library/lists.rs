@@ -249,6 +249,10 @@ fn covers(list: &List<'_>, part: &List<'_>) -> Result<bool> {
 }
 
 fn intersects(one: &List<'_>, other: &List<'_>) -> Result<bool> {
+    // Its price is the product of the lengths.
+    if other.is_empty() {
+        return Ok(false);
+    }
     for item in one.iter() {
         if ops::list_contains(other, &item?) == Ok(true) {
             return Ok(true);

@@ -1,15 +1,16 @@
 //! What compiling an expression would take, told from its syntax. The weights are rough: they keep the hostile apart from the usual.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, RepetitionKind, RepetitionRange};
+use regex_syntax::hir::{Class, HirKind};
 
 /// Groups and classes within one another.
 pub(super) const DEEPEST: u32 = 200;
 /// A class of all but a few characters, in UTF-8.
 const WIDE: u64 = 8;
-/// A class such as `\pL`.
-const UNICODE: u64 = 700;
+/// Ranges in the union of any classes of Unicode, about.
+const RAGGED: u64 = 900;
 /// Ignoring case looks at each character of a class: so many weigh one.
 const FOLDED: u64 = 100;
 
@@ -17,25 +18,28 @@ const FOLDED: u64 = 100;
 pub(super) fn of(expression: &str) -> Result<u64, String> {
     let mut parser = ast::parse::ParserBuilder::new().nest_limit(DEEPEST).build();
     let tree = parser.parse(expression).map_err(|why| why.to_string())?;
-    let mut found = Found::default();
+    let mut found = Found { expression, ..Found::default() };
     let repeated = found.weigh(&tree);
-    for class in found.named.iter().map(|(start, end)| &expression[*start..*end]).collect::<BTreeSet<_>>() {
-        regex_syntax::parse(class).map_err(|why| why.to_string())?;
+    if let Some(why) = found.named.into_values().find_map(Result::err) {
+        return Err(why);
     }
     let folded = if found.ignores_case { found.characters / FOLDED } else { 0 };
-    Ok(repeated.saturating_add(folded + found.named.len() as u64 * WIDE))
+    Ok(repeated.saturating_add(folded + found.ranges / WIDE))
 }
 
 #[derive(Default)]
-struct Found {
-    /// Where classes of Unicode stand, whose names the syntax does not know.
-    named: Vec<(usize, usize)>,
+struct Found<'a> {
+    expression: &'a str,
+    /// How many ranges each class of Unicode has; the syntax does not even know their names.
+    named: BTreeMap<&'a str, Result<u64, String>>,
+    /// In all such classes.
+    ranges: u64,
     ignores_case: bool,
     /// In all classes.
     characters: u64,
 }
 
-impl Found {
+impl Found<'_> {
     fn weigh(&mut self, tree: &Ast) -> u64 {
         let mut all = |parts: &[Ast]| parts.iter().map(|part| self.weigh(part)).fold(1, u64::saturating_add);
         match tree {
@@ -56,7 +60,7 @@ impl Found {
             Ast::Dot(_) => WIDE,
             Ast::ClassUnicode(it) => self.unicode(it),
             // Classes that overlap become one.
-            Ast::ClassBracketed(it) => self.class(&it.kind).min(2 * UNICODE) + WIDE * u64::from(it.negated),
+            Ast::ClassBracketed(it) => self.class(&it.kind).min(RAGGED) + WIDE * u64::from(it.negated),
             _ => 1,
         }
     }
@@ -68,9 +72,15 @@ impl Found {
     }
 
     fn unicode(&mut self, class: &ast::ClassUnicode) -> u64 {
-        self.named.push((class.span.start.offset, class.span.end.offset));
+        let text = &self.expression[class.span.start.offset..class.span.end.offset];
+        let count = || match regex_syntax::parse(text).map_err(|why| why.to_string())?.kind() {
+            HirKind::Class(Class::Unicode(class)) => Ok(class.ranges().len() as u64),
+            _ => Ok(1),
+        };
+        let ranges = *self.named.entry(text).or_insert_with(count).as_ref().unwrap_or(&0);
         self.characters += u64::from(char::MAX);
-        UNICODE
+        self.ranges += ranges;
+        ranges.max(WIDE)
     }
 
     fn class(&mut self, set: &ClassSet) -> u64 {

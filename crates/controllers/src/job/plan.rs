@@ -1,6 +1,5 @@
 //! What a Job needs: pods made or deleted, and whether it has come to its end.
 
-use api::core::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +15,8 @@ use super::facts::{
 };
 use super::indexes::Indexes;
 use super::pod_failure_policy::{Verdict, judge};
+use super::success_policy;
 use super::surplus::surplus;
-use super::{pod, success_policy};
 use crate::context::whole_seconds;
 use crate::observed::Pod;
 use crate::pods;
@@ -55,7 +54,15 @@ pub(crate) enum Change {
     /// These are too many; they go uncounted.
     Delete(Vec<Arc<Pod>>),
     /// These are missing.
-    Create(Vec<v1::Pod>),
+    Create(Vec<Missing>),
+}
+
+/// What a new pod is made from, besides the Job; not before it is its turn, since a template may be megabytes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Missing {
+    pub(crate) index: Option<i32>,
+    /// The last one of its index, which has failed.
+    pub(crate) replaced: Option<Arc<Pod>>,
 }
 
 /// What there is, what to do, and what is needed to count afterwards.
@@ -338,7 +345,7 @@ fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp)
         return Change::Right;
     }
     let Some(indexes) = &plan.indexes else {
-        return Change::Create(vec![pod::pod(seen.job, None, None); missing]);
+        return Change::Create(vec![Missing::default(); missing]);
     };
     let mut taken = indexes.succeeded.union(&active.iter().filter_map(|pod| index(&pod.metadata)).collect());
     if replaces_only_failed(spec) {
@@ -353,7 +360,7 @@ fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp)
         let last = indexes.last_failed.get(&index);
         let left = last.map_or(Duration::ZERO, |last| backoff::wait_of_index(last, now));
         if left.is_zero() {
-            made.push(pod::pod(seen.job, Some(index), last.map(|last| &**last)));
+            made.push(Missing { index: Some(index), replaced: last.cloned() });
         } else {
             wait = sooner(wait, left);
         }

@@ -1,6 +1,5 @@
 //! One look at one Job: changes its pods, then writes down what has become of them.
 
-use api::core::v1;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use futures::future::join_all;
 use super::count::{self, Done};
 use super::metrics::Looked;
 use super::orphans::without_finalizer;
-use super::plan::{self, Change, Seen};
+use super::plan::{self, Change, Missing, Seen};
 use super::{Controller, facts};
 use crate::context::{name, namespace, selector, uid};
 use crate::error::Doing;
@@ -123,10 +122,13 @@ impl Controller {
         }
     }
 
-    async fn create(&self, key: &Key, job: &Job, pods: Vec<v1::Pod>) -> (Done, Option<Error>) {
+    async fn create(&self, key: &Key, job: &Job, pods: Vec<Missing>) -> (Done, Option<Error>) {
         let wanted = pods.len();
         self.expectations.expect_creations(key, wanted);
-        let answers = slow_start(pods, |pod: v1::Pod| async move { self.client.create(&pod).await }).await;
+        let create = |Missing { index, replaced }| async move {
+            self.client.create(&super::pod::pod(job, index, replaced.as_deref())).await
+        };
+        let answers = slow_start(pods, create).await;
         (answers.len()..wanted).for_each(|_| self.expectations.creation_seen(key));
         let (mut done, mut failure, mut failed) = (Done::default(), None, 0);
         for answer in answers {

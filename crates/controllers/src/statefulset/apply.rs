@@ -109,7 +109,7 @@ impl Controller {
         let mut failed = None;
         for claim in &claims.missing {
             let (claim_name, pod, set_name) = (name(claim), name(pod), name(set));
-            match self.client.create(claim).await {
+            match self.client.create(&super::claims::labelled(set, claim)).await {
                 Ok(made) => {
                     self.claims_written.note(&made);
                     let message =

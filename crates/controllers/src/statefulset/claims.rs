@@ -15,7 +15,7 @@ use crate::owners;
 /// What is to be done about the claims of one pod.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Claims {
-    /// To be made.
+    /// To be made, once [`labelled`].
     pub(super) missing: Vec<PersistentVolumeClaim>,
     /// Names of those that are being deleted: a pod cannot have them any more, nor new ones yet.
     pub(super) leaving: Vec<String>,
@@ -74,6 +74,12 @@ fn new(set: &StatefulSet, template: &PersistentVolumeClaim, name: String) -> Per
     let mut claim = template.clone();
     claim.metadata.name = Some(name);
     claim.metadata.namespace = set.metadata.namespace.clone();
+    claim
+}
+
+/// A missing claim with the labels that the set selects by. One at a time: there may be thousands of both.
+pub(super) fn labelled(set: &StatefulSet, claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
+    let mut claim = claim.clone();
     let selected = set.spec.as_ref().and_then(|spec| spec.selector.match_labels.clone());
     if let Some(selected) = selected {
         claim.metadata.labels.get_or_insert_default().extend(selected);
@@ -229,7 +235,8 @@ mod tests {
         let (claims, stale) = look(None);
         assert!(!stale);
         assert_eq!(
-            tree::to_value(&claims.missing).unwrap(),
+            tree::to_value(claims.missing.iter().map(|claim| labelled(&set, claim)).collect::<Vec<_>>())
+                .unwrap(),
             json!([{"apiVersion": "v1", "kind": "PersistentVolumeClaim",
                 "metadata": {"name": "data-web-0", "namespace": "n", "labels": {"a": "b", "c": "d"}}}])
         );

@@ -4,6 +4,7 @@
 //! `podManagementPolicy: Parallel` nobody waits for another; only an update still goes pod by pod, unless the feature
 //! MaxUnavailableStatefulSet is on.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -89,11 +90,13 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
         return plan;
     }
     let parallel = is_parallel(seen.set);
-    let mut stage = Vec::new();
+    let (mut stage, mut missing, most) = (Vec::new(), 0, LazyCell::new(|| most_at_once(seen.set)));
     for ordinal in range(seen.set) {
-        let (acts, goes_on) = replica(seen, ordinal, wanted.get(&ordinal).copied(), &find);
+        let pod = wanted.get(&ordinal).copied();
+        let (acts, goes_on) = replica(seen, ordinal, pod, &find);
         stage.push(acts);
-        if !goes_on && !parallel {
+        missing += usize::from(pod.is_none());
+        if !goes_on && !parallel || missing > 0 && missing == *most {
             plan.stages.push(stage);
             return plan;
         }
@@ -112,6 +115,13 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
     }
     plan.outdated = outdated(seen, &wanted);
     plan
+}
+
+/// How many pods one plan makes. It holds them all, and a set may want billions; those that are made bring the next plan.
+fn most_at_once(set: &StatefulSet) -> usize {
+    const BYTES: usize = 4 << 20;
+    let length = serde_json::to_vec(&set.spec).map_or(BYTES, |json| json.len());
+    (BYTES / length).clamp(1, 500)
 }
 
 /// What to do about one pod that there should be, and whether the next one may be looked at.

@@ -1,7 +1,7 @@
 //! The administrator's kubeconfig, and its copy where `--write-kubeconfig` wants one.
 
 use std::os::unix::fs::{MetadataExt as _, lchown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -37,7 +37,8 @@ impl Kubeconfigs {
 
     fn write_text(&mut self, text: String) -> Result<()> {
         for path in self.paths.iter().filter(|_| text != self.written) {
-            let before = std::fs::symlink_metadata(path).ok().filter(|before| before.is_file());
+            let before =
+                std::fs::symlink_metadata(path).ok().filter(|before| before.is_file() && is_private(path));
             write_file(path, text.as_bytes(), 0o600)?;
             if let Some(before) = before {
                 lchown(path, Some(before.uid()), Some(before.gid()))
@@ -47,6 +48,11 @@ impl Kubeconfigs {
         self.written = text;
         Ok(())
     }
+}
+
+/// Only the owner of its directory can have put the file there. In `/tmp` anybody could have, to be given the key.
+fn is_private(file: &Path) -> bool {
+    std::fs::metadata(file.with_file_name(".")).is_ok_and(|directory| directory.mode() & 0o022 == 0)
 }
 
 #[cfg(test)]
@@ -67,5 +73,6 @@ mod tests {
         std::fs::write(&path, "edited").unwrap();
         assert_eq!(after("first"), "edited");
         assert_eq!(after("renewed"), "renewed");
+        assert!(is_private(&path) && !is_private(Path::new("/tmp/config")));
     }
 }

@@ -141,6 +141,9 @@ fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
     (&p.namespace, &p.service, p.cluster_ip.is_ipv6(), p.protocol, p.port)
 }
 
+/// Each pair of a port and an address is an element of a map, and neither list has a limit.
+const MOST_PAIRS: usize = 100_000;
+
 fn add_service(
     service: &Service,
     namespace: &str,
@@ -153,6 +156,16 @@ fn add_service(
     let other_proxy = service.metadata.labels.as_ref().is_some_and(|l| l.contains_key(LABEL_PROXY_NAME));
     if other_proxy || spec.type_.as_deref() == Some("ExternalName") || !is_plain(namespace) || !is_plain(name)
     {
+        return;
+    }
+    let outside =
+        spec.external_ips.iter().chain(&spec.load_balancer_source_ranges).map(Vec::len).sum::<usize>();
+    if outside * spec.ports.as_ref().map_or(0, Vec::len) > MOST_PAIRS {
+        tracing::warn!(
+            namespace,
+            name,
+            "a Service is left out: its ports times its external IPs and source ranges are more than {MOST_PAIRS}"
+        );
         return;
     }
     let first = spec.cluster_ip.iter().cloned();

@@ -14,6 +14,7 @@ use kinds::pod::scheduling::Labels;
 use serde::Deserialize;
 
 use super::plans::Plans;
+use super::{MOST_TERMS, few_enough};
 use crate::census::{Census, Counted, Host, Namespaces, Nodes, Pods, Question, Same, Selection};
 use crate::cluster::Cluster;
 use crate::framework::{
@@ -112,6 +113,10 @@ fn preferred(template: &Template) -> impl Iterator<Item = (i64, &PodAffinityTerm
         .chain(far.into_iter().flatten().map(|term| (-i64::from(term.weight), &term.pod_affinity_term)))
 }
 
+fn terms(template: &Template) -> usize {
+    affinity(template).len() + anti_affinity(template).len() + preferred(template).count()
+}
+
 fn selector(typed: Option<&LabelSelector>) -> Selector {
     let Some(typed) = typed else { return Selector::nothing() };
     let value = tree::to_value(typed).unwrap_or_default();
@@ -194,7 +199,10 @@ impl InterPodAffinity {
             plan.preferred.push((weight, counted));
         }
         let heard = !self.args.ignore_preferred_terms_of_existing_pods || !plan.preferred.is_empty();
-        for host in cluster.census().hosts().to_vec() {
+        // One with more has named its node itself.
+        for host in
+            cluster.census().hosts().to_vec().into_iter().filter(|host| terms(&host.template) <= MOST_TERMS)
+        {
             let like = || Pods::Like(Same(host.template.clone()), host.namespace.clone());
             let meant =
                 |term: &PodAffinityTerm| selection(term, &host.namespace).takes(&pod.group, &namespaces);
@@ -321,6 +329,8 @@ impl Plugin for InterPodAffinity {
         pod: &PodInfo,
         cluster: &mut Cluster,
     ) -> Result<PreFilter, Rejection> {
+        few_enough(terms(&pod.template), "affinity terms")
+            .map_err(|why| Rejection::unresolvable(self.name(), why))?;
         self.follow(cluster);
         if cluster.census().hosts().is_empty() && !has_terms(pod) {
             return Ok(PreFilter::Skip);
@@ -583,6 +593,19 @@ mod tests {
         check(none.clone(), &needs, none.clone(), Some([0, 0, 100, 0]));
         check(json!({"hardPodAffinityWeight": 0}), &needs, none.clone(), None);
         check(json!({"ignorePreferredTermsOfExistingPods": true}), &wants, none, None);
+    }
+
+    #[test]
+    fn too_many_terms() {
+        let many = far(json!(vec![term("web", "zone"); MOST_TERMS + 1]));
+        let mut trial = cluster(Value::Null, &[("db@a1", many.clone())]);
+        let (greedy, plain) = (trial.pod(pod("p", "web", &many)), trial.pod(pod("q", "web", &Value::Null)));
+        let plugin = trial.profile.plugins().next().unwrap();
+        let mut said = |pod| {
+            plugin.pre_filter(&mut CycleState::default(), pod, &mut trial.cluster).map_err(|it| it.message())
+        };
+        assert_eq!(said(&greedy), Err("the pod has more than 256 affinity terms".to_owned()));
+        assert_eq!(said(&plain), Ok(PreFilter::Skip));
     }
 
     /// Preemption asks what would be if pods went.

@@ -354,6 +354,8 @@ impl Plugin for PodTopologySpread {
         pod: &PodInfo,
         cluster: &mut Cluster,
     ) -> Result<PreFilter, Rejection> {
+        super::few_enough(pod.template.topology_spread_constraints.len(), "topology spread constraints")
+            .map_err(|why| Rejection::unresolvable(self.name(), why))?;
         let plan = self.plan(pod, cluster);
         if plan.hard.is_empty() {
             return Ok(PreFilter::Skip);

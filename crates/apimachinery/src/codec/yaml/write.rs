@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use tree::{Map, Number, Value};
+use tree::{Map, Number, Text, Value};
 
 use super::plain::resolve;
 use crate::codec::json;
@@ -43,9 +43,7 @@ impl Writer {
 
     /// The first entry begins where the writer is.
     fn mapping(&mut self, object: &Map, indent: usize) {
-        let mut entries: Vec<_> = object.iter().collect();
-        entries.sort_by(|a, b| natural(a.0, b.0));
-        for (at, (key, value)) in entries.into_iter().enumerate() {
+        for (at, (key, value)) in sorted(object.iter().collect()).into_iter().enumerate() {
             if at > 0 {
                 self.line(indent);
             }
@@ -367,11 +365,25 @@ fn is_timestamp(text: &str) -> bool {
         && fraction.bytes().all(|b| b.is_ascii_digit())
 }
 
+/// By merging. [`natural`] has circles (`k2`, `k12`, `k1a`), at which the standard library's sort may panic.
+fn sorted<'a>(mut entries: Vec<(&'a Text, &'a Value)>) -> Vec<(&'a Text, &'a Value)> {
+    if entries.is_sorted_by(|a, b| natural(a.0, b.0).is_le()) {
+        return entries;
+    }
+    let mut right = sorted(entries.split_off(entries.len() / 2)).into_iter().peekable();
+    let mut all = Vec::with_capacity(entries.len() + right.len());
+    for entry in sorted(entries) {
+        all.extend(std::iter::from_fn(|| right.next_if(|other| natural(other.0, entry.0).is_lt())));
+        all.push(entry);
+    }
+    all.extend(right);
+    all
+}
+
 /// go-yaml's order of keys: letters after other characters, numbers inside by value.
 fn natural(a: &str, b: &str) -> Ordering {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let Some(at) = a.iter().zip(&b).position(|(x, y)| x != y) else { return a.len().cmp(&b.len()) };
-    let (x, y) = (a[at], b[at]);
+    let differ = a.char_indices().zip(b.chars()).find(|((_, x), y)| x != y);
+    let Some(((at, x), y)) = differ else { return a.len().cmp(&b.len()) };
     match (x.is_alphabetic(), y.is_alphabetic()) {
         (true, true) => return x.cmp(&y),
         (true, false) => return Ordering::Greater,
@@ -380,12 +392,13 @@ fn natural(a: &str, b: &str) -> Ordering {
     }
     let mut lead = 0u64;
     if x == '0' || y == '0' {
-        let before = a[..at].iter().rev().take_while(|c| c.is_ascii_digit());
-        lead = u64::from(before.into_iter().any(|c| *c != '0'));
+        let before = a[..at].chars().rev().take_while(char::is_ascii_digit);
+        lead = u64::from(before.into_iter().any(|c| c != '0'));
     }
-    let number = |chars: &[char]| {
-        let digits = chars[at..].iter().map_while(|c| c.to_digit(10));
+    let number = |key: &str| {
+        // Not all of a long one, for each key that it is compared with.
+        let digits = key[at..].chars().map_while(|c| c.to_digit(10)).take(64);
         digits.fold((lead, 0usize), |(n, len), d| (n.saturating_mul(10).saturating_add(d.into()), len + 1))
     };
-    number(&a).cmp(&number(&b)).then(x.cmp(&y))
+    number(a).cmp(&number(b)).then(x.cmp(&y))
 }

@@ -222,9 +222,12 @@ impl Index {
     /// Everything a user may do in a namespace, and what could not be found out.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Option<String>) {
         let (mut rules, mut errors) = (Vec::new(), Vec::new());
+        // A role is told once: it may be large, and bound thousands of times.
+        let mut seen = std::collections::BTreeSet::new();
         for (binding, _) in self.bindings(user, namespace) {
             match self.rules(&binding.role, &binding.namespace) {
-                Ok(found) => rules.extend(found.iter().cloned()),
+                Ok(found) if seen.insert(found.as_ptr()) => rules.extend(found.iter().cloned()),
+                Ok(_) => {}
                 Err(e) => errors.push(e),
             }
         }

@@ -128,7 +128,7 @@ impl Case {
             Change::Create(pods) => {
                 done.created = pods.len() as i32;
                 let indexes: Vec<String> =
-                    pods.iter().filter_map(|pod| Some(index(&pod.metadata)?.to_string())).collect();
+                    pods.iter().filter_map(|pod| Some(pod.index?.to_string())).collect();
                 let which = if indexes.is_empty() { pods.len().to_string() } else { indexes.join(",") };
                 format!("create {which}")
             }

@@ -110,6 +110,16 @@ fn in_parallel() {
     check(&["0 old ready", "2 old ready"], "create w-1 new | update w-2");
 }
 
+#[test]
+fn billions_are_made_some_at_a_time() {
+    let made = |note: String| {
+        let template = json!({"metadata": {"annotations": {"a": note}}});
+        let set = set(json!({"podManagementPolicy": "Parallel", "replicas": i32::MAX, "template": template}));
+        planned(&set, &["0 new ready"]).stages.iter().flatten().flatten().count()
+    };
+    assert_eq!((made(String::new()), made("x".repeat(1 << 20))), (500, 3));
+}
+
 /// Upstream's `TestStatefulSetControlRollingUpdate…`, `…OnDeleteUpdate`, `…WithPartition`.
 #[test]
 fn updates() {

@@ -119,6 +119,16 @@ ip cluster/n/web/tcp/80: meta l4proto tcp dnat to 10.244.3.8:8080
 }
 
 #[test]
+fn too_many_ports_for_so_many_addresses() {
+    let listed = |count: usize| {
+        let numbers: Vec<_> = (1..=count).map(|port| json!({"port": port})).collect();
+        ports(with(cluster_ip(), json!({"ports": numbers, "externalIPs": vec!["192.0.2.1"; 1000]})), &[])
+            .len()
+    };
+    assert_eq!((listed(100), listed(101)), (100, 0));
+}
+
+#[test]
 fn ports_and_protocols() {
     let spec = with(
         cluster_ip(),

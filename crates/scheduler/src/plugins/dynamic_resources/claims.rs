@@ -131,6 +131,7 @@ impl Claims {
     /// When one of them cannot be used, with upstream's reason.
     pub(super) fn of_pod(&self, pod: &PodInfo) -> Result<Vec<Arc<ResourceClaim>>, String> {
         let (namespace, name) = (pod.namespace(), pod.name());
+        crate::plugins::few_enough(pod.template.resource_claims.len(), "resource claims")?;
         let mut claims = Vec::new();
         for entry in &pod.template.resource_claims {
             let made = || pod.claim_statuses.iter().find(|status| status.name == entry.name);
