@@ -10,12 +10,16 @@ type PortKey = (Option<String>, Option<String>, i32, Option<String>);
 /// Address, and the uid of what has it.
 type AddressKey = (String, Option<String>);
 
+/// Pairs of an address and a port; more are left out. Neither list has a limit, and only a thousand addresses are kept in the end.
+const MOST_PAIRS: usize = 1_000_000;
+
 /// Addresses and their ports under way to their canonical form.
 #[derive(Default)]
 pub(crate) struct Subsets {
     addresses: BTreeMap<AddressKey, EndpointAddress>,
     /// By port, or for those without any; true for what is ready.
     ports: BTreeMap<Option<PortKey>, BTreeMap<AddressKey, bool>>,
+    pairs: usize,
 }
 
 impl Subsets {
@@ -27,6 +31,7 @@ impl Subsets {
             for (list, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
                 for address in list.iter().flatten() {
                     match ports {
+                        _ if all.pairs >= MOST_PAIRS => return all,
                         [] => all.add(address, None, ready),
                         ports => ports.iter().for_each(|port| all.add(address, Some(port), ready)),
                     }
@@ -38,6 +43,10 @@ impl Subsets {
 
     /// Adds an address with one port, or one that has none. Not ready anywhere is not ready.
     pub(crate) fn add(&mut self, address: &EndpointAddress, port: Option<&EndpointPort>, ready: bool) {
+        if self.pairs >= MOST_PAIRS {
+            return;
+        }
+        self.pairs += 1;
         let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone());
         let key = (address.ip.clone(), uid);
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());

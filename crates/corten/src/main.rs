@@ -76,6 +76,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    end_quietly_without_a_reader();
     let done = match Cli::parse_from(by_program_name(std::env::args_os())).command {
         Command::Up(flags) => commands::up::run(flags),
         Command::Invite(flags) => commands::invite::run(flags),
@@ -101,6 +102,16 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// `corten status | head -1`: `println!` panics when its reader has gone, where other programs end by SIGPIPE. That signal stays
+/// ignored, or any peer that hangs up would end a server.
+fn end_quietly_without_a_reader() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| match panic.payload_as_str() {
+        Some(said) if said.starts_with("failed printing to stdout: Broken pipe") => {}
+        _ => usual(panic),
+    }));
 }
 
 /// A link named `kube-apiserver` to this binary is that program.

@@ -52,7 +52,7 @@ pub fn remove(directory: &Path, name: &str) -> io::Result<()> {
     if !linux::mount::mounts_below(&path).map_err(io::Error::other)?.is_empty() {
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, format!("{} holds mounts", path.display())));
     }
-    fs::remove_dir_all(path)
+    crate::volumes::remove::tree(&path)
 }
 
 #[cfg(test)]

@@ -38,8 +38,10 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
         namespaces.target_id = target.clone();
     }
     let value = |name: &str| input.env.get(name).cloned();
-    let expand =
-        |list: &Option<Vec<String>>| list.iter().flatten().map(|word| env::expand(word, value)).collect();
+    let budget = super::budget::Budget::of_container("the command");
+    let expand = |list: &Option<Vec<String>>| {
+        list.iter().flatten().map(|word| env::expand(word, &budget, value)).collect::<Result<_, _>>()
+    };
     let attempt = u32::try_from(input.restart_count).unwrap_or_default();
     Ok(v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: container.name.clone(), attempt }),
@@ -48,8 +50,8 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
             user_specified_image: container.image.clone().unwrap_or_default(),
             ..v1::ImageSpec::default()
         }),
-        command: expand(&container.command),
-        args: expand(&container.args),
+        command: expand(&container.command)?,
+        args: expand(&container.args)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: input
             .env

@@ -1,5 +1,7 @@
 //! What a pod's resolv.conf says.
 
+use std::collections::BTreeMap;
+
 use api::core::v1::Pod;
 use cri::v1::DnsConfig;
 
@@ -30,22 +32,23 @@ pub fn parse(text: &str) -> DnsConfig {
                 let trimmed = words.filter(|w| *w != ".").map(|w| w.trim_end_matches('.').to_owned());
                 out.searches = trimmed.collect();
             }
-            Some("options") => {
-                for option in words {
-                    set_option(&mut out.options, option.to_owned());
-                }
-            }
+            Some("options") => set_options(&mut out.options, words.map(str::to_owned)),
             _ => {}
         }
     }
     out
 }
 
-fn set_option(options: &mut Vec<String>, option: String) {
-    let name = |o: &str| o.split(':').next().unwrap_or_default().to_owned();
-    match options.iter_mut().find(|o| name(o) == name(&option)) {
-        Some(old) => *old = option,
-        None => options.push(option),
+/// An option that is there already keeps its place, and takes the new value.
+fn set_options(options: &mut Vec<String>, more: impl Iterator<Item = String>) {
+    let mut places = BTreeMap::new();
+    for option in std::mem::take(options).into_iter().chain(more) {
+        let name = option.split(':').next().unwrap_or_default().to_owned();
+        let place = *places.entry(name).or_insert(options.len());
+        match options.get_mut(place) {
+            Some(old) => *old = option,
+            None => options.push(option),
+        }
     }
 }
 
@@ -92,14 +95,14 @@ pub fn pod_dns(pod: &Pod, host: Option<&DnsConfig>, cluster: &Cluster) -> (DnsCo
         out.servers = unique(std::mem::take(&mut out.servers));
         out.searches.extend(own.searches.iter().flatten().cloned());
         out.searches = unique(std::mem::take(&mut out.searches));
-        for option in own.options.iter().flatten() {
+        let options = own.options.iter().flatten().map(|option| {
             let name = option.name.clone().unwrap_or_default();
-            let text = match option.value.as_deref().filter(|v| !v.is_empty()) {
+            match option.value.as_deref().filter(|v| !v.is_empty()) {
                 Some(value) => format!("{name}:{value}"),
                 None => name,
-            };
-            set_option(&mut out.options, text);
-        }
+            }
+        });
+        set_options(&mut out.options, options);
     }
     limit(&mut out, &mut warnings);
     (out, warnings)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, Container, Pod, Secret, Service};
 
+use super::budget::Budget;
 use super::fields::{self, Facts};
 use super::spec;
 
@@ -36,24 +37,34 @@ pub fn environment(
     facts: &Facts,
 ) -> Result<Variables, String> {
     let namespace = spec::namespace(pod);
-    let mut out = Variables::new();
+    let (mut out, budget) = (Variables::new(), Budget::of_container("the environment"));
+    let set = |out: &mut Variables, name: String, value: String| {
+        budget.spend(name.len() + value.len()).map(|()| drop(out.insert(name, value)))
+    };
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         if let Some(r) = &from.config_map_ref {
             if let Some(map) = config_map(sources, namespace, &r.name, r.optional == Some(true))? {
-                out.extend(map.data.iter().flatten().map(|(k, v)| (format!("{prefix}{k}"), v.clone())));
+                map.data
+                    .iter()
+                    .flatten()
+                    .try_for_each(|(k, v)| set(&mut out, format!("{prefix}{k}"), v.clone()))?;
             }
         } else if let Some(r) = &from.secret_ref
             && let Some(secret) = self::secret(sources, namespace, &r.name, r.optional == Some(true))?
         {
             let text = |b: &api::ByteString| String::from_utf8_lossy(&b.0).into_owned();
-            out.extend(secret.data.iter().flatten().map(|(k, v)| (format!("{prefix}{k}"), text(v))));
+            secret
+                .data
+                .iter()
+                .flatten()
+                .try_for_each(|(k, v)| set(&mut out, format!("{prefix}{k}"), text(v)))?;
         }
     }
     for variable in container.env.iter().flatten() {
         let value = match (variable.value.as_deref().filter(|v| !v.is_empty()), &variable.value_from) {
             (Some(text), _) => {
-                expand(text, |name| out.get(name).or_else(|| sources.services.get(name)).cloned())
+                expand(text, &budget, |name| out.get(name).or_else(|| sources.services.get(name)).cloned())?
             }
             (None, None) => String::new(),
             (None, Some(from)) => {
@@ -94,7 +105,7 @@ pub fn environment(
                 }
             }
         };
-        out.insert(variable.name.clone(), value);
+        set(&mut out, variable.name.clone(), value)?;
     }
     for (name, value) in &sources.services {
         out.entry(name.clone()).or_insert_with(|| value.clone());
@@ -216,16 +227,23 @@ fn variable_name(name: &str) -> String {
 }
 
 /// Replaces `$(NAME)` by its value; `$$` is a dollar sign, and an unknown reference stays as it is.
-pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
+///
+/// # Errors
+/// When the values are more than the budget has left.
+pub fn expand(text: &str, budget: &Budget, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
-    let mut rest = text;
+    let (mut rest, never_closed) = (text, text.rsplit(')').next().map_or(0, str::len));
     while let Some((before, after)) = rest.split_once('$') {
         out.push_str(before);
         if let Some(tail) = after.strip_prefix('$') {
             out.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|t| t.split_once(')')) {
-            out.push_str(&value(name).unwrap_or_else(|| format!("$({name})")));
+        } else if let Some((name, tail)) =
+            after.strip_prefix('(').filter(|t| t.len() > never_closed).and_then(|t| t.split_once(')'))
+        {
+            let value = value(name).unwrap_or_else(|| format!("$({name})"));
+            budget.spend(value.len())?;
+            out.push_str(&value);
             rest = tail;
         } else {
             out.push('$');
@@ -233,7 +251,7 @@ pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
         }
     }
     out.push_str(rest);
-    out
+    Ok(out)
 }
 
 #[cfg(test)]
@@ -257,7 +275,20 @@ mod tests {
             ("$(A", "$(A"),
             ("$A", "$A"),
         ] {
-            assert_eq!(expand(text, value), expect, "{text}");
+            assert_eq!(expand(text, &Budget::of_container(""), value).as_deref(), Ok(expect), "{text}");
+        }
+    }
+
+    #[test]
+    fn references_do_not_multiply_without_end() {
+        let data: tree::Map = (0..50_000).map(|n| (tree::Text::from(format!("k{n}")), "".into())).collect();
+        let map = Found::Yes(Arc::new(read(json!({"data": data}))));
+        let sources = Sources { config_maps: [("m".into(), map)].into(), ..Sources::default() };
+        let doubling = vec![json!({"name": "A", "value": "x$(A)$(A)"}); 40];
+        let prefixed = json!([{"prefix": "a".repeat(1 << 20), "configMapRef": {"name": "m"}}]);
+        for container in [json!({"env": doubling}), json!({"envFrom": prefixed})] {
+            let made = environment(&Pod::default(), &read(container), &sources, &Facts::default());
+            assert_eq!(made.err().as_deref(), Some("the environment would take more than 16777216 bytes"));
         }
     }
 

@@ -4,6 +4,7 @@
 //! Read [`plan`] and [`status`] first: both are pure. [`observed`] is their input; `worker` does the deeds.
 
 pub mod backoff;
+pub mod budget;
 pub mod cgroups;
 pub mod conditions;
 pub mod container;

@@ -1,14 +1,16 @@
 //! One probe, carried out.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::core::v1::{Container, Probe};
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
 use crate::http_get;
+use crate::pod::budget::Budget;
 use crate::pod::env;
 
 /// More of a command's output is not shown.
@@ -36,11 +38,16 @@ pub async fn run(
     let timeout = Duration::from_secs(seconds);
     if let Some(action) = &probe.exec {
         // Only values that stand in the specification are known here.
-        let value = |name: &str| {
-            let mut own = container.env.iter().flatten();
-            own.find(|e| e.name == name).map(|e| e.value.clone().unwrap_or_default())
-        };
-        let command: Vec<String> = action.command.iter().flatten().map(|w| env::expand(w, value)).collect();
+        let own: BTreeMap<&str, _> =
+            container.env.iter().flatten().rev().map(|e| (&*e.name, &e.value)).collect();
+        let value = |name: &str| own.get(name).map(|value| value.as_deref().unwrap_or_default().to_owned());
+        let budget = Budget::of_container("the probe's command");
+        let command: Vec<String> = action
+            .command
+            .iter()
+            .flatten()
+            .map(|w| env::expand(w, &budget, value))
+            .collect::<Result<_, _>>()?;
         exec(client, id, &command, timeout).await
     } else if let Some(action) = &probe.http_get {
         let target = http_get::target(action, container, ip, "probe")?;
@@ -142,8 +149,9 @@ async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
             .map_err(|e| e.to_string())?;
         let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
         let headers = response.headers().clone();
-        let collected = response.into_body().collect().await.map_err(|e| e.to_string())?;
+        let collected = Limited::new(response.into_body(), MAX_OUTPUT).collect().await;
         driver.abort();
+        let collected = collected.map_err(|e| e.to_string())?;
         let code =
             |h: &http::HeaderMap| h.get("grpc-status").and_then(|v| v.to_str().ok()?.parse::<u32>().ok());
         let status = collected.trailers().and_then(code).or_else(|| code(&headers)).unwrap_or_default();

@@ -8,6 +8,7 @@ pub mod atomic;
 pub mod claims;
 pub mod mounts;
 pub mod payload;
+pub mod remove;
 pub mod setup;
 pub mod subpath;
 pub mod tokens;

@@ -7,6 +7,7 @@ use api::core::v1::{Container, Pod};
 use cri::v1;
 
 use super::{claims, subpath};
+use crate::pod::budget::Budget;
 use crate::pod::{env, spec};
 
 /// The mounts of a container's volumes, in their order. `paths` says where the pod's volumes lie, `images` which of them
@@ -87,13 +88,13 @@ fn absolute(path: &str) -> String {
 
 fn expand(expression: &str, variables: &BTreeMap<String, String>) -> Result<String, String> {
     let missing = std::cell::RefCell::new(Vec::new());
-    let text = env::expand(expression, |name| {
+    let text = env::expand(expression, &Budget::new("subPathExpr", 4096), |name| {
         let value = variables.get(name).filter(|v| !v.is_empty()).cloned();
         if value.is_none() {
             missing.borrow_mut().push(name.to_owned());
         }
         Some(value.unwrap_or_default())
-    });
+    })?;
     let mut missing = missing.into_inner();
     missing.sort();
     if missing.is_empty() { Ok(text) } else { Err(format!("missing value for {}", missing.join(", "))) }

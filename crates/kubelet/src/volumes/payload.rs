@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, Volume};
 
+use crate::pod::budget::Budget;
 use crate::pod::env::{Found, Sources};
 use crate::pod::fields::{self, Facts};
 use crate::pod::spec;
@@ -44,6 +45,18 @@ pub struct Resolved<'a> {
     pub sources: &'a Sources,
     pub facts: &'a Facts,
     pub tokens: &'a BTreeMap<TokenKey, String>,
+    /// One for all volumes of the pod: see [`budget`].
+    pub budget: &'a Budget,
+}
+
+/// What the files of a pod's volumes may take. Most of them lie in memory.
+pub fn budget() -> Budget {
+    Budget::new("the files of the pod's volumes", 256 << 20)
+}
+
+/// A file takes a page more than its data at most.
+fn file(data: &[u8], mode: u32, budget: &Budget) -> Result<File, String> {
+    budget.spend(data.len() + 4096).map(|()| File { data: data.to_vec(), mode, uid: None })
 }
 
 /// The files of a volume; `None` for a volume that is no such collection. Errors are for events.
@@ -83,7 +96,7 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option
                 let uid = common_user(pod);
                 let fs_group = spec::spec(pod).security_context.as_ref().and_then(|c| c.fs_group);
                 let mode = if uid.is_some() || fs_group.is_some() { 0o600 } else { default };
-                files.insert(s.path.clone(), File { data: token.clone().into_bytes(), mode, uid });
+                files.insert(s.path.clone(), File { uid, ..file(token.as_bytes(), mode, resolved.budget)? });
             } else {
                 return Err(format!("volume {:?} has a source that this kubelet does not know", volume.name));
             }
@@ -131,17 +144,24 @@ impl Ask<'_> {
     }
 
     /// Takes the keys that are wanted.
-    fn select(&self, files: &mut Files, data: BTreeMap<&str, &[u8]>, what: &str) -> Result<(), String> {
-        let file = |data: &[u8], mode: u32| File { data: data.to_vec(), mode, uid: None };
+    fn select(
+        &self,
+        files: &mut Files,
+        data: BTreeMap<&str, &[u8]>,
+        what: &str,
+        budget: &Budget,
+    ) -> Result<(), String> {
         let Some(items) = self.items.filter(|i| !i.is_empty()) else {
-            files.extend(data.into_iter().map(|(key, data)| (key.to_owned(), file(data, self.mode))));
+            for (key, data) in data {
+                files.insert(key.to_owned(), file(data, self.mode, budget)?);
+            }
             return Ok(());
         };
         for item in items {
             match data.get(item.key.as_str()) {
                 Some(data) => {
                     let mode = item.mode.map_or(self.mode, |m| m as u32);
-                    files.insert(item.path.clone(), file(data, mode));
+                    files.insert(item.path.clone(), file(data, mode, budget)?);
                 }
                 None if self.optional == Some(true) => {}
                 None => return Err(format!("{what} references non-existent {what} key: {}", item.key)),
@@ -157,14 +177,14 @@ fn config_map(files: &mut Files, namespace: &str, ask: &Ask, resolved: &Resolved
     let Some(map) = found else { return Ok(()) };
     let text = map.data.iter().flatten().map(|(k, v)| (k.as_str(), v.as_bytes()));
     let binary = map.binary_data.iter().flatten().map(|(k, v)| (k.as_str(), v.0.as_slice()));
-    ask.select(files, text.chain(binary).collect(), "configmap")
+    ask.select(files, text.chain(binary).collect(), "configmap", resolved.budget)
 }
 
 fn secret(files: &mut Files, namespace: &str, ask: &Ask, resolved: &Resolved) -> Result<(), String> {
     let found: Option<&Secret> = ask.find(&resolved.sources.secrets, namespace, ["secret", "secret"])?;
     let Some(secret) = found else { return Ok(()) };
     let data = secret.data.iter().flatten().map(|(k, v)| (k.as_str(), v.0.as_slice()));
-    ask.select(files, data.collect(), "secret")
+    ask.select(files, data.collect(), "secret", resolved.budget)
 }
 
 fn downward(
@@ -183,7 +203,7 @@ fn downward(
             continue;
         };
         let mode = item.mode.map_or(mode, |m| m as u32);
-        files.insert(item.path.clone(), File { data: text.into_bytes(), mode, uid: None });
+        files.insert(item.path.clone(), file(text.as_bytes(), mode, resolved.budget)?);
     }
     Ok(())
 }
@@ -210,7 +230,11 @@ mod tests {
         let pod: Pod = tree::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).expect("a pod");
         let check = |volume: tree::Value, expect: Result<&str, &str>| {
             let volume: Volume = tree::from_value(volume).expect("a volume");
-            let got = payload(&pod, &volume, &Resolved { sources: &sources, facts: &facts, tokens: &tokens });
+            let got = payload(
+                &pod,
+                &volume,
+                &Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget() },
+            );
             let text = |files: Option<Files>| {
                 let word = |(k, f): (&String, &File)| format!("{k}:{:o}={}", f.mode, f.data.escape_ascii());
                 files.unwrap_or_default().iter().map(word).collect::<Vec<_>>().join(" ")
@@ -229,6 +253,10 @@ mod tests {
         check(json!({"name": "v", "configMap": {"name": "no"}}), Err("configmap \"no\" not found"));
         check(json!({"name": "v", "configMap": {"name": "no", "optional": true}}), Ok(""));
         check(json!({"name": "v", "secret": {"secretName": "s"}}), Ok("s:644=x"));
+        check(
+            json!({"name": "v", "secret": {"secretName": "s", "items": vec![json!({"key": "s", "path": "p"}); 70_000]}}),
+            Err("the files of the pod's volumes would take more than 268435456 bytes"),
+        );
         check(
             json!({"name": "v", "projected": {"defaultMode": 420, "sources": [
                 {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},

@@ -141,7 +141,7 @@ pub fn teardown(pod_dir: &Path) -> Result<(), String> {
     if !linux::mount::mounts_below(pod_dir).map_err(text)?.is_empty() {
         return Err(format!("{} still has mounts", pod_dir.display()));
     }
-    fs::remove_dir_all(pod_dir).map_err(io("removing", pod_dir))
+    super::remove::tree(pod_dir).map_err(io("removing", pod_dir))
 }
 
 #[cfg(test)]

@@ -383,6 +383,7 @@ impl Worker {
         let sources = context.objects.resolve(pod).await;
         let facts = context.facts(ips);
         self.find_claims(pod).await?;
+        let budget = payload::budget();
         for volume in spec::spec(pod).volumes.iter().flatten() {
             let name = &volume.name;
             let failed = |e: String| format!("MountVolume.SetUp failed for volume {name:?} : {e}");
@@ -409,7 +410,8 @@ impl Worker {
                 self.soon(renew);
                 tokens.insert(key, token);
             }
-            let resolved = payload::Resolved { sources: &sources, facts: &facts, tokens: &tokens };
+            let resolved =
+                payload::Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget };
             let files = payload::payload(pod, volume, &resolved).map_err(failed)?;
             let now = context.clock.now();
             let stamp = format!("{}.{}", now.strftime("%Y_%m_%d_%H_%M_%S"), now.subsec_nanosecond());

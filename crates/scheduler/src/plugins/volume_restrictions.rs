@@ -44,6 +44,12 @@ fn disks(pod: &PodInfo) -> impl Iterator<Item = &Source> {
     })
 }
 
+/// Each disk, and each of its monitors, is compared with those of all other pods.
+fn few_enough(pod: &PodInfo) -> Result<(), String> {
+    let each = disks(pod).map(|disk| disk.rbd.as_ref().map_or(1, |rbd| rbd.monitors.len()));
+    super::few_enough(each.sum(), "disks and monitors of disks")
+}
+
 /// Whether two pods would have the same disk on a node, and one of them would write.
 fn conflict(one: &Source, other: &Source) -> bool {
     let write = |one: Option<bool>, other: Option<bool>| one != Some(true) || other != Some(true);
@@ -101,7 +107,8 @@ impl Plugin for VolumeRestrictions {
             return claims::names(pod, claim);
         }
         change.before::<PodInfo>().is_none_or(|gone| {
-            gone.namespace() == pod.namespace()
+            few_enough(pod).is_ok()
+                && gone.namespace() == pod.namespace()
                 && (conflicts(pod, gone)
                     || claims::named(pod).any(|name| claims::named(gone).any(|other| other == name)))
         })
@@ -116,6 +123,7 @@ impl Plugin for VolumeRestrictions {
         if pod.template.volumes.is_empty() {
             return Ok(PreFilter::Skip);
         }
+        few_enough(pod).map_err(|why| Rejection::unresolvable(NAME, why))?;
         let mut exclusive = Exclusive { claims: Vec::new(), users: 0 };
         for name in claims::named(pod) {
             let claim = self.claims.store().get(pod.namespace(), name);

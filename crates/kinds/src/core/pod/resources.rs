@@ -11,8 +11,6 @@ use crate::check::{entries, items, label, present, text};
 use crate::core::resources::{self, is_divisible, is_huge_page, is_overcommit_allowed, is_pod_level};
 use crate::pod::resources::{Amounts, together};
 
-/// Resource name → amount.
-
 /// What the rules for names and amounts depend on.
 #[derive(Clone, Copy, Default)]
 pub struct Rules {

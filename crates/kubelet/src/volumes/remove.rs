@@ -1,0 +1,97 @@
+//! Removing what a container has written. `std::fs::remove_dir_all` takes stack and a descriptor for each level, of which a
+//! container can make any number.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::OFlag;
+
+/// Directories below so many levels are moved to the top, and removed from there.
+const DEEPEST: usize = 32;
+
+/// Removes a directory with all that is in it. No link is followed.
+pub fn tree(path: &Path) -> io::Result<()> {
+    let top = Open::new(path)?;
+    let mut removal = Removal { top: &top.path, moved: 0 };
+    loop {
+        let before = removal.moved;
+        removal.empty(&top.path, 0)?;
+        if removal.moved == before {
+            return fs::remove_dir(path);
+        }
+    }
+}
+
+/// A directory, and a short path that leads to it whatever becomes of its name.
+struct Open {
+    path: PathBuf,
+    _held: File,
+}
+
+impl Open {
+    fn new(path: &Path) -> io::Result<Open> {
+        let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+        let held = File::options().read(true).custom_flags(flags.bits()).open(path)?;
+        Ok(Open { path: format!("/proc/self/fd/{}", held.as_raw_fd()).into(), _held: held })
+    }
+}
+
+struct Removal<'a> {
+    top: &'a Path,
+    moved: u64,
+}
+
+impl Removal<'_> {
+    fn empty(&mut self, directory: &Path, depth: usize) -> io::Result<()> {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let path = entry.path();
+            if !entry.file_type()?.is_dir() {
+                fs::remove_file(path)?;
+            } else if depth < DEEPEST {
+                let inner = Open::new(&path)?;
+                self.empty(&inner.path, depth + 1)?;
+                fs::remove_dir(path)?;
+            } else {
+                self.lift(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn lift(&mut self, path: &Path) -> io::Result<()> {
+        loop {
+            self.moved += 1;
+            let to = self.top.join(format!(".deep-{}", self.moved));
+            if fs::symlink_metadata(&to).is_err() {
+                return fs::rename(path, to);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_depth_and_no_link() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (top, outside) = (dir.path().join("top"), dir.path().join("outside"));
+        for made in [top.join(".deep-1/taken"), outside.join("kept")] {
+            fs::create_dir_all(made).expect("a directory");
+        }
+        let mut at = Open::new(&top).expect("the top");
+        for _ in 0..15_000 {
+            fs::create_dir(at.path.join("d")).expect("a level");
+            at = Open::new(&at.path.join("d")).expect("the level");
+        }
+        std::os::unix::fs::symlink(&outside, at.path.join("link")).expect("a link");
+        drop(at);
+        tree(&top).expect("removed");
+        assert!(!top.exists() && outside.join("kept").exists());
+    }
+}
