@@ -17,6 +17,8 @@ pub(crate) type NodeId = u32;
 
 /// Of all constant patterns, which the program keeps compiled: see [`re2::check`].
 const HEAVIEST: u64 = 1_000_000;
+/// Nearly all that are heavier compile to too much. Who writes one is told at once, not at each evaluation.
+const HEAVIEST_ONE: u64 = 600_000;
 
 /// Operators, and functions that are evaluated like them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -321,7 +323,7 @@ impl Planner<'_> {
                         let pattern = Box::new(Pattern::new(pattern));
                         let weight = re2::check(pattern.text())?;
                         self.weight = self.weight.saturating_add(weight);
-                        if weight > re2::HEAVIEST || self.weight > HEAVIEST {
+                        if weight > HEAVIEST_ONE || self.weight > HEAVIEST {
                             return Err("the regular expressions are too large".to_owned());
                         }
                         Function::Pattern { name: name.clone(), pattern }

@@ -17,7 +17,7 @@ const MOST_BYTES: usize = 16 << 20;
 /// Bytes of an expression's text.
 const LONGEST: usize = 64 << 10;
 /// What is heavier would compile to too much, and is not even tried: see [`check`].
-pub(crate) const HEAVIEST: u64 = 600_000;
+const HEAVIEST: u64 = 4_000_000;
 
 /// An expression that is compiled when it is first used: of thousands in a schema most never are.
 #[derive(Clone, Debug)]

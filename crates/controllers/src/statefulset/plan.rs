@@ -90,7 +90,8 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
         return plan;
     }
     let parallel = is_parallel(seen.set);
-    let (mut stage, mut missing, most) = (Vec::new(), 0, LazyCell::new(|| most_at_once(seen.set)));
+    let (mut stage, mut missing, most) =
+        (Vec::new(), 0, LazyCell::new(|| most_at_once(seen.update.0).min(most_at_once(seen.current.0))));
     for ordinal in range(seen.set) {
         let pod = wanted.get(&ordinal).copied();
         let (acts, goes_on) = replica(seen, ordinal, pod, &find);

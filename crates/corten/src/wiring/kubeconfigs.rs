@@ -37,8 +37,9 @@ impl Kubeconfigs {
 
     fn write_text(&mut self, text: String) -> Result<()> {
         for path in self.paths.iter().filter(|_| text != self.written) {
-            let before =
-                std::fs::symlink_metadata(path).ok().filter(|before| before.is_file() && is_private(path));
+            let before = std::fs::symlink_metadata(path)
+                .ok()
+                .filter(|before| before.is_file() && is_meant(path, before.uid()));
             write_file(path, text.as_bytes(), 0o600)?;
             if let Some(before) = before {
                 lchown(path, Some(before.uid()), Some(before.gid()))
@@ -50,9 +51,10 @@ impl Kubeconfigs {
     }
 }
 
-/// Only the owner of its directory can have put the file there. In `/tmp` anybody could have, to be given the key.
-fn is_private(file: &Path) -> bool {
-    std::fs::metadata(file.with_file_name(".")).is_ok_and(|directory| directory.mode() & 0o022 == 0)
+/// Whether a file is meant for its owner: the directory is theirs, or only its own owner can have put it there. In `/tmp`
+/// anybody could have, to be given the key.
+fn is_meant(file: &Path, owner: u32) -> bool {
+    std::fs::metadata(file.with_file_name(".")).is_ok_and(|it| it.uid() == owner || it.mode() & 0o022 == 0)
 }
 
 #[cfg(test)]
@@ -73,6 +75,6 @@ mod tests {
         std::fs::write(&path, "edited").unwrap();
         assert_eq!(after("first"), "edited");
         assert_eq!(after("renewed"), "renewed");
-        assert!(is_private(&path) && !is_private(Path::new("/tmp/config")));
+        assert!(is_meant(&path, 4711) && !is_meant(Path::new("/tmp/config"), 4711));
     }
 }

@@ -63,9 +63,9 @@ pub fn environment(
     }
     for variable in container.env.iter().flatten() {
         let value = match (variable.value.as_deref().filter(|v| !v.is_empty()), &variable.value_from) {
-            (Some(text), _) => {
-                expand(text, &budget, |name| out.get(name).or_else(|| sources.services.get(name)).cloned())?
-            }
+            (Some(text), _) => expand(text, &Budget::of_container("the environment"), |name| {
+                out.get(name).or_else(|| sources.services.get(name)).cloned()
+            })?,
             (None, None) => String::new(),
             (None, Some(from)) => {
                 if let Some(r) = &from.field_ref {

@@ -47,19 +47,26 @@ struct Removal<'a> {
 impl Removal<'_> {
     fn empty(&mut self, directory: &Path, depth: usize) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            let path = entry.path();
-            if !entry.file_type()?.is_dir() {
-                fs::remove_file(path)?;
-            } else if depth < DEEPEST {
-                let inner = Open::new(&path)?;
-                self.empty(&inner.path, depth + 1)?;
-                fs::remove_dir(path)?;
-            } else {
-                self.lift(&path)?;
+            match self.remove(&entry?, depth) {
+                // A container that has not ended yet was quicker.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
             }
         }
         Ok(())
+    }
+
+    fn remove(&mut self, entry: &fs::DirEntry, depth: usize) -> io::Result<()> {
+        let path = entry.path();
+        if !entry.file_type()?.is_dir() {
+            return fs::remove_file(path);
+        }
+        if depth >= DEEPEST {
+            return self.lift(&path);
+        }
+        let inner = Open::new(&path)?;
+        self.empty(&inner.path, depth + 1)?;
+        fs::remove_dir(path)
     }
 
     fn lift(&mut self, path: &Path) -> io::Result<()> {
