@@ -578,9 +578,15 @@ mod tests {
 
     #[test]
     fn kubelets_are_reached_without_a_certificate_too() {
-        let authority = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
-        let of_kubelets = Some(Authorities::new(&authority).unwrap());
-        let way = kubelets(&Shown { of_kubelets, kubelets: None, extensions: None });
+        let authority = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&authority, rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
+        let flag = format!("--kubelet-certificate-authority={}", authority.path().display());
+        // Without the server's own certificates and keys for others, which are not there to be read.
+        let shows =
+            |word: &&str| word.starts_with("--kubelet-client-") || word.starts_with("--proxy-client-");
+        let others = KUBEADM.split_whitespace().filter(|word| !shows(word));
+        let flags = Program::try_parse_from(["x", &flag].into_iter().chain(others)).unwrap().flags;
+        let way = kubelets(&Shown::read(&flags).unwrap());
         assert!(way.authority.is_some() && way.identity.is_none());
     }
 
