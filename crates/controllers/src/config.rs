@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use jiff::tz::TimeZone;
 use kinds::jwt::SigningKey;
+use tokio::sync::watch;
 
 use crate::certificates::signer::Signers;
 use crate::tuning::Concurrency;
@@ -12,13 +14,42 @@ use crate::{AutoscalerConfig, EndpointsConfig};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
+/// The PEM certificates by which pods know the API server. Who keeps a clone can renew them while the controllers run.
+#[derive(Clone, Debug)]
+pub struct RootCa(watch::Sender<String>);
+
+impl RootCa {
+    pub fn new(pem: &str) -> RootCa {
+        RootCa(watch::Sender::new(pem.to_owned()))
+    }
+
+    /// The same as before wakes nobody.
+    pub fn set(&self, pem: &str) {
+        self.0.send_if_modified(|current| std::mem::replace(current, pem.to_owned()) != pem);
+    }
+
+    pub(crate) fn get(&self) -> String {
+        self.0.borrow().clone()
+    }
+
+    /// A task that calls `renewed` after each change from now on.
+    pub(crate) fn follow(&self, renewed: impl Fn() + Send + 'static) -> BoxFuture<'static, ()> {
+        let mut changes = self.0.subscribe();
+        Box::pin(async move {
+            while changes.changed().await.is_ok() {
+                renewed();
+            }
+        })
+    }
+}
+
 /// What the controllers need to know. The values of [`Config::default`] are upstream's.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// As `--controllers`: names, `-name` to leave one out, `*` for all that are on by default.
     pub controllers: Vec<String>,
     /// PEM certificates that `kube-root-ca.crt` carries into every namespace; empty leaves that controller out.
-    pub root_ca: String,
+    pub root_ca: RootCa,
     /// The address range of all pods, such as `10.244.0.0/16`; empty leaves node IPAM out.
     pub cluster_cidr: String,
     /// The address ranges of Services, of which nodes get no part.
@@ -78,7 +109,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             controllers: vec!["*".into()],
-            root_ca: String::new(),
+            root_ca: RootCa::new(""),
             cluster_cidr: String::new(),
             service_cluster_ip_range: String::new(),
             node_cidr_mask_sizes: [24, 64],

@@ -61,7 +61,7 @@ mod volume;
 mod written;
 
 pub use certificates::signer::{AuthorityFiles, Signers};
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, RootCa};
 pub use error::{Error, Result};
 pub use metrics::Metrics;
 pub use podautoscaler::AutoscalerConfig;

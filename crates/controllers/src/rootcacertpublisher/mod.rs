@@ -8,10 +8,10 @@ use api::meta::v1::ObjectMeta;
 use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
-use crate::Result;
 use crate::context::{Context, name, namespace};
 use crate::error::Doing;
 use crate::metrics::Metric;
+use crate::{Result, RootCa};
 
 const SYNCS: Metric = Metric::counter("root_ca_cert_publisher_sync_total", "Looks at namespaces.");
 const SYNC_TIME: Metric = Metric::histogram(
@@ -28,7 +28,7 @@ const ABOUT: &str = "Contains a CA bundle that can be used to verify the kube-ap
                      guaranteed across distributions of Kubernetes clusters.";
 
 pub(crate) fn start(context: &Context) {
-    if context.config.root_ca.is_empty() {
+    if context.config.root_ca.get().is_empty() {
         tracing::info!("no root certificates are given; kube-root-ca.crt is not published");
         return;
     }
@@ -55,6 +55,10 @@ pub(crate) fn start(context: &Context) {
             handler_queue.add(Key::new("", namespace(&**map)));
         }
     });
+    let (all, renewal_queue) = (namespaces.store().clone(), queue.clone());
+    context.spawn(context.config.root_ca.follow(move || {
+        all.keys().into_iter().for_each(|key| renewal_queue.add(key));
+    }));
     let metrics = context.metrics.clone();
     context.work("root_ca_cert_publisher", &queue, WORKERS, move |key| {
         let (controller, metrics) = (controller.clone(), metrics.clone());
@@ -77,7 +81,7 @@ struct Controller {
     client: Client,
     namespaces: Store<Namespace>,
     maps: Store<ConfigMap>,
-    root_ca: String,
+    root_ca: RootCa,
 }
 
 /// The map to write; `None` if `current` is right.
@@ -103,7 +107,7 @@ impl Controller {
             return Ok(());
         }
         let current = self.maps.get(&key.name, NAME);
-        let Some(wanted) = plan(&key.name, &self.root_ca, current.as_deref()) else { return Ok(()) };
+        let Some(wanted) = plan(&key.name, &self.root_ca.get(), current.as_deref()) else { return Ok(()) };
         let answer = match current {
             Some(_) => self.client.update(&wanted).await,
             None => self.client.create(&wanted).await,

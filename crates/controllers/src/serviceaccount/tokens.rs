@@ -12,7 +12,7 @@ use tree::json;
 
 use crate::context::{Context, name, namespace, uid};
 use crate::error::Doing;
-use crate::{Error, Result};
+use crate::{Error, Result, RootCa};
 
 pub(super) const TYPE: &str = "kubernetes.io/service-account-token";
 pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
@@ -32,7 +32,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         accounts: accounts.store().clone(),
         secrets: secrets.store().clone(),
-        root_ca: context.config.root_ca.clone().into_bytes(),
+        root_ca: context.config.root_ca.clone(),
         key,
     });
     let queue = WorkQueue::new();
@@ -49,6 +49,10 @@ pub(crate) fn start(context: &Context) {
             handler_queue.add(task);
         }
     });
+    let (all, renewal_queue) = (secrets.store().clone(), queue.clone());
+    context.spawn(context.config.root_ca.follow(move || {
+        all.list().iter().filter_map(|secret| Task::of(secret)).for_each(|task| renewal_queue.add(task));
+    }));
     let workers = context.config.concurrency.serviceaccount_token;
     context.work("serviceaccount_tokens_service", &queue, workers, move |task| {
         let controller = controller.clone();
@@ -121,7 +125,7 @@ struct Controller {
     client: Client,
     accounts: Store<ServiceAccount>,
     secrets: Store<Secret>,
-    root_ca: Vec<u8>,
+    root_ca: RootCa,
     key: Arc<SigningKey>,
 }
 
@@ -168,8 +172,9 @@ impl Controller {
                 _ => return self.delete(secret).await,
             },
         };
+        let root_ca = self.root_ca.get().into_bytes();
         // A token that nobody wants would be made for nothing.
-        let lacks = plan(secret, &found, &self.root_ca, || Ok(String::from("token")))?.is_some();
+        let lacks = plan(secret, &found, &root_ca, || Ok(String::from("token")))?.is_some();
         if !lacks {
             return Ok(());
         }
@@ -182,7 +187,7 @@ impl Controller {
             // The informer will bring this here again.
             return Ok(());
         }
-        let Some(filled) = plan(&live, &found, &self.root_ca, || self.token(&live, &found))? else {
+        let Some(filled) = plan(&live, &found, &root_ca, || self.token(&live, &found))? else {
             return Ok(());
         };
         match self.client.update(&filled).await {

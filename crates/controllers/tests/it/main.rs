@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
-use controllers::{Config, Controllers};
+use controllers::{Config, Controllers, RootCa};
 use fake::Fake;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
@@ -82,7 +82,7 @@ impl World {
     async fn of(fake: Fake, change: impl FnOnce(&mut Config)) -> World {
         let mut config = Config {
             cluster_cidr: "10.244.0.0/16".into(),
-            root_ca: "PEM".into(),
+            root_ca: RootCa::new("PEM"),
             node_monitor_grace_period: Duration::from_secs(40),
             namespace_deletion_delay: Duration::ZERO,
             ..Config::default()

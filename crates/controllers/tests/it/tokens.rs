@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::ByteString;
+use controllers::RootCa;
 use kinds::jwt::{SigningKey, unverified_claims, verify};
 use tree::{Text, Value, json};
 
@@ -68,6 +69,24 @@ async fn secrets_of_service_accounts() {
     world.fake.delete("serviceaccounts", "n", "a", json!({}));
     world.settle().await;
     assert!(world.fake.get("secrets", "n", "t").is_none());
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewed_authority_reaches_maps_and_secrets() {
+    let root_ca = RootCa::new("OLD");
+    let world = World::with(|config| {
+        config.root_ca = root_ca.clone();
+        config.service_account_key = Some(Arc::new(SigningKey::from_pem(KEY).unwrap()));
+    })
+    .await;
+    world.fake.put("secrets", token_of("default", "s"));
+    for pem in ["OLD", "NEW"] {
+        root_ca.set(pem);
+        world.settle().await;
+        assert_eq!(world.fake.get("configmaps", "n", "kube-root-ca.crt").unwrap()["data"]["ca.crt"], pem);
+        assert_eq!(decoded(&world.fake.get("secrets", "n", "s").unwrap()["data"]["ca.crt"]), pem);
+    }
     world.stop().await;
 }
 

@@ -144,7 +144,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let own = [flags.node_cidr_mask_size_ipv4, flags.node_cidr_mask_size_ipv6];
         let mut config = controllers::Config {
             controllers: flags.controllers.clone(),
-            root_ca: authority,
+            root_ca: controllers::RootCa::new(&authority),
             cluster_cidr: if flags.allocate_node_cidrs { flags.cluster_cidr.clone() } else { String::new() },
             service_cluster_ip_range: flags.service_cluster_ip_range.clone(),
             node_cidr_mask_sizes: mask_sizes(&flags.cluster_cidr, flags.node_cidr_mask_size, own)?,

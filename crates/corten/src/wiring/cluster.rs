@@ -8,7 +8,7 @@ use api::core::v1::{Node, NodeCondition};
 use apiserver::admission::{Chain, configuration::Configuration};
 use apiserver::authentication::request_header;
 use client::{Client, Informer, ListParams, SharedInformers};
-use controllers::{AuthorityFiles, Controllers, Signers};
+use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
 use kinds::jwt::SigningKey;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
@@ -122,12 +122,14 @@ async fn begin(
         config.aggregator.identity = Some(identities.front_proxy_client.clone());
         Ok(())
     })?;
-    let trusting = server.clone();
+    let root_ca = RootCa::new(&bundle.authority.certificate);
+    let (trusting, published) = (server.clone(), root_ca.clone());
     let renewed = move |bundle: &Bundle| {
         // The authorities are renewed too, and one that has expired vouches for nobody.
         trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
         trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
         of_kubelets.set(&bundle.authority.certificate)?;
+        published.set(&bundle.authority.certificate);
         kubeconfigs.write(bundle)
     };
     parts.spawn(rotate::rotate(
@@ -153,7 +155,7 @@ async fn begin(
     if let Some(snapshots) = Snapshots::new(directory, settings)? {
         parts.spawn(snapshots.run(state, world.clock.clone(), shutdown.clone()));
     }
-    start_controllers(&server, settings, (&bundle, signing), &world, parts, shutdown)?;
+    start_controllers(&server, settings, (&bundle, signing, root_ca), &world, parts, shutdown)?;
     start_scheduler(&server, &world, parts, shutdown)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
@@ -319,7 +321,7 @@ fn wanted(settings: &Settings) -> Wanted {
 fn start_controllers(
     server: &Arc<apiserver::server::ApiServer>,
     settings: &Settings,
-    (bundle, signing): (&Bundle, AuthorityFiles),
+    (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
     world: &World,
     parts: &TaskTracker,
     shutdown: &CancellationToken,
@@ -336,7 +338,7 @@ fn start_controllers(
             .and_then(|seconds| u64::try_from(seconds).ok())
             .map_or(controllers::Config::default().signing_duration, std::time::Duration::from_secs),
         service_account_key: Some(Arc::new(key.context("reading the key of service accounts")?)),
-        root_ca: bundle.authority.certificate.clone(),
+        root_ca,
         cluster_cidr: settings.ranges.pods.to_string(),
         // What the project was asked for: upstream's own program waits ten seconds longer.
         node_monitor_grace_period: std::time::Duration::from_secs(40),

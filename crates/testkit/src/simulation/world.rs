@@ -188,7 +188,7 @@ impl World {
 
     async fn control(&self, process: &Process, life: &Arc<Life>, client: Client, leading: CancellationToken) {
         let config = controllers::Config {
-            root_ca: "a certificate".into(),
+            root_ca: controllers::RootCa::new("a certificate"),
             cluster_cidr: "10.244.0.0/16".into(),
             node_monitor_grace_period: Duration::from_secs(25),
             namespace_deletion_delay: Duration::ZERO,
