@@ -1,5 +1,6 @@
 //! `corten down`: the process first, then its containers, then what it laid on the machine.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -42,11 +43,15 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     runtime.block_on(wiring::teardown::run(&directory, &settings))?;
     println!("stopped; nothing of the cluster runs any more");
     if flags.purge {
-        std::fs::remove_dir_all(&directory.root)
-            .with_context(|| format!("deleting {}", directory.root.display()))?;
+        purge(&directory.root).with_context(|| format!("deleting {}", directory.root.display()))?;
         println!("deleted {}", directory.root.display());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Volumes are as deep as their containers liked. No link is followed, not even if `root` is one.
+fn purge(root: &Path) -> std::io::Result<()> {
+    if root.is_symlink() { std::fs::remove_file(root) } else { kubelet::volumes::remove::tree(root) }
 }
 
 fn stop(directory: &Directory) -> Result<()> {
@@ -64,4 +69,29 @@ fn stop(directory: &Directory) -> Result<()> {
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_of_any_depth_is_purged() {
+        let dir = tempfile::tempdir().unwrap();
+        let [root, outer, link] = ["root", "outer", "link"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&root).unwrap();
+        // From the inside out, so that no path grows long.
+        for _ in 0..10_000 {
+            std::fs::create_dir(&outer).unwrap();
+            std::fs::rename(&root, outer.join("d")).unwrap();
+            std::fs::rename(&outer, &root).unwrap();
+        }
+        std::os::unix::fs::symlink(&root, &link).unwrap();
+        purge(&link).unwrap();
+        assert!(!link.is_symlink() && root.join("d").exists());
+        // Too little stack for a call at each level, however many descriptors are allowed.
+        let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
+        thread.spawn(move || purge(&purged)).unwrap().join().unwrap().unwrap();
+        assert!(!root.exists());
+    }
 }
