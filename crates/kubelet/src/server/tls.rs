@@ -83,3 +83,38 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<TlsAcceptor, TlsEr
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::ServerName;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_session_is_resumed() {
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
+        std::fs::write(&cert, made.cert.pem()).unwrap();
+        std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+        let acceptor = load(&cert, &key, None).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder =
+            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let resuming = builder.unwrap().with_root_certificates(roots).with_no_client_auth();
+        let connector = TlsConnector::from(Arc::new(resuming));
+        for _ in 0..2 {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
+            let (mut served, mut asking) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+            assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+            // Tickets come after the handshake.
+            served.write_u8(1).await.unwrap();
+            asking.read_u8().await.unwrap();
+        }
+    }
+}

@@ -219,3 +219,32 @@ impl Agreement {
         Ok(Agreement { versions, suites })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::ServerName;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_session_is_resumed() {
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let texts = [made.cert.pem(), made.signing_key.serialize_pem()];
+        let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
+        let acceptor = TlsAcceptor::from(config(&texts, false, &agreement).unwrap());
+        let mut resuming = Arc::unwrap_or_clone(client(&texts, true, &agreement).unwrap());
+        resuming.resumption = rustls::client::Resumption::default();
+        let connector = TlsConnector::from(Arc::new(resuming));
+        for _ in 0..2 {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
+            let (mut served, mut asking) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+            assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+            // Tickets come after the handshake.
+            served.write_u8(1).await.unwrap();
+            asking.read_u8().await.unwrap();
+        }
+    }
+}
