@@ -31,6 +31,16 @@ fn one(schema: Value) -> Value {
 }
 
 #[test]
+fn faults_under_all_of_share_the_text_they_are_about() {
+    let schema = built(&json!({"type": "string", "allOf": [{"minLength": 2000}, {"pattern": "^b"}]}));
+    let value = Value::from("a".repeat(1000));
+    let errors = validate::validate(&value, &schema, None, &Path::NIL);
+    let place = |value: &Value| value.as_str().map(str::as_ptr);
+    let shares = |error: &&Error| error.bad_value.as_ref().and_then(place) == place(&value);
+    assert_eq!(errors.iter().filter(shares).count(), 2);
+}
+
+#[test]
 fn what_is_structural() {
     let check = |schema: Value, expect: &[&str]| {
         assert_eq!(told(&rules::check(&schema, &Path::NIL)), sorted(expect), "{schema}");

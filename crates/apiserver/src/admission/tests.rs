@@ -393,6 +393,20 @@ fn other_kinds() {
     }
 }
 
+/// With the name copied for each volume this is terabytes, which the time limit of a test ends.
+#[test]
+fn a_mirror_pod_with_a_long_name_and_many_volumes() {
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "one", "uid": "n1", "controller": true});
+    let mut pod = json!({"spec": {"nodeName": "one"},
+        "metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": [owner]}});
+    pod["metadata"]["name"] = "m".repeat(64 << 20).into();
+    // All of one name, so that a failure takes time and not the machine's memory.
+    pod["spec"]["volumes"] = vec![json!({"name": "v", "ephemeral": {}}); 30_000].into();
+    let node = UserInfo::new("system:node:one", &["system:nodes"]);
+    let said = run(&node, "CREATE pods ns m", None, &mut pod).unwrap_err().message;
+    assert!(said.ends_with("can not create pods that reference persistentvolumeclaims"), "{said:.300}");
+}
+
 #[test]
 fn node_restriction() {
     let node = UserInfo::new("system:node:one", &["system:nodes"]);
