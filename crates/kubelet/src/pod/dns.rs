@@ -190,4 +190,17 @@ mod tests {
         assert_eq!(text(&got), "127.0.0.1 | . | ");
         assert_eq!(warnings.len(), 1);
     }
+
+    /// Comparing each with all before it takes longer than a test may.
+    #[test]
+    fn many_options() {
+        let option = |name: String| api::core::v1::PodDNSConfigOption { name: Some(name), value: None };
+        let names = (0..150_000).map(|n| format!("o{n}")).chain(["o1:again".to_owned()]);
+        let mut pod = Pod::default();
+        pod.spec.get_or_insert_default().dns_config.get_or_insert_default().options =
+            Some(names.map(option).collect());
+        let (got, _) = pod_dns(&pod, None, &Cluster::default());
+        assert_eq!(got.options.len(), 150_000);
+        assert_eq!(got.options[..3].join(" "), "o0 o1:again o2");
+    }
 }

@@ -233,6 +233,34 @@ mod tests {
         }
     }
 
+    /// A gRPC server for one connection, which says that it serves in an answer of so many bytes.
+    async fn serving(length: usize) -> u16 {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let port = listener.local_addr().expect("address").port();
+        let mut body: Vec<u8> = vec![0, 0, 0, 0, 2, 0x08, 1];
+        body.resize(length, 0);
+        let body = Bytes::from(body);
+        let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            let answer = http::Response::new(Full::new(body.clone()));
+            async move { request.into_body().collect().await.map(|_| answer) }
+        });
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.expect("a connection");
+            let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+        });
+        port
+    }
+
+    #[tokio::test]
+    async fn a_grpc_answer_has_a_limit() {
+        let too_long = Done::Failure("error: length limit exceeded".into());
+        for (length, expect) in [(MAX_OUTPUT, Done::Success), (MAX_OUTPUT + 1, too_long)] {
+            let port = serving(length).await;
+            assert_eq!(grpc("127.0.0.1", port, "", Duration::from_secs(60)).await, expect);
+        }
+    }
+
     #[tokio::test]
     async fn tcp_answers() {
         let port = server().await;
