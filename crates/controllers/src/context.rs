@@ -188,3 +188,70 @@ pub(crate) async fn write_status<K: Kind + Serialize>(client: &Client, mut wante
 pub(crate) fn unless_zero(number: i32) -> Option<i32> {
     (number != 0).then_some(number)
 }
+
+#[cfg(test)]
+mod tests {
+    use client::{Body, Transport, TransportError};
+    use futures::future::BoxFuture;
+
+    use super::*;
+
+    /// No server answers, no time passes, and nothing is random.
+    struct Still;
+
+    impl Transport for Still {
+        fn send(
+            &self,
+            _request: http::Request<bytes::Bytes>,
+        ) -> BoxFuture<'static, std::result::Result<http::Response<Body>, TransportError>> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    impl Clock for Still {
+        fn now(&self) -> jiff::Timestamp {
+            jiff::Timestamp::UNIX_EPOCH
+        }
+    }
+
+    impl Entropy for Still {
+        fn fill(&self, bytes: &mut [u8]) {
+            bytes.fill(0);
+        }
+    }
+
+    fn context() -> Context {
+        let client = Client::new(Arc::new(Still), "test");
+        Context {
+            informers: SharedInformers::new(client.clone(), Arc::new(Still)),
+            client,
+            clock: Arc::new(Still),
+            entropy: Arc::new(Still),
+            config: Arc::default(),
+            shutdown: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+            queues: None,
+            metrics: Metrics::default(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_outlives_a_panic_and_tries_again() {
+        let queue = WorkQueue::<u8>::new();
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel::<u8>();
+        context().work("test", &queue, 1, move |item: u8| {
+            let tell = tell.clone();
+            async move {
+                tell.send(item).unwrap();
+                assert_ne!(item, 1, "the fault");
+                Ok(())
+            }
+        });
+        queue.add(1);
+        queue.add(2);
+        for expect in [1, 2, 1] {
+            let next = tokio::time::timeout(Duration::from_secs(60), told.recv()).await;
+            assert_eq!(next.unwrap(), Some(expect));
+        }
+    }
+}

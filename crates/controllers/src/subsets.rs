@@ -141,4 +141,14 @@ mod tests {
             json!([[["1"], ["2"], [80]], [["1", "2"], [], [81]]]),
         );
     }
+
+    #[test]
+    fn pairs_beyond_the_most_are_left_out() {
+        let address = |ip: &str| EndpointAddress { ip: ip.into(), ..EndpointAddress::default() };
+        let mut all = Subsets { pairs: MOST_PAIRS - 2, ..Subsets::default() };
+        for ip in ["1", "2", "3"] {
+            all.add(&address(ip), None, true);
+        }
+        assert_eq!(all.pack()[0].addresses, Some(vec![address("1"), address("2")]));
+    }
 }
