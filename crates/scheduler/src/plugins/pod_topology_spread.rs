@@ -596,6 +596,20 @@ mod tests {
     }
 
     #[test]
+    fn too_many_constraints() {
+        let said = |count: usize| {
+            let mut trial = cluster(&ARGS, &handle(), "a1:a", "");
+            let pod = trial.pod(pod("p", "web", &json!(vec![over(ZONE, HARD, 1, json!({})); count])));
+            trial.schedule(&pod, 0).err().unwrap_or_default()
+        };
+        assert_eq!(said(256), "");
+        assert_eq!(
+            said(257),
+            "0/1 nodes are available: the pod has more than 256 topology spread constraints."
+        );
+    }
+
+    #[test]
     fn scores() {
         let check = |nodes: &str, placed: &str, constraints: Value, expect: Option<&[i64]>| {
             let mut trial = cluster(&ARGS, &handle(), nodes, placed);

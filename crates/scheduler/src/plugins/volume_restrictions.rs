@@ -230,6 +230,20 @@ mod tests {
         check(iscsi("a", false), iscsi("b", false), true);
     }
 
+    #[test]
+    fn too_many_disks_and_monitors() {
+        let check = |wanted: Value, expect: &str| {
+            let plugin = VolumeRestrictions::new(&handle());
+            check_filter(plugin, json!({"metadata": {}}), json!([]), volumes(wanted), expect);
+        };
+        let gce = json!({"gcePersistentDisk": {"pdName": "a"}});
+        let rbd = |monitors: usize| json!({"rbd": {"monitors": vec!["m"; monitors], "image": "i"}});
+        let many = "the pod has more than 256 disks and monitors of disks";
+        check(json!([gce, rbd(255)]), "");
+        check(json!([gce, rbd(256)]), many);
+        check(json!(vec![gce; 257]), many);
+    }
+
     fn claim(name: &str) -> Value {
         json!({"persistentVolumeClaim": {"claimName": name}})
     }

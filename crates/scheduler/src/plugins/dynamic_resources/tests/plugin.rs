@@ -26,6 +26,8 @@ fn claims_that_cannot_be_used() {
         assert_eq!(refused(&[slice("p", &["x"])], claims, pod), (expect.to_owned(), nothing));
     };
     check(&[], pod("p", &["c"]), "could not find ResourceClaim \"n/c\".");
+    check(&[], pod("p", &["c"; 256]), "could not find ResourceClaim \"n/c\".");
+    check(&[], pod("p", &["c"; 257]), "the pod has more than 256 resource claims.");
     let mut gone = claim("c", &[]);
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     check(&[gone], pod("p", &["c"]), "resourceclaim \"c\" is being deleted.");
