@@ -43,7 +43,7 @@ fn is_v1(object: &Value) -> bool {
     object["apiVersion"] == "autoscaling/v1"
 }
 
-fn as_v2(object: &Value) -> Cow<'_, Value> {
+pub(crate) fn as_v2(object: &Value) -> Cow<'_, Value> {
     if !is_v1(object) {
         return Cow::Borrowed(object);
     }

@@ -4,6 +4,7 @@ use tree::Value;
 
 use super::cell::{created, list, name, number, string, text_or};
 use super::{AGE, Column, Columns, Kinds, NAME};
+use crate::autoscaling::as_v2;
 
 pub(super) static KINDS: Kinds = &[(
     "HorizontalPodAutoscaler",
@@ -25,7 +26,7 @@ pub(super) static KINDS: Kinds = &[(
             vec![
                 name(o),
                 reference.into(),
-                metrics(spec, status).into(),
+                metrics(o).into(),
                 least.into(),
                 number(&spec["maxReplicas"]).into(),
                 number(&status["currentReplicas"]).into(),
@@ -35,18 +36,22 @@ pub(super) static KINDS: Kinds = &[(
     ),
 )];
 
-fn metrics(spec: &Value, status: &Value) -> String {
-    let current = list(&status["currentMetrics"]);
-    let mut all: Vec<String> = list(&spec["metrics"])
-        .iter()
+fn metrics(o: &Value) -> String {
+    let whole = as_v2(o);
+    let current = list(&whole["status"]["currentMetrics"]);
+    let mut wanted: Vec<&Value> = list(&whole["spec"]["metrics"]).iter().collect();
+    // Out of `v1` the cpu comes last. The status has kept the order, and says where it stood.
+    if o["spec"]["targetCPUUtilizationPercentage"].is_number()
+        && let Some(cpu) = wanted.pop()
+    {
+        let at = current.iter().position(|metric| metric["resource"]["name"] == "cpu").unwrap_or(0);
+        wanted.insert(at.min(wanted.len()), cpu);
+    }
+    let all: Vec<String> = wanted
+        .into_iter()
         .enumerate()
         .map(|(at, metric)| one(metric, current.get(at).unwrap_or(&Value::Null)))
         .collect();
-    // version 1 of the kind knows the cpu only
-    if let Some(target) = spec["targetCPUUtilizationPercentage"].as_i64() {
-        let current = percent(&status["currentCPUUtilizationPercentage"], "<unknown>");
-        all.insert(0, format!("cpu: {current}/{target}%"));
-    }
     match all.len() {
         0 => "<none>".to_string(),
         1 | 2 => all.join(", "),
@@ -62,7 +67,7 @@ fn percent(value: &Value, other: &str) -> String {
 fn quantity(holder: &Value, field: &str) -> String {
     match holder {
         Value::Null => "<unknown>".to_string(),
-        holder => string(&text_or(&holder["current"][field], "0")).to_string(),
+        holder => string(&text_or(&holder["current"][field], "<nil>")).to_string(),
     }
 }
 
