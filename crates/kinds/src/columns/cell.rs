@@ -6,6 +6,8 @@ use tree::{List, Map, Text, Value};
 /// A time span as humans read it, in two units at most: `5m10s`, `3d4h`, `2y11d`. Spans that lie more than
 /// a second in the future are `<invalid>`. The steps are those of upstream's `duration.HumanDuration`.
 pub fn human_duration(seconds: i64) -> String {
+    // Go's spans are nanoseconds in 64 bits, and end at 292 years.
+    let seconds = seconds.min(i64::MAX / 1_000_000_000);
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let two = |large: i64, unit: &str, small: i64, sub: &str| match small {
         0 => format!("{large}{unit}"),

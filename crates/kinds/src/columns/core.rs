@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use tree::Value;
 
 use super::cell::{
-    and_more, annotated, condition, containers, count, created, given_or, is_true, joined, labels, list, map,
-    name, number, since, string, text, text_or,
+    and_more, annotated, containers, count, created, given_or, is_true, joined, labels, list, map, name,
+    number, since, string, text, text_or,
 };
 use super::{AGE, Column, Columns, Kinds, NAME};
 
@@ -260,7 +260,10 @@ fn event(o: &Value, now: Timestamp) -> Vec<Value> {
     let first = either("firstTimestamp", "deprecatedFirstTimestamp");
     let first = time_or(first, &since(&o["eventTime"], now));
     let mut last = time_or(either("lastTimestamp", "deprecatedLastTimestamp"), &first);
-    let mut count = number(either("count", "deprecatedCount")).max(1);
+    let mut count = match number(either("count", "deprecatedCount")) {
+        0 => 1,
+        count => count,
+    };
     if let series @ Value::Object(_) = &o["series"] {
         last = since(&series["lastObservedTime"], now);
         count = number(&series["count"]);
@@ -365,7 +368,8 @@ fn endpoints(o: &Value) -> String {
 
 fn node(o: &Value, now: Timestamp) -> Vec<Value> {
     let info = &o["status"]["nodeInfo"];
-    let status = match condition(o, "Ready") {
+    // Nothing keeps a node from having it twice; the last counts.
+    let status = match list(&o["status"]["conditions"]).iter().rfind(|c| c["type"] == "Ready") {
         None => "Unknown",
         ready if is_true(ready) => "Ready",
         Some(_) => "NotReady",

@@ -39,6 +39,7 @@ fn durations() {
         (730 * day, "2y"),
         (731 * day, "2y1d"),
         (8 * 365 * day + 5 * day, "8y"),
+        (1000 * 365 * day, "292y"),
     ] {
         assert_eq!(human_duration(seconds), expect, "{seconds}");
     }
@@ -551,4 +552,12 @@ fn autoscalers() {
     let (wanted, current) = metric("cpu", json!({"averageValue": "1"}), json!({"averageUtilization": 50}));
     let stale = json!({"spec": {"metrics": [wanted]}, "status": {"currentMetrics": [current]}});
     assert_eq!(targets(&stale), "cpu: <nil>/1");
+}
+
+#[test]
+fn odd_but_valid() {
+    let cells = |kind: &str, object: Value| (columns("", kind).cells)(&object, at("2026-01-01T01:00:00Z"));
+    assert_eq!(cells("Event", json!({"count": -2}))[8], json!(-2));
+    let twice = json!([{"type": "Ready", "status": "True"}, {"type": "Ready", "status": "False"}]);
+    assert_eq!(cells("Node", json!({"status": {"conditions": twice}}))[1], "NotReady");
 }
