@@ -226,7 +226,7 @@ async fn a_gang_has_its_template_and_keeps_its_size() {
     let mut config = crate::access::config(true);
     config.gates = apiserver::server::features::Gates::parse("GenericWorkload=true").unwrap();
     config.served = apiserver::server::Served::parse("scheduling.k8s.io/v1alpha2", &config.gates).unwrap();
-    let w = World::with(config);
+    let mut w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     let path = |plural: &str| format!("/apis/scheduling.k8s.io/v1alpha2/namespaces/default/{plural}");
     let policy = json!({"gang": {"minCount": 2}});
@@ -246,4 +246,8 @@ async fn a_gang_has_its_template_and_keeps_its_size() {
             code
         );
     }
+    // Without the feature, the group that is left in the store holds nobody.
+    w.server = w.another(crate::access::config(true));
+    apiserver::bootstrap::run(&w.server).await.unwrap();
+    w.patch("merge", &format!("{jobs}/g"), json!({"spec": {"parallelism": 5}})).await.ok();
 }

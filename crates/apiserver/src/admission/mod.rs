@@ -84,6 +84,7 @@ pub struct View<'a> {
     pub warn: &'a (dyn Fn(String) + Send + Sync),
     pub entropy: &'a dyn Entropy,
     pub configuration: &'a configuration::Configuration,
+    pub gates: &'a crate::server::features::Gates,
     /// Where Pod Security counts.
     pub judged: &'a crate::metrics::PodSecurity,
     /// What policies look at.

@@ -1,5 +1,5 @@
 //! The three plugins about groups of pods (KEP-4671; upstream `plugin/pkg/admission/{scheduling/podgroupprotection,
-//! podgroup,job}`). They do not look at the feature GenericWorkload: without it, no groups are made.
+//! podgroup,job}`). Those of new groups do not look at the feature GenericWorkload: without it, none are made.
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -43,6 +43,10 @@ pub fn job_validation(view: &View<'_>, a: &AdmissionAttributes<'_>, job: &Value)
     let Some(old) = old.filter(|old| old["spec"]["parallelism"] != job["spec"]["parallelism"]) else {
         return Ok(());
     };
+    // Groups stay in the store when the feature is turned off, and nobody can delete them then.
+    if !view.gates.enabled("GenericWorkload") {
+        return Ok(());
+    }
     let is_its = |group: &Value| match text(old, "/spec/template/spec/schedulingGroup/podGroupName") {
         "" => items(group, "/metadata/ownerReferences")
             .any(|owner| owner["controller"] == true && owner["uid"] == old["metadata"]["uid"]),

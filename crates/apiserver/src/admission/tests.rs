@@ -152,6 +152,7 @@ fn with_view<T>(
         warn: &|text| said.lock().unwrap().push(text),
         entropy: &Zero,
         configuration,
+        gates: &Default::default(),
         judged: &Default::default(),
         policies: policy::Around {
             policies: &policy::Policies::default(),

@@ -300,6 +300,7 @@ impl Scope<'_> {
             warn: &|text| self.warnings.add(text),
             entropy: &*self.server.entropy,
             configuration: self.server.admission.configuration(),
+            gates: &self.server.gates,
             judged: &self.server.metrics.pod_security,
             policies: admission::policy::Around {
                 policies: &self.server.admission.policies,
