@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use etcd::Store;
+use serde::de::Error as _;
 use sha2::{Digest as _, Sha256};
 use tree::{Map, Value, json};
 
@@ -14,6 +15,9 @@ use super::service::group_version;
 use super::{Aggregator, Service};
 
 const DEFINITION: &str = "#/definitions/";
+const PARAMETER: &str = "#/parameters/";
+/// What shared parameters may come to once they are in place, in bytes: a long one can be referred to again and again.
+const MOST_IN_PLACE: usize = 64 << 20;
 
 /// The part of an OpenAPI v2 document that is about one version.
 #[derive(Debug, Default, PartialEq)]
@@ -36,8 +40,9 @@ impl Specification {
             Some(Value::Object(map)) => map,
             _ => Map::new(),
         };
-        let (mut paths, mut all) = (take("paths"), take("definitions"));
+        let (mut paths, mut all, shared) = (take("paths"), take("definitions"), take("parameters"));
         paths.retain(|path, item| path.starts_with(prefix) && item.is_object());
+        put_in_place(&mut paths, &shared)?;
         let mut definitions = Map::new();
         let mut reached = BTreeSet::new();
         paths.values().for_each(|item| references(item, &mut reached));
@@ -50,6 +55,26 @@ impl Specification {
         let sum = Sha256::new().chain_update(prefix).chain_update(text).finalize();
         Ok(Self { paths, definitions, sum: sum.iter().map(|b| format!("{b:02X}")).collect() })
     }
+}
+
+/// Puts the parameters that paths and operations share where they are referred to, as our documents have theirs.
+fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> {
+    let sized: BTreeMap<&str, (&Value, usize)> =
+        shared.iter().map(|(name, one)| (name.as_str(), (one, one.to_string().len()))).collect();
+    let mut added = 0;
+    for (key, part) in paths.values_mut().filter_map(Value::as_object_mut).flatten() {
+        let list = if key.as_str() == "parameters" { Some(part) } else { part.get_mut("parameters") };
+        for parameter in list.and_then(Value::as_array_mut).into_iter().flatten() {
+            let name = parameter["$ref"].as_str().and_then(|to| to.strip_prefix(PARAMETER));
+            let Some(&(one, size)) = name.and_then(|name| sized.get(name)) else { continue };
+            added += size;
+            if added > MOST_IN_PLACE {
+                return Err(serde_json::Error::custom("its shared parameters come to too much"));
+            }
+            *parameter = one.clone();
+        }
+    }
+    Ok(())
 }
 
 /// The names of the definitions that are referred to.
@@ -240,5 +265,24 @@ mod tests {
             let read = Specification::read(hostile.as_bytes(), "/apis/g/v1/").unwrap();
             assert!(read.paths.is_empty() && read.definitions.is_empty());
         }
+    }
+
+    #[test]
+    fn shared_parameters() {
+        let read = |item: Value, parameters: Value| {
+            let text = json!({"paths": {"/apis/g/v1/a": item}, "parameters": parameters, "definitions": {"Patch": {}}});
+            Specification::read(text.to_string().as_bytes(), "/apis/g/v1/")
+        };
+        let to = |name: &str| json!({"$ref": format!("#/parameters/{name}")});
+        let pretty = json!({"name": "pretty", "in": "query", "type": "string"});
+        let body = json!({"name": "body", "in": "body", "schema": {"$ref": "#/definitions/Patch"}});
+        let item = json!({"parameters": [to("p")], "patch": {"parameters": [to("b")]}});
+        let made = read(item, json!({"p": pretty, "b": body})).unwrap();
+        let expect = json!({"parameters": [pretty], "patch": {"parameters": [body]}});
+        assert_eq!(made.paths.get("/apis/g/v1/a"), Some(&expect));
+        assert!(made.definitions.contains_key("Patch"));
+
+        let (often, long) = (vec![to("p"); 1000], "x".repeat(100_000));
+        assert!(read(json!({"parameters": often}), json!({"p": {"description": long}})).is_err());
     }
 }
