@@ -11,8 +11,15 @@ const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "
 pub fn schema(mut of: Value) -> Value {
     match &mut of {
         Value::Object(fields) => {
-            for value in fields.values_mut().filter(|value| value.is_object() || value.is_array()) {
-                *value = schema(value.take());
+            for (key, value) in fields.iter_mut() {
+                match (key.as_str(), value) {
+                    ("properties", Value::Object(all)) => {
+                        all.values_mut().for_each(|one| *one = schema(one.take()))
+                    }
+                    // Data, even if it looks like a reference.
+                    (key, _) if key.starts_with("x-") || matches!(key, "default" | "enum" | "example") => {}
+                    (_, value) => *value = schema(value.take()),
+                }
             }
             if let Some(Value::String(to)) = fields.get("$ref") {
                 let to = to.replacen("#/definitions/", "#/components/schemas/", 1);
@@ -45,16 +52,22 @@ pub fn path(item: &Value) -> Value {
     Value::Object(made)
 }
 
+/// These fields, and the extensions. Others of v2, such as `schemes`, would make the document invalid.
+fn kept(of: &Value, fields: &[&str]) -> Map {
+    of.as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| key.starts_with("x-") || fields.contains(&key.as_str()))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
+}
+
 fn operation(of: &Value) -> Value {
-    let mut made = of.as_object().cloned().unwrap_or_default();
-    let (consumes, produces) = (made.remove("consumes"), made.remove("produces"));
+    let mut made = kept(of, &["deprecated", "description", "externalDocs", "operationId", "summary", "tags"]);
     let mut parameters = Vec::new();
-    for one in made.remove("parameters").as_ref().and_then(Value::as_array).into_iter().flatten() {
+    for one in of["parameters"].as_array().into_iter().flatten() {
         if one["name"] == "body" && one["schema"].is_object() {
-            made.insert(
-                "requestBody".to_owned().into(),
-                content(&one["schema"], consumes.as_ref(), Map::new()),
-            );
+            made.insert("requestBody".into(), content(&one["schema"], &of["consumes"], Map::new()));
         } else {
             parameters.push(parameter(one));
         }
@@ -62,40 +75,41 @@ fn operation(of: &Value) -> Value {
     if !parameters.is_empty() {
         made.insert("parameters".into(), Value::Array(parameters.into()));
     }
-    if let Some(Value::Object(responses)) = made.get_mut("responses") {
-        for response in responses.values_mut() {
-            let Value::Object(fields) = response.take() else { continue };
-            *response = match fields.get("schema").cloned() {
-                Some(schema) => content(&schema, produces.as_ref(), fields),
-                None => Value::Object(fields),
-            };
-        }
+    if let Some(responses) = of["responses"].as_object() {
+        let each = responses.iter().map(|(code, one)| (code.clone(), response(one, &of["produces"])));
+        made.insert("responses".into(), Value::Object(each.collect()));
     }
     Value::Object(made)
 }
 
+fn response(of: &Value, media_types: &Value) -> Value {
+    let said = kept(of, &["$ref", "description"]);
+    match of.get("schema") {
+        Some(body) => content(body, media_types, said),
+        None => Value::Object(said),
+    }
+}
+
 /// A body of a schema in each of the media types, with what else is said of it.
-fn content(of: &Value, media_types: Option<&Value>, mut said: Map) -> Value {
-    said.remove("schema");
+fn content(of: &Value, media_types: &Value, mut said: Map) -> Value {
     let of = schema(of.clone());
-    let types = media_types.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+    let types = media_types.as_array().into_iter().flatten().filter_map(Value::as_str);
     let each: Map = types.map(|name| (name.to_owned(), json!({"schema": of}))).collect();
     said.insert("content".into(), Value::Object(each));
     Value::Object(said)
 }
 
 fn parameter(of: &Value) -> Value {
-    let mut made = of.as_object().cloned().unwrap_or_default();
-    if let Some(Value::String(to)) = made.get_mut("$ref") {
-        *to = to.replacen("#/parameters/", "#/components/parameters/", 1).into();
-        return Value::Object(made);
+    if let Some(to) = of["$ref"].as_str() {
+        let to = to.replacen("#/parameters/", "#/components/parameters/", 1);
+        return json!({ "$ref": to });
     }
     let simple: Map = ["type", "format", "uniqueItems"]
         .into_iter()
-        .filter_map(|field| Some((field.to_owned(), made.remove(field)?)))
+        .filter_map(|field| Some((field.to_owned(), of.get(field)?.clone())))
         .collect();
-    let of = made.remove("schema").map_or(Value::Object(simple), schema);
-    made.insert("schema".into(), of);
+    let mut made = kept(of, &["allowEmptyValue", "description", "in", "name", "required"]);
+    made.insert("schema".into(), of.get("schema").cloned().map_or(Value::Object(simple), schema));
     Value::Object(made)
 }
 
@@ -114,6 +128,11 @@ mod tests {
                 "b": {"description": "B.", "allOf": [{"$ref": "#/components/schemas/B"}]},
                 "c": {"type": "array", "items": {"$ref": "#/components/schemas/C"}}}}),
         );
+        let data = json!({"$ref": "#/definitions/A", "n": 1});
+        check(
+            json!({"default": data, "properties": {"default": {"$ref": "#/definitions/A"}}}),
+            json!({"default": data, "properties": {"default": {"$ref": "#/components/schemas/A"}}}),
+        );
         check(json!("nonsense"), json!("nonsense"));
     }
 
@@ -122,10 +141,10 @@ mod tests {
         let v2 = json!({
             "parameters": [{"name": "pretty", "in": "query", "type": "string", "uniqueItems": true}],
             "post": {"operationId": "createA", "consumes": ["application/json", "application/yaml"],
-                "produces": ["application/json"], "x-kubernetes-action": "post",
+                "produces": ["application/json"], "schemes": ["https"], "x-kubernetes-action": "post",
                 "parameters": [{"name": "body", "in": "body", "required": true, "schema": {"$ref": "#/definitions/A"}},
-                    {"name": "dryRun", "in": "query", "type": "string"}],
-                "responses": {"200": {"description": "OK", "schema": {"$ref": "#/definitions/A"}},
+                    {"name": "dryRun", "in": "query", "type": "string", "enum": ["All"]}],
+                "responses": {"200": {"description": "OK", "examples": {}, "schema": {"$ref": "#/definitions/A"}},
                     "401": {"description": "Unauthorized"}}},
         });
         let a = json!({"schema": {"$ref": "#/components/schemas/A"}});
