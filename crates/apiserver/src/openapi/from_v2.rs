@@ -52,6 +52,25 @@ pub fn path(item: &Value) -> Value {
     Value::Object(made)
 }
 
+/// About how many bytes the bodies at a path come to in v3, which says each once for every media type.
+pub fn size_of_bodies(item: &Value) -> u64 {
+    let of_method = |method: &str| {
+        let of = &item[method];
+        let parameters = of["parameters"].as_array().into_iter().flatten();
+        let responses = of["responses"].as_object().into_iter().flat_map(Map::values);
+        repeated(parameters, &of["consumes"]) + repeated(responses, &of["produces"])
+    };
+    METHODS.into_iter().map(of_method).sum()
+}
+
+fn repeated<'a>(bodies: impl Iterator<Item = &'a Value>, media_types: &Value) -> u64 {
+    /// What holds a schema costs something, however small that is.
+    const AROUND: u64 = 64;
+    let size = |value: &Value| value.to_string().len() as u64;
+    let (times, names) = (media_types.as_array().map_or(0, |all| all.len() as u64), size(media_types));
+    bodies.filter_map(|body| body.get("schema")).map(|of| times * (size(of) + AROUND) + names).sum()
+}
+
 /// These fields, and the extensions. Others of v2, such as `schemes`, would make the document invalid.
 fn kept(of: &Value, fields: &[&str]) -> Map {
     of.as_object()

@@ -36,6 +36,9 @@ use crate::server::{ApiServer, Body, Served};
 /// Compressed documents kept at most, in bytes: the core group's and two or three others.
 const KEPT: usize = 512 << 10;
 
+/// What the bodies of an extension server's operations may come to in v3, in bytes.
+const MOST_OF_BODIES: u64 = 64 << 20;
+
 /// What documents say of themselves: upstream's emulated version.
 const VERSION: &str = apimachinery::version::RELEASE;
 
@@ -178,6 +181,9 @@ fn hex(bytes: &[u8]) -> String {
 
 /// The document of an extension server that has none but in v2.
 fn of_older(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
+    if older.paths.values().map(from_v2::size_of_bodies).sum::<u64>() > MOST_OF_BODIES {
+        return Err(io::Error::other("too many bodies in too many media types"));
+    }
     let paths = older.paths.iter().map(|(path, item)| (path.to_string(), from_v2::path(item)));
     let schemas = older.definitions.iter().map(|(name, of)| (name.to_string(), from_v2::schema(of.clone())));
     Ok(write(paths, &[], &[], schemas, protobuf)?.into())

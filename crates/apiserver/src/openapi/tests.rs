@@ -115,3 +115,16 @@ fn what_validators_and_generators_go_by() {
         tree::json!(["Exact", "ImplementationSpecific", "Prefix"])
     );
 }
+
+#[test]
+fn bodies_do_not_multiply_without_end() {
+    let made = |count: usize| {
+        let types: Vec<String> = (0..count).map(|n| format!("a/{n}")).collect();
+        let responses: Map = (0..count).map(|n| (n.to_string(), json!({"schema": {}}))).collect();
+        let item = json!({"get": {"produces": types, "responses": responses}});
+        let paths = Map::from_iter([("/apis/g/v1/a".to_owned(), item)]);
+        of_older(&Specification { paths, ..Specification::default() }, false)
+    };
+    assert!(made(10).is_ok());
+    assert!(made(1500).is_err());
+}
