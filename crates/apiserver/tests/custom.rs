@@ -345,6 +345,8 @@ async fn described_in_openapi() {
     let item = &document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"];
     let forms = item["patch"]["requestBody"]["content"].as_object().unwrap();
     assert!(!forms.contains_key("application/strategic-merge-patch+json") && forms.len() == 3);
+    let scale = &document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}/scale"];
+    assert_eq!(scale["put"]["x-kubernetes-group-version-kind"]["kind"], "Widget");
     let v2 = world.get("/openapi/v2").await.ok();
     let schema = &v2["definitions"]["com.example.v1beta1.Widget"];
     assert_eq!(

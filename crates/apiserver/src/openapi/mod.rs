@@ -358,7 +358,7 @@ fn gvk(group: &str, version: &str, kind: &str) -> Value {
 
 /// `apps_v1`, `core_v1`, `rbacAuthorization_v1`
 fn tag(resource: &Resource) -> String {
-    format!("{}_{}", lower(&camel_group(&resource.group)), resource.version)
+    format!("{}_{}", lower(&camel_group(&resource.group)), lower(&camel(&resource.version)))
 }
 
 /// The first letter small.
@@ -370,7 +370,13 @@ fn lower(word: &str) -> String {
 /// `Core`, `Apps`, `RbacAuthorization`
 fn camel_group(group: &str) -> String {
     let group = if group.is_empty() { "core" } else { group.strip_suffix(".k8s.io").unwrap_or(group) };
-    group.split('.').map(capital).collect()
+    camel(group)
+}
+
+/// `CertManagerIo` of `cert-manager.io`: generators make names in their languages of it, which no digit begins.
+fn camel(name: &str) -> String {
+    let name = name.strip_prefix(|c: char| c.is_ascii_digit()).unwrap_or(name);
+    name.split(['.', '-']).map(capital).collect()
 }
 
 fn capital(word: &str) -> String {

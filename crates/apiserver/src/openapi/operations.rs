@@ -6,7 +6,7 @@ use apimachinery::schema::{Resource, TypeId};
 use tree::{Map, Value, json};
 
 use super::schemas::PATCH;
-use super::{camel_group, capital, gvk, parameters, reference, tag};
+use super::{camel, camel_group, capital, gvk, parameters, reference, tag};
 use crate::custom;
 
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
@@ -43,7 +43,7 @@ pub fn type_name(id: TypeId) -> Cow<'static, str> {
 /// ` a Pod`, ` an Event`, ` Endpoints`: as upstream's installer writes it.
 fn article(noun: &str) -> String {
     let plural = noun.ends_with('s') && !noun.ends_with("ss");
-    let vowel = noun.starts_with(['A', 'E', 'I', 'O', 'U']);
+    let vowel = noun.starts_with(|c: char| "aeiou".contains(c.to_ascii_lowercase()));
     match (plural, vowel) {
         (true, _) => format!(" {noun}"),
         (_, true) => format!(" an {noun}"),
@@ -95,7 +95,7 @@ impl About<'_> {
         let mut operation = json!({
             "tags": [tag(self.resource)],
             "description": kind.about,
-            "operationId": format!("{}{group}{}{}", kind.verb, capital(&self.resource.version), self.id),
+            "operationId": format!("{}{group}{}{}", kind.verb, camel(&self.resource.version), camel(&self.id)),
             "responses": responses,
             "x-kubernetes-action": kind.action,
             "x-kubernetes-group-version-kind": gvk(g, v, k),
@@ -277,6 +277,7 @@ mod tests {
         for (noun, expect) in [
             ("Pod", " a Pod"),
             ("Event", " an Event"),
+            ("egg", " an egg"),
             ("Endpoints", " Endpoints"),
             ("IPAddress", " an IPAddress"),
             ("APIService", " an APIService"),

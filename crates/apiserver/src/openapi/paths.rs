@@ -174,9 +174,14 @@ impl Paths<'_> {
 
     fn subresource(&mut self, path: &str, sub: &Subresource, scoped: &str) {
         let r = self.resource;
+        // Operations of a custom resource are told to be about its kind, even those of its scale.
+        let kind = match custom::of(r) {
+            Some(_) => (&*r.group, &*r.version, &*r.kind),
+            None => (&*sub.kind.group, &*sub.kind.version, &*sub.kind.kind),
+        };
         let about = About {
             resource: r,
-            kind: (&sub.kind.group, &sub.kind.version, &sub.kind.kind),
+            kind,
             // The status of a custom resource takes the whole object.
             body: match sub.kind.kind == r.kind && custom::of(r).is_some() {
                 true => Some(object_type(r)),
@@ -185,7 +190,7 @@ impl Paths<'_> {
             id: format!("{scoped}{}{}", r.kind, capital(&sub.name)),
             subresource: &sub.name,
         };
-        let place = In { namespaced: r.namespaced, named: Some(&sub.kind.kind), ..In::default() };
+        let place = In { namespaced: r.namespaced, named: Some(kind.2), ..In::default() };
         if let Some(methods) = connections(&sub.name) {
             let place = In { bytes: true, ..place };
             let options = || sub.object.map(parameters::fields).unwrap_or_default();

@@ -83,6 +83,13 @@ fn names_of_operations() {
         let resource = api::resources().iter().find(|r| r.group == group && r.version == "v1").unwrap();
         assert_eq!(tag(resource), expect);
     }
+    for (group, expect) in [
+        ("cert-manager.io", "CertManagerIo"),
+        ("cluster.x-k8s.io", "ClusterXK8sIo"),
+        ("3scale.net", "ScaleNet"),
+    ] {
+        assert_eq!(camel_group(group), expect);
+    }
 }
 
 #[test]
