@@ -127,10 +127,12 @@ impl Worker {
         }
         let pod_spec = spec::spec(pod);
         for container in plan.start_init.iter().filter_map(|i| spec::init_containers(pod).get(*i)) {
-            if !self.try_start(pod, container, observed, &site).await && !spec::is_sidecar(container) {
+            let started = self.try_start(pod, container, observed, &site).await;
+            if !started && !spec::is_sidecar(container) {
                 return Ok(done);
             }
-            done = true;
+            // A sidecar that waits out its back-off is no reason to look again at once.
+            done |= started;
         }
         for container in plan.start.iter().filter_map(|i| pod_spec.containers.get(*i)) {
             done |= self.try_start(pod, container, observed, &site).await;
