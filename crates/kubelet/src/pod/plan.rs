@@ -63,6 +63,18 @@ impl Plan {
     pub fn is_empty(&self) -> bool {
         *self == Plan { sandbox_id: self.sandbox_id.clone(), ..Plan::default() }
     }
+
+    /// Whether what is killed may be left to the next plan. That one knows only the exit code, and would take a
+    /// container that is not always restarted for one that has ended by itself.
+    pub fn starts_can_wait(&self, pod: &Pod) -> bool {
+        let always = |name: &str| spec::container(pod, name).is_none_or(|c| policy(pod, &c) == "Always");
+        self.kill.iter().all(|kill| kill.why == Why::Unknown || always(&kill.name))
+    }
+}
+
+/// A container's own restart policy, or else its pod's.
+fn policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
+    container.restart_policy.as_deref().unwrap_or_else(|| spec::restart_policy(pod))
 }
 
 /// Whether the pod needs a new sandbox, with its attempt number and the one it replaces.
@@ -161,8 +173,7 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
             continue;
         };
         // Probes do not tell an exit code: any policy but Never restarts.
-        let policy = container.restart_policy.as_deref().unwrap_or_else(|| spec::restart_policy(pod));
-        let restart = why == Why::Changed || policy != "Never";
+        let restart = why == Why::Changed || policy(pod, container) != "Never";
         let message = if restart { format!("{message}, will be restarted") } else { message };
         if restart {
             plan.start.push(index);
@@ -382,6 +393,15 @@ mod tests {
         for (started, expect) in [(false, ""), (true, "start0")] {
             let healths = Healths::from([("id-i".into(), Health { started, ..Health::default() })]);
             assert_eq!(text(&plan(&pod, &observed, &healths)), expect);
+        }
+    }
+
+    #[test]
+    fn what_is_killed_for_a_restart_is_not_left_to_its_exit_code() {
+        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("a!")] };
+        for (policy, expect) in [("Always", true), ("OnFailure", false), ("Never", false)] {
+            let pod = pod(policy, &[], &["a"]);
+            assert_eq!(plan(&pod, &observed, &Healths::new()).starts_can_wait(&pod), expect, "{policy}");
         }
     }
 }

@@ -82,7 +82,7 @@ impl Worker {
             self.resize(pod, &plan.resize).await?;
             done = true;
         }
-        if !plan.kill.is_empty() && starts {
+        if !plan.kill.is_empty() && starts && plan.starts_can_wait(pod) {
             // Another look, so that the restart counts the life that has just ended.
             return Ok(true);
         }
