@@ -114,7 +114,8 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
     let pod_spec = spec::spec(pod);
     let (create, attempt, sandbox_id) = sandbox_changed(pod, observed);
     let mut plan = Plan { kill_pod: create, sandbox_id, ..Plan::default() };
-    let never_restarts = pod_spec.containers.iter().all(|c| !spec::should_restart(pod, c, 1));
+    let never_restarts = spec::restart_policy(pod) == "Never"
+        && pod_spec.containers.iter().all(|c| !spec::should_restart(pod, c, 1));
 
     if create {
         // A pod whose containers have run and are not to run again needs no new sandbox.
@@ -403,5 +404,13 @@ mod tests {
             let pod = pod(policy, &[], &["a"]);
             assert_eq!(plan(&pod, &observed, &Healths::new()).starts_can_wait(&pod), expect, "{policy}");
         }
+    }
+
+    #[test]
+    fn a_container_that_runs_once_gets_its_turn_in_a_new_sandbox() {
+        let mut pod = pod("Always", &["i"], &["a"]);
+        pod.spec.get_or_insert_default().containers[0].restart_policy = Some("Never".into());
+        let observed = Observed { sandboxes: vec![sandbox(false)], containers: vec![seen("i:137")] };
+        assert_eq!(text(&plan(&pod, &observed, &Healths::new())), "kill-pod sandbox#1 init0");
     }
 }
