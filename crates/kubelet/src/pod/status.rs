@@ -472,10 +472,25 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
     "Pending"
 }
 
+/// `new` with what others write as `old` has it: they may have written since `new` was worked out.
+fn with_foreign(old: &PodStatus, new: &PodStatus) -> PodStatus {
+    let foreign = old.conditions.iter().flatten().filter(|c| !OWNED.contains(&c.type_.as_str()));
+    let own = new.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
+    let all: Vec<PodCondition> = foreign.chain(own).cloned().collect();
+    PodStatus {
+        conditions: (!all.is_empty()).then_some(all),
+        resource_claim_statuses: old.resource_claim_statuses.clone(),
+        extended_resource_claim_status: old.extended_resource_claim_status.clone(),
+        node_allocatable_resource_claim_statuses: old.node_allocatable_resource_claim_statuses.clone(),
+        ..new.clone()
+    }
+}
+
 /// The strategic merge patch that brings the API's status from `old` to `new`; `None` when they agree. The uid
 /// makes it fail for another pod of the same name.
 pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value> {
     use tree::{Map, Value, json};
+    let new = &with_foreign(old, new);
     let (Ok(Value::Object(old)), Ok(Value::Object(new))) = (tree::to_value(old), tree::to_value(new)) else {
         return None;
     };

@@ -187,3 +187,15 @@ fn addresses_are_one_per_family() {
     assert_eq!(sorted_ips(&ips, &["192.0.2.1".into()]), ["10.0.0.1", "fd00::1"]);
     assert_eq!(sorted_ips(&ips, &["fd01::1".into()]), ["fd00::1", "10.0.0.1"]);
 }
+
+#[test]
+fn what_others_have_written_meanwhile_stays() {
+    let pod = pod("Always", &[], &["a"]);
+    let own = make(&pod, &PodStatus::default(), &observed(&["a"]), &Reasons::new(), false);
+    let mut written = own.clone();
+    let target =
+        PodCondition { type_: "DisruptionTarget".into(), status: "True".into(), ..PodCondition::default() };
+    written.conditions.get_or_insert_default().insert(0, target);
+    written.extended_resource_claim_status = Some(Default::default());
+    assert_eq!(patch("u", &written, &own), None);
+}
