@@ -148,17 +148,22 @@ pub fn status(input: &Input) -> PodStatus {
     out.host_ip = input.host_ips.first().cloned();
     out.host_ips = (!input.host_ips.is_empty())
         .then(|| input.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect());
-    let mut ips: Vec<String> = sorted_ips(input.observed.ips(), input.host_ips);
-    if spec::host_network(pod) {
-        ips = old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
-        if ips.is_empty() {
-            ips = input.host_ips.iter().take(1).cloned().collect();
-        }
-    }
+    let ips = addresses(input, &phase);
     out.pod_ip = ips.first().cloned();
     out.pod_ips = (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect());
     out.phase = Some(phase);
     out
+}
+
+/// The pod's addresses. One that has ended still shows those that it had.
+fn addresses(input: &Input, phase: &str) -> Vec<String> {
+    let mut before: Vec<String> = input.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
+    if spec::host_network(input.pod) {
+        before.extend_from_slice(input.host_ips);
+        return sorted_ips(&before, &before);
+    }
+    let now = sorted_ips(input.observed.ips(), input.host_ips);
+    if now.is_empty() && (input.terminal || spec::is_terminal(Some(phase))) { before } else { now }
 }
 
 /// What was never seen to end counts as failed, once no container will be started any more. Containers that the

@@ -199,3 +199,27 @@ fn what_others_have_written_meanwhile_stays() {
     written.extended_resource_claim_status = Some(Default::default());
     assert_eq!(patch("u", &written, &own), None);
 }
+
+#[test]
+fn a_pod_that_has_ended_keeps_its_address() {
+    let pod = pod("OnFailure", &[], &["a"]);
+    let running = make(&pod, &PodStatus::default(), &observed(&["a"]), &Reasons::new(), false);
+    for (container, terminal, expect) in
+        [("a:0", false, Some("10.0.0.9")), ("a:1", true, Some("10.0.0.9")), ("a:1", false, None)]
+    {
+        let mut down = observed(&[container]);
+        down.sandboxes[0].ready = false;
+        let got = make(&pod, &running, &down, &Reasons::new(), terminal);
+        assert_eq!(got.pod_ip.as_deref(), expect, "{container} terminal {terminal}");
+    }
+}
+
+#[test]
+fn a_pod_on_the_hosts_network_has_both_families() {
+    let mut pod = pod("Always", &[], &["a"]);
+    pod.spec.get_or_insert_default().host_network = Some(true);
+    let old = PodStatus { pod_ips: Some(vec![PodIP { ip: "fd01::1".into() }]), ..PodStatus::default() };
+    let got = make(&pod, &old, &observed(&["a"]), &Reasons::new(), false);
+    let ips: Vec<&str> = got.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).collect();
+    assert_eq!(ips, ["fd01::1", "192.0.2.1"]);
+}
