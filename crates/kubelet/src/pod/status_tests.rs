@@ -223,3 +223,26 @@ fn a_pod_on_the_hosts_network_has_both_families() {
     let ips: Vec<&str> = got.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).collect();
     assert_eq!(ips, ["fd01::1", "192.0.2.1"]);
 }
+
+#[test]
+fn a_verdict_is_shown_when_nothing_runs_any_more() {
+    let pod = pod("Always", &[], &["a"]);
+    let old = make(&pod, &PodStatus::default(), &observed(&["a"]), &Reasons::new(), false);
+    let verdict = Verdict { reason: "DeadlineExceeded".into(), message: "late".into() };
+    for (container, phase, reason) in [("a", "Running", None), ("a:0", "Failed", Some("DeadlineExceeded"))] {
+        let got = status(&Input {
+            pod: &pod,
+            old: &old,
+            observed: &observed(&[container]),
+            reasons: &Reasons::new(),
+            probed: &Probed::default(),
+            host_ips: &[],
+            runtime: "containerd",
+            terminal: false,
+            verdict: Some(&verdict),
+            resizing: &Resizing::default(),
+            now: Timestamp::UNIX_EPOCH,
+        });
+        assert_eq!((got.phase.as_deref(), got.reason.as_deref()), (Some(phase), reason));
+    }
+}
