@@ -16,6 +16,9 @@ use super::plan::should_start;
 use super::resize::Resizing;
 use super::{resources, spec};
 
+/// Bytes of termination messages that a pod's containers share, so that its status can always be stored.
+const MESSAGES: usize = 12 * 1024;
+
 /// Why a container is not started, by container name: reason and message.
 pub type Reasons = BTreeMap<String, (String, String)>;
 
@@ -93,6 +96,7 @@ pub fn status(input: &Input) -> PodStatus {
     if input.terminal {
         settle(pod, &mut out);
     }
+    shorten_messages(&mut out);
     let all: Vec<ContainerStatus> = out
         .init_container_statuses
         .iter()
@@ -198,6 +202,22 @@ fn settle(pod: &Pod, status: &mut PodStatus) {
     }
 }
 
+/// Leaves each container an equal part of [`MESSAGES`].
+fn shorten_messages(status: &mut PodStatus) {
+    let lists = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ];
+    let all: Vec<&mut ContainerStatus> = lists.into_iter().flatten().flatten().collect();
+    let part = MESSAGES / all.len().max(1);
+    let states = all.into_iter().flat_map(|s| [&mut s.state, &mut s.last_state]).flatten();
+    for message in states.filter_map(|state| state.terminated.as_mut()?.message.as_mut()) {
+        let end = (0..=part.min(message.len())).rfind(|at| message.is_char_boundary(*at));
+        message.truncate(end.unwrap_or_default());
+    }
+}
+
 /// At most one address per family, the node's primary family first.
 pub fn sorted_ips(ips: &[String], host_ips: &[String]) -> Vec<String> {
     let is_v6 = |ip: &str| ip.contains(':');
@@ -291,7 +311,7 @@ fn container_status(
                         ..ContainerStateTerminated::default()
                     }));
                     if pod.metadata.deletion_timestamp.is_none() {
-                        out.restart_count += 1;
+                        out.restart_count = out.restart_count.saturating_add(1);
                     }
                 }
             }

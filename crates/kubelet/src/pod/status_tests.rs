@@ -246,3 +246,14 @@ fn a_verdict_is_shown_when_nothing_runs_any_more() {
         assert_eq!((got.phase.as_deref(), got.reason.as_deref()), (Some(phase), reason));
     }
 }
+
+#[test]
+fn containers_share_the_room_for_their_last_words() {
+    let pod = pod("Never", &[], &["a", "b", "c", "d", "e"]);
+    let mut ended = observed(&["a:1"]);
+    ended.containers[0].message = "ä".repeat(2048);
+    let got = make(&pod, &PodStatus::default(), &ended, &Reasons::new(), false);
+    let state = got.container_statuses.expect("statuses").remove(0).state;
+    let message = state.and_then(|state| state.terminated?.message).expect("a message");
+    assert_eq!(message.len(), 2456);
+}
