@@ -43,6 +43,7 @@ pub(crate) struct Status {
     pub(crate) conditions: Option<Box<[Condition]>>,
     pub(crate) container_statuses: Option<Box<[Container]>>,
     pub(crate) init_container_statuses: Option<Box<[Container]>>,
+    pub(crate) ephemeral_container_statuses: Option<Box<[Container]>>,
     pub(crate) resource_claim_statuses: Option<Box<[PodResourceClaimStatus]>>,
     pub(crate) extended_resource_claim_status: Option<ExtendedClaim>,
 }

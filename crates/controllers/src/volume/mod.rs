@@ -37,7 +37,10 @@ pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
 
 /// The pod has ended, or is being deleted and none of its containers runs any more.
 pub(crate) fn is_over(pod: &Pod) -> bool {
-    let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let mut containers = lists.flat_map(|list| list.iter().flatten());
     let stands = |status: &crate::observed::Container| {
         status.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
     };
@@ -47,4 +50,24 @@ pub(crate) fn is_over(pod: &Pod) -> bool {
 /// The phase of a claim, empty if it has none.
 pub(crate) fn claim_phase(claim: &PersistentVolumeClaim) -> &str {
     claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::json;
+
+    #[test]
+    fn a_container_of_any_sort_keeps_a_pod_that_is_being_deleted() {
+        for list in ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"] {
+            for (state, expect) in [(json!({"running": {}}), false), (json!({"waiting": {}}), true)] {
+                let mut status = json!({"phase": "Running"});
+                status[list] = json!([{"name": "c", "state": state}]);
+                let pod =
+                    json!({"metadata": {"deletionTimestamp": "2024-01-01T00:00:00Z"}, "status": status});
+                let pod: Pod = tree::from_value(pod).unwrap();
+                assert_eq!(is_over(&pod), expect, "{list}");
+            }
+        }
+    }
 }
