@@ -222,3 +222,32 @@ async fn a_volume_follows_its_pods() {
     assert!(node(&world)["status"]["volumesAttached"].is_null());
     world.stop().await;
 }
+
+/// Only the controllers that bind and attach.
+async fn storage() -> World {
+    let names = ["persistentvolume-binder-controller", "persistentvolume-attach-detach-controller"];
+    World::over(World::cluster(), &names).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_keeps_its_volume_and_finds_it_again() {
+    let world = storage().await;
+    let nfs = || volume("v", json!({"nfs": {"server": "s", "path": "/"}}));
+    world.fake.put("persistentvolumes", nfs());
+    world.fake.put("persistentvolumeclaims", claim("c", ""));
+    world.settle().await;
+    world.fake.put("persistentvolumeclaims", claim("other", ""));
+    world.settle().await;
+    world.fake.edit("persistentvolumes", "", "v", |volume| volume["spec"]["claimRef"] = Value::Null);
+    world.settle().await;
+    assert_eq!(world.fake.get("persistentvolumes", "", "v").unwrap()["spec"]["claimRef"]["name"], "c");
+
+    world.fake.delete("persistentvolumes", "", "v", json!({}));
+    world.settle().await;
+    assert_eq!(phase(&world, "persistentvolumeclaims", "n", "c"), "Lost");
+    world.fake.put("persistentvolumes", nfs());
+    world.settle().await;
+    assert_eq!(phase(&world, "persistentvolumeclaims", "n", "c"), "Bound");
+    assert_eq!(phase(&world, "persistentvolumeclaims", "n", "other"), "Pending");
+    world.stop().await;
+}

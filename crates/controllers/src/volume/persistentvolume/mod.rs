@@ -33,6 +33,8 @@ use newest::Newest;
 const PENDING: &str = "pending";
 /// Volumes by the claim that they refer to, `namespace/name`.
 const OF_CLAIM: &str = "claim";
+/// Claims by the volume that they name.
+const OF_VOLUME: &str = "volume";
 /// What failed for reasons that no informer tells of is tried again after this time (upstream's
 /// `--pvclaimbinder-sync-period`).
 const AGAIN: Duration = Duration::from_secs(15);
@@ -69,6 +71,10 @@ pub(crate) fn start(context: &Context) {
     all_claims.store().add_index(PENDING, |claim| {
         let pending = !matches!(claim_phase(claim), "Bound" | "Lost");
         if pending { vec![PENDING.to_owned()] } else { Vec::new() }
+    });
+    all_claims.store().add_index(OF_VOLUME, |claim| match volume_name(claim) {
+        "" => Vec::new(),
+        volume => vec![volume.to_owned()],
     });
     metrics::show(context, volumes.store(), all_claims.store());
     volumes.store().add_index(OF_CLAIM, |volume| claim_of(volume).iter().map(Key::to_string).collect());
@@ -154,9 +160,15 @@ impl Controller {
 
     fn volume_event(&self, event: &Event<PersistentVolume>) {
         let volume = event.object();
+        // Its claim may be lost now, or found again. It comes first: a volume that has only lost its half of the
+        // binding must not become available to others.
+        if !matches!(event, Event::Updated { old, new } if old.spec == new.spec) {
+            let naming = self.seen_claims.by_index(OF_VOLUME, name(&**volume));
+            for key in naming.iter().map(|claim| key_of(&**claim)).chain(claim_of(volume)) {
+                self.queue.add(Item::Claim(key));
+            }
+        }
         if matches!(event, Event::Deleted(_)) {
-            // It may be lost now.
-            claim_of(volume).into_iter().for_each(|key| self.queue.add(Item::Claim(key)));
             return;
         }
         self.queue.add(Item::Volume(key_of(&**volume)));
@@ -166,8 +178,6 @@ impl Controller {
                 "" => claim_class(claim).unwrap_or_default() == class,
                 wanted => wanted == name(&**volume),
             });
-        } else if matches!(event, Event::Added(_)) {
-            self.wake(|claim| volume_name(claim) == name(&**volume));
         }
     }
 
