@@ -251,3 +251,21 @@ async fn a_claim_keeps_its_volume_and_finds_it_again() {
     assert_eq!(phase(&world, "persistentvolumeclaims", "n", "other"), "Pending");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_was_saved_a_moment_ago_is_not_scrubbed() {
+    let world = storage().await;
+    let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
+    world.fake.put("pods", pod("p", json!("node"), named));
+    world.settle().await;
+    let released = json!({"hostPath": {"path": "/a"}, "persistentVolumeReclaimPolicy": "Recycle",
+        "claimRef": {"namespace": "n", "name": "c", "uid": "gone"}});
+    world.fake.put("persistentvolumes", volume("v", released));
+    world.settle().await;
+    world.fake.mute("persistentvolumes");
+    world.fake.edit("persistentvolumes", "", "v", |volume| volume["spec"]["claimRef"] = Value::Null);
+    world.fake.delete("pods", "n", "p", json!({}));
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    assert!(world.fake.get("pods", "default", "recycler-for-v").is_none());
+    world.stop().await;
+}

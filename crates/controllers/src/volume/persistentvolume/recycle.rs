@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::core::v1::{self, PersistentVolume};
 use api::meta::v1::DeleteOptions;
 use client::{Key, Kind, key_of};
-use kinds::volume_binding::capacity;
+use kinds::volume_binding::{annotation, capacity};
 use tree::json;
 
 use super::{AGAIN, BY_CLAIM, Controller, Item, Note, claim_of, is_over};
@@ -16,6 +16,8 @@ use crate::{Error, Result, pods};
 
 const NAMESPACE: &str = "default";
 const PREFIX: &str = "recycler-for-";
+/// On a pod that scrubs: the uid of the claim whose data it removes.
+const AFTER: &str = "corten.dev/recycles-after";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRUB: &str =
     "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
@@ -30,6 +32,16 @@ fn deadline(volume: &PersistentVolume, least: i64) -> i64 {
     (capacity(volume).value() / (1 << 30) * 30).max(least)
 }
 
+fn claim_uid(volume: &PersistentVolume) -> &str {
+    let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    of.and_then(|of| of.uid.as_deref()).unwrap_or_default()
+}
+
+/// Whether a pod of the scrubber's name was made for something else: its success says nothing of the volume.
+fn is_left_over(pod: &Pod, volume: &PersistentVolume) -> bool {
+    annotation(&pod.metadata, AFTER) != Some(claim_uid(volume))
+}
+
 /// The pod that scrubs a volume; `None` for volumes that cannot be scrubbed.
 fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
     let spec = volume.spec.as_ref()?;
@@ -41,7 +53,8 @@ fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
         _ => return None,
     };
     let pod = json!({
-        "metadata": {"name": format!("{PREFIX}{}", name(volume)), "namespace": NAMESPACE},
+        "metadata": {"name": format!("{PREFIX}{}", name(volume)), "namespace": NAMESPACE,
+            "annotations": {AFTER: claim_uid(volume)}},
         "spec": {"activeDeadlineSeconds": deadline(volume, least), "restartPolicy": "Never", "volumes": [source],
             "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh"], "args": ["-c", SCRUB],
                 "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}]}]}});
@@ -69,16 +82,10 @@ impl Controller {
             return self.fail(volume, "VolumeFailedRecycle", why.into()).await;
         };
         let Some(pod) = self.pods.get(NAMESPACE, name(&wanted)) else {
-            return match self.client.create(&wanted).await {
-                Err(error) if error.is_already_exists() => {
-                    Err(Error::Behind(format!("the recycler of {}", name(&**volume))))
-                }
-                answer => {
-                    answer.map(|_| ()).doing(|| format!("starting the recycler of {}", name(&**volume)))
-                }
-            };
+            return self.start_scrubber(volume, &wanted).await;
         };
-        if pod.metadata.deletion_timestamp.is_some() || !pods::is_terminal(&pod) {
+        let left_over = is_left_over(&pod, volume);
+        if pod.metadata.deletion_timestamp.is_some() || !(left_over || pods::is_terminal(&pod)) {
             return Ok(());
         }
         let options =
@@ -86,6 +93,9 @@ impl Controller {
         match self.client.delete::<Pod>(NAMESPACE, name(&*pod), &options).await {
             Err(error) if error.is_not_found() || error.is_conflict() => {}
             answer => answer.doing(|| format!("deleting the recycler of {}", name(&**volume)))?,
+        }
+        if left_over {
+            return Ok(());
         }
         if pods::phase(&pod) == "Succeeded" {
             self.say(&**volume, Note::normal("VolumeRecycled", "Volume recycled"));
@@ -97,6 +107,21 @@ impl Controller {
         self.fail(volume, "VolumeFailedRecycle", why).await?;
         self.queue.add_after(Item::Volume(Key::new("", name(&**volume))), AGAIN);
         Ok(())
+    }
+
+    /// What is scrubbed does not come back, so the API server is asked whether the volume is still as it was seen.
+    async fn start_scrubber(&self, volume: &PersistentVolume, pod: &v1::Pod) -> Result<()> {
+        let doing = || format!("starting the recycler of {}", name(volume));
+        let now = self.client.get::<PersistentVolume>("", name(volume)).await.doing(doing)?;
+        if now.metadata.resource_version != volume.metadata.resource_version {
+            return Err(Error::Behind(format!("volume {}", name(volume))));
+        }
+        match self.client.create(pod).await {
+            Err(error) if error.is_already_exists() => {
+                Err(Error::Behind(format!("the recycler of {}", name(volume))))
+            }
+            answer => answer.map(|_| ()).doing(doing),
+        }
     }
 }
 
@@ -126,5 +151,16 @@ mod tests {
             Some((300, "/b")),
         );
         check(json!({"capacity": {"storage": "5Gi"}, "local": {"path": "/c"}}), None);
+    }
+
+    #[test]
+    fn a_pod_scrubs_after_one_claim() {
+        let released = |uid: &str| -> PersistentVolume {
+            let spec = json!({"hostPath": {"path": "/a"}, "claimRef": {"uid": uid}});
+            tree::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap()
+        };
+        let pod = Pod::from(scrubber(&released("1")).unwrap());
+        assert!(!is_left_over(&pod, &released("1")));
+        assert!(is_left_over(&pod, &released("2")));
     }
 }
