@@ -269,3 +269,36 @@ async fn a_volume_that_was_saved_a_moment_ago_is_not_scrubbed() {
     assert!(world.fake.get("pods", "default", "recycler-for-v").is_none());
     world.stop().await;
 }
+
+/// A CSI volume for one node at a time, bound to the claim `c`; nodes `node` and `a` leave attaching to the controller.
+async fn attachable() -> World {
+    let world = storage().await;
+    world.fake.put("nodes", json!({"metadata": {"name": "a"}}));
+    manage(&world, "node");
+    manage(&world, "a");
+    world.fake.put("persistentvolumes", volume("v", json!({"csi": {"driver": "d", "volumeHandle": "h"}})));
+    world.fake.put("persistentvolumeclaims", claim("c", ""));
+    world.settle().await;
+    world
+}
+
+fn manage(world: &World, node: &str) {
+    let managed = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+    world.fake.edit("nodes", "", node, |node| node["metadata"]["annotations"] = managed);
+}
+
+async fn use_on(world: &World, name: &str, node: &str) {
+    let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
+    world.fake.put("pods", pod(name, json!(node), named));
+    world.settle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attachment_counts_before_it_is_seen() {
+    let world = attachable().await;
+    world.fake.mute("volumeattachments");
+    use_on(&world, "p", "node").await;
+    use_on(&world, "q", "a").await;
+    assert_eq!(world.count("volumeattachments"), 1);
+    world.stop().await;
+}

@@ -23,7 +23,7 @@ use super::{BY_CLAIM, claim_phase, claims, index_by_claim, is_over};
 use crate::context::{Context, name, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
-use crate::{Metrics, Result, pods};
+use crate::{Error, Metrics, Result, pods};
 use plan::Step;
 
 /// On a node: this controller attaches its volumes.
@@ -138,6 +138,8 @@ struct State {
     /// What pods were told last of an attachment that is not there yet, or, by `volume uid`, of a volume that others
     /// have.
     told: BTreeMap<String, String>,
+    /// The attachment that was asked for last, by volume, until the store has it.
+    asked: BTreeMap<String, String>,
 }
 
 impl Controller {
@@ -185,7 +187,22 @@ impl Controller {
         wanted
     }
 
+    /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
+    async fn caught_up(&self, volume: &str) -> Result<()> {
+        let asked = self.state().asked.get(volume).cloned();
+        if let Some(asked) = asked.filter(|asked| self.attachments.get("", asked).is_none()) {
+            match self.client.get::<VolumeAttachment>("", &asked).await {
+                Ok(_) => return Err(Error::Behind(format!("attachment {asked}"))),
+                Err(error) if error.is_not_found() => {}
+                answer => drop(answer.doing(|| format!("looking for attachment {asked}"))?),
+            }
+        }
+        self.state().asked.remove(volume);
+        Ok(())
+    }
+
     async fn sync(&self, volume: &str) -> Result<()> {
+        self.caught_up(volume).await?;
         let Some(found) = self.volumes.get("", volume) else { return Ok(()) };
         let Some(source) = found.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
@@ -235,6 +252,7 @@ impl Controller {
                         status: None,
                     };
                     self.state().told.insert(name(&attachment).to_owned(), String::new());
+                    self.state().asked.insert(volume.to_owned(), name(&attachment).to_owned());
                     match self.client.create(&attachment).await {
                         Err(error) if error.is_already_exists() => {}
                         answer => drop(answer.doing(|| format!("attaching volume {volume}"))?),
