@@ -302,3 +302,16 @@ async fn an_attachment_counts_before_it_is_seen() {
     assert_eq!(world.count("volumeattachments"), 1);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_stays_with_a_node_that_has_just_begun_to_use_it() {
+    let world = attachable().await;
+    use_on(&world, "p", "node").await;
+    world.fake.mute("nodes");
+    let used = json!(["kubernetes.io/csi/d^h"]);
+    world.fake.edit("nodes", "", "node", |node| node["status"]["volumesInUse"] = used);
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert_eq!(world.count("volumeattachments"), 1);
+    world.stop().await;
+}

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::core::v1::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim};
+use api::core::v1::{
+    AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim,
+};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue};
@@ -30,6 +32,8 @@ use plan::Step;
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
+/// When a node turns out to use a volume that was to go, it is looked at again after this time at the latest.
+const AGAIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Item {
@@ -92,7 +96,8 @@ pub(crate) fn start(context: &Context) {
             let status = node.status.clone().unwrap_or_default();
             let conditions = status.conditions.into_iter().flatten();
             let ready: Vec<_> = conditions.filter(|c| c.type_ == "Ready").map(|c| c.status).collect();
-            (status.volumes_in_use, ready, node.spec.as_ref().and_then(|spec| spec.taints.clone()))
+            let taints = node.spec.as_ref().and_then(|spec| spec.taints.clone());
+            (status.volumes_in_use, status.volumes_attached, ready, taints)
         };
         if !matches!(event, Event::Updated { old, new } if shows(old) == shows(new)) {
             this.node(name(&**event.object()));
@@ -261,12 +266,17 @@ impl Controller {
                 Step::Detach(node) => {
                     let attachment = attachments.iter().find(|a| a.spec.node_name == node);
                     let Some(attachment) = attachment.map(|a| name(&**a)) else { continue };
-                    if let Some(why) = self.nodes.get("", &node).and_then(|node| plan::forced(&node, source))
-                    {
+                    let forced = self.nodes.get("", &node).and_then(|node| plan::forced(&node, source));
+                    if let Some(why) = forced {
                         self.metrics.add(&metrics::FORCED, &[("reason", why)], 1);
                     }
                     self.state().going.insert(attachment.to_owned());
                     self.report(&node).await?;
+                    if forced.is_none() && self.is_in_use(&node, source).await? {
+                        self.state().going.remove(attachment);
+                        self.queue.add_after(Item::Volume(volume.to_owned()), AGAIN);
+                        continue;
+                    }
                     let none = DeleteOptions::default();
                     match self.client.delete::<VolumeAttachment>("", attachment, &none).await {
                         Err(error) if error.is_not_found() => {}
@@ -277,6 +287,17 @@ impl Controller {
             }
         }
         Ok(())
+    }
+
+    /// Asks the API server, after the node has lost its leave to mount: it may have begun to a moment before.
+    async fn is_in_use(&self, node: &str, source: &CSIPersistentVolumeSource) -> Result<bool> {
+        match self.client.get::<Node>("", node).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            answer => {
+                let found = answer.doing(|| format!("asking what node {node} uses"))?;
+                Ok(plan::forced(&found, source).is_some())
+            }
+        }
     }
 
     /// How long each attachment has not been needed.
