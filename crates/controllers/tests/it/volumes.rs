@@ -315,3 +315,14 @@ async fn a_volume_stays_with_a_node_that_has_just_begun_to_use_it() {
     assert_eq!(world.count("volumeattachments"), 1);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_comes_after_its_pod_gets_the_volume() {
+    let world = attachable().await;
+    use_on(&world, "p", "late").await;
+    world.fake.put("nodes", json!({"metadata": {"name": "late"}}));
+    manage(&world, "late");
+    world.settle().await;
+    assert_eq!(world.count("volumeattachments"), 1);
+    world.stop().await;
+}

@@ -50,6 +50,7 @@ pub(crate) fn start(context: &Context) {
     let (attachments, drivers) =
         (context.informers.get::<VolumeAttachment>(), context.informers.get::<CSIDriver>());
     index_by_claim(&all_pods);
+    pods::index_by_node(&all_pods);
     attachments
         .store()
         .add_index(BY_VOLUME, |a| a.spec.source.persistent_volume_name.iter().cloned().collect());
@@ -74,9 +75,7 @@ pub(crate) fn start(context: &Context) {
         let same = matches!(event, Event::Updated { old, new }
             if is_over(old) == is_over(new) && pods::node_name(old) == pods::node_name(new));
         if !same {
-            claims(event.object())
-                .filter_map(|key| this.claims.get_key(&key))
-                .for_each(|claim| this.claim(&claim));
+            this.pod(event.object());
         }
     });
     let this = controller.clone();
@@ -102,6 +101,10 @@ pub(crate) fn start(context: &Context) {
         if !matches!(event, Event::Updated { old, new } if shows(old) == shows(new)) {
             this.node(name(&**event.object()));
         }
+        // Its pods may have been there first.
+        if !matches!(event, Event::Updated { old, new } if is_managed(old) == is_managed(new)) {
+            this.pods.by_index(pods::BY_NODE, name(&**event.object())).iter().for_each(|pod| this.pod(pod));
+        }
     });
     let this = controller.clone();
     drivers.add_handler(move |event| {
@@ -118,6 +121,10 @@ pub(crate) fn start(context: &Context) {
             }
         }
     });
+}
+
+fn is_managed(node: &Node) -> bool {
+    annotation(&node.metadata, MANAGED).is_some()
 }
 
 struct Controller {
@@ -163,6 +170,10 @@ impl Controller {
         self.volumes.get("", wanted).iter().for_each(|volume| self.volume(volume));
     }
 
+    fn pod(&self, pod: &Pod) {
+        claims(pod).filter_map(|key| self.claims.get_key(&key)).for_each(|claim| self.claim(&claim));
+    }
+
     fn node(&self, name: &str) {
         self.queue.add(Item::Node(name.to_owned()));
         for attachment in self.attachments.by_index(BY_NODE, name) {
@@ -186,9 +197,7 @@ impl Controller {
             return BTreeMap::new();
         }
         let mut wanted = plan::by_node(self.pods.by_index(BY_CLAIM, &key.to_string()));
-        wanted.retain(|node, _| {
-            self.nodes.get("", node).is_some_and(|node| annotation(&node.metadata, MANAGED).is_some())
-        });
+        wanted.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
         wanted
     }
 
