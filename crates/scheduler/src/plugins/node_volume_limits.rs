@@ -278,11 +278,12 @@ impl Plugin for NodeVolumeLimits {
             return Ok(());
         }
         let there = self.on_node(node, &attachments)?;
-        for volume in new.iter() {
-            let same = |other: &&Attached| other.driver == volume.driver;
+        let names: BTreeSet<&str> = new.iter().map(|volume| volume.driver.as_str()).collect();
+        for driver in names {
+            let same = |other: &&Attached| other.driver == driver;
             let added = new.iter().filter(same).filter(|volume| !there.contains(*volume)).count();
             let full = |limit| added > 0 && there.iter().filter(same).count() + added > limit;
-            if limit(&drivers, &volume.driver).is_some_and(full) {
+            if limit(&drivers, driver).is_some_and(full) {
                 return Err(Rejection::unschedulable(NAME, "node(s) exceed max volume count"));
             }
         }

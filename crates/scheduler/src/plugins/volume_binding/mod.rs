@@ -23,7 +23,7 @@ use tree::Value;
 use self::assumed::Assumed;
 use self::binder::{Binder, Held};
 use self::wanted::{Candidates, Delayed, Provision, Wanted};
-use super::claims;
+use super::{claims, few_enough};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, CycleState, Handle, Plugin, Point, PreFilter, Rejection, Resource, Step,
@@ -153,7 +153,12 @@ impl VolumeBinding {
             let class =
                 delaying(self.classes.store(), &claim).map_err(|error| Rejection::error(NAME, error))?;
             match class.filter(|_| volume.is_empty()) {
-                Some(class) => wanted.delayed.push(self.delayed(claim, &class)),
+                Some(class) => {
+                    // Each has its own list of the volumes that could serve it.
+                    few_enough(wanted.delayed.len() + 1, "unbound claims")
+                        .map_err(|why| Rejection::unresolvable(NAME, why))?;
+                    wanted.delayed.push(self.delayed(claim, &class));
+                }
                 None => {
                     let reason = "pod has unbound immediate PersistentVolumeClaims";
                     return Err(Rejection::unresolvable(NAME, reason));

@@ -213,6 +213,13 @@ fn claims_that_wait_for_a_node() {
     check(&both, &[volume("v", "5Gi", &on("d"))], "b c", reasons);
 }
 
+#[test]
+fn too_many_claims_that_wait() {
+    let made = [claim("c", &json!({"spec": {"storageClassName": "made"}}))];
+    check(&made, &[], &"c ".repeat(256), "a b");
+    check(&made, &[], &"c ".repeat(257), "the pod has more than 256 unbound claims.");
+}
+
 /// A pod that has its place on node `a`.
 struct Reserved {
     handle: Handle,
