@@ -1,6 +1,8 @@
 //! VolumeRestrictions: a claim for one pod alone is not given to a second, nor a disk that cannot be shared to a second
 //! pod of a node.
 
+use std::collections::BTreeSet;
+
 use api::core::v1::{PersistentVolumeClaim, Volume as Source};
 use client::Informer;
 
@@ -21,7 +23,7 @@ pub struct VolumeRestrictions {
 /// The pod's claims that no other pod may use at the same time, and how many others do.
 #[derive(Clone)]
 struct Exclusive {
-    claims: Vec<Box<str>>,
+    claims: BTreeSet<Box<str>>,
     users: usize,
 }
 
@@ -75,13 +77,18 @@ fn conflicts(pod: &PodInfo, other: &PodInfo) -> bool {
     disks(pod).any(|disk| disks(other).any(|taken| conflict(disk, taken)))
 }
 
+/// Several volumes of a pod may name one claim.
+fn distinct(pod: &PodInfo) -> BTreeSet<&str> {
+    claims::named(pod).collect()
+}
+
 impl Exclusive {
     /// How many of the claims another pod uses.
     fn used_by(&self, pod: &PodInfo, other: &PodInfo) -> usize {
         if pod.namespace() != other.namespace() {
             return 0;
         }
-        claims::named(other).filter(|name| self.claims.iter().any(|claim| **claim == **name)).count()
+        distinct(other).into_iter().filter(|name| self.claims.contains(*name)).count()
     }
 }
 
@@ -109,8 +116,7 @@ impl Plugin for VolumeRestrictions {
         change.before::<PodInfo>().is_none_or(|gone| {
             few_enough(pod).is_ok()
                 && gone.namespace() == pod.namespace()
-                && (conflicts(pod, gone)
-                    || claims::named(pod).any(|name| claims::named(gone).any(|other| other == name)))
+                && (conflicts(pod, gone) || !distinct(pod).is_disjoint(&distinct(gone)))
         })
     }
 
@@ -124,14 +130,15 @@ impl Plugin for VolumeRestrictions {
             return Ok(PreFilter::Skip);
         }
         few_enough(pod).map_err(|why| Rejection::unresolvable(NAME, why))?;
-        let mut exclusive = Exclusive { claims: Vec::new(), users: 0 };
-        for name in claims::named(pod) {
+        let mut exclusive = Exclusive { claims: BTreeSet::new(), users: 0 };
+        let mut seen = BTreeSet::new();
+        for name in claims::named(pod).filter(|name| seen.insert(*name)) {
             let claim = self.claims.store().get(pod.namespace(), name);
             let claim = claim.ok_or_else(|| claims::not_found(NAME, "persistentvolumeclaim", name))?;
             let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
                 exclusive.users += usize::from(cluster.users_of_claim(pod.namespace(), name) > 0);
-                exclusive.claims.push(name.into());
+                exclusive.claims.insert(name.into());
             }
         }
         if exclusive.users == 0 && disks(pod).next().is_none() {
@@ -291,13 +298,30 @@ mod tests {
         let node = trial.cluster.find("node").unwrap();
         let plugin = VolumeRestrictions::new(&handle());
         let mut state = CycleState::default();
-        state.set(Exclusive { claims: vec!["one".into()], users: 1 });
+        state.set(Exclusive { claims: BTreeSet::from(["one".into()]), users: 1 });
         let fits = |state: &CycleState| plugin.filter(state, &pod, node, &trial.cluster).is_ok();
         assert!(!fits(&state));
         plugin.remove_pod(&mut state, &pod, &other, node);
         assert!(fits(&state));
         plugin.add_pod(&mut state, &pod, &other, node);
         assert!(!fits(&state));
+    }
+
+    #[test]
+    fn a_claim_that_is_named_twice_counts_once() {
+        let handle = handle();
+        let claim = json!({"metadata": {"name": "one", "namespace": "n"},
+                           "spec": {"accessModes": ["ReadWriteOncePod"]}});
+        let claim = tree::from_value(claim).unwrap();
+        handle.informers.get::<PersistentVolumeClaim>().store().put(Arc::new(claim));
+        let mut trial = Trial::new(Vec::new());
+        trial.set_node(&json!({"metadata": {"name": "node"}}));
+        trial.place(pod("a", "n", &["one"]), "node");
+        let wanted = trial.pod(pod("p", "n", &["one", "one"]));
+        let mut state = CycleState::default();
+        let done = VolumeRestrictions::new(&handle).pre_filter(&mut state, &wanted, &mut trial.cluster);
+        assert_eq!(done, Ok(PreFilter::All));
+        assert_eq!(state.get::<Exclusive>().map(|exclusive| exclusive.users), Some(1));
     }
 
     #[test]
