@@ -361,6 +361,33 @@ async fn described_in_openapi() {
 }
 
 #[tokio::test]
+async fn operations_are_not_described_as_built_in_ones() {
+    fn keys(of: &Value) -> Vec<&str> {
+        of.as_object().unwrap().keys().map(|key| key.as_str()).collect()
+    }
+    fn takes(operation: &Value, name: &str) -> bool {
+        operation["parameters"].as_array().unwrap().iter().any(|one| one["name"] == name)
+    }
+    let world = world().await;
+    let document = world.get("/openapi/v3/apis/example.com/v1").await.ok();
+    let all = &document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets"];
+    let one = &document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"];
+    for body in [
+        &all["get"]["responses"]["200"],
+        &all["post"]["requestBody"],
+        &one["put"]["requestBody"],
+        &one["delete"]["requestBody"],
+    ] {
+        assert_eq!(keys(&body["content"]), ["application/json", "application/yaml"]);
+    }
+    assert_eq!(all["get"]["description"], "list objects of kind Widget");
+    assert_eq!(keys(&one["patch"]["responses"]), ["200", "401"]);
+    assert!(takes(&one["get"], "resourceVersion"));
+    assert!(all["delete"]["requestBody"].is_null());
+    assert!(takes(&all["delete"], "labelSelector") && !takes(&all["delete"], "propagationPolicy"));
+}
+
+#[tokio::test]
 async fn watches_end_with_what_the_definition_says() {
     let world = world().await;
     let definition = format!("{DEFINITIONS}/widgets.example.com");

@@ -106,9 +106,14 @@ impl About<'_> {
         operation
     }
 
+    /// Upstream describes custom resources with other code than built-in ones, and clients are generated from that.
+    fn is_custom(&self) -> bool {
+        custom::of(self.resource).is_some()
+    }
+
     /// The first of these forms; custom objects have none in protobuf.
     fn forms<'m>(&self, all: &'m [&'m str]) -> Vec<&'m str> {
-        let custom = custom::of(self.resource).is_some();
+        let custom = self.is_custom();
         all.iter().copied().filter(|form| !custom || !form.contains("protobuf")).collect()
     }
 
@@ -125,9 +130,15 @@ impl About<'_> {
         self.body.as_deref().map(reference)
     }
 
+    /// What is sent, in the media types that are taken.
+    fn sent(&self, schema: &Value) -> Value {
+        let forms = if self.is_custom() { self.forms(&MEDIA_TYPES) } else { vec!["*/*"] };
+        content(&forms, schema)
+    }
+
     fn with_body(&self, mut operation: Value) -> Value {
         if let Some(schema) = self.schema() {
-            operation["requestBody"] = json!({"required": true, "content": content(&["*/*"], &schema)});
+            operation["requestBody"] = json!({"required": true, "content": self.sent(&schema)});
         }
         operation
     }
@@ -138,7 +149,7 @@ impl About<'_> {
             action: "get",
             about: format!("read {}", self.specified()),
             codes: &["200"],
-            parameters: &[],
+            parameters: if self.is_custom() { parameters::GET } else { &[] },
         };
         if self.subresource == "log" {
             return self.operation(&kind, &LOG_TYPES, Some(&json!({"type": "string"})));
@@ -148,7 +159,8 @@ impl About<'_> {
 
     /// `list`: the type of the list.
     pub fn list(&self, list: Option<&str>) -> Value {
-        let watch = if self.resource.has_verb("watch") { "list or watch" } else { "list" };
+        let watches = self.resource.has_verb("watch") && !self.is_custom();
+        let watch = if watches { "list or watch" } else { "list" };
         let kind = Kind {
             verb: "list",
             action: "list",
@@ -156,7 +168,8 @@ impl About<'_> {
             codes: &["200"],
             parameters: parameters::LIST,
         };
-        self.operation(&kind, &STREAM_TYPES, list.map(reference).as_ref())
+        let answers: &[&str] = if self.is_custom() { &MEDIA_TYPES } else { &STREAM_TYPES };
+        self.operation(&kind, answers, list.map(reference).as_ref())
     }
 
     /// A watch by the old path, of a list or of one object.
@@ -209,7 +222,7 @@ impl About<'_> {
             verb: "patch",
             action: "patch",
             about: format!("partially update {}", self.specified()),
-            codes: &["200", "201"],
+            codes: if self.is_custom() { &["200"] } else { &["200", "201"] },
             parameters: parameters::PATCH,
         };
         let mut operation = self.operation(&kind, &MEDIA_TYPES, self.schema().as_ref());
@@ -220,8 +233,7 @@ impl About<'_> {
 
     /// Custom objects cannot be merged strategically.
     fn patches(&self) -> &'static [&'static str] {
-        let strategic = custom::of(self.resource).is_none();
-        if strategic { &PATCH_TYPES } else { &PATCH_TYPES[..3] }
+        if self.is_custom() { &PATCH_TYPES[..3] } else { &PATCH_TYPES }
     }
 
     pub fn delete(&self) -> Value {
@@ -245,12 +257,16 @@ impl About<'_> {
             codes: &["200"],
             parameters: parameters::DELETE_COLLECTION,
         };
+        if self.is_custom() {
+            let kind = Kind { parameters: parameters::LIST, ..kind };
+            return self.operation(&kind, &MEDIA_TYPES, Some(&reference(STATUS)));
+        }
         self.deletion(&kind, &reference(STATUS))
     }
 
     fn deletion(&self, kind: &Kind<'_>, schema: &Value) -> Value {
         let mut operation = self.operation(kind, &MEDIA_TYPES, Some(schema));
-        operation["requestBody"] = json!({"content": content(&["*/*"], &reference(DELETE_OPTIONS))});
+        operation["requestBody"] = json!({"content": self.sent(&reference(DELETE_OPTIONS))});
         operation
     }
 

@@ -96,6 +96,7 @@ const QUERY: &[Parameter] = &[
     ("watch", "boolean", "Instead of a list, its changes as a stream of events, from resourceVersion on."),
 ];
 
+pub const GET: &[&str] = &["resourceVersion"];
 pub const LIST: &[&str] = &[
     "allowWatchBookmarks",
     "continue",
@@ -245,7 +246,7 @@ mod tests {
     fn tables() {
         assert!(QUERY.is_sorted_by_key(|(name, ..)| *name));
         assert!(OPTIONS.is_sorted_by_key(|(name, _)| *name));
-        for set in [LIST, WRITE, PATCH, DELETE, DELETE_COLLECTION, PRETTY] {
+        for set in [GET, LIST, WRITE, PATCH, DELETE, DELETE_COLLECTION, PRETTY] {
             assert_eq!(query(set).len(), set.len());
         }
     }
