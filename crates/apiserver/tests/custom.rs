@@ -341,7 +341,8 @@ async fn described_in_openapi() {
     assert_eq!(schema["properties"]["spec"]["properties"]["color"]["default"], "red");
     assert_eq!(schema["x-kubernetes-group-version-kind"][0]["kind"], "Widget");
     assert_eq!(schema["x-kubernetes-selectable-fields"], json!([{"fieldPath": "spec.color"}]));
-    assert!(document["components"]["schemas"]["com.example.v1.WidgetList"].is_object());
+    let list = &document["components"]["schemas"]["com.example.v1.WidgetList"];
+    assert_eq!(list["x-kubernetes-selectable-fields"], schema["x-kubernetes-selectable-fields"]);
     let item = &document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"];
     let forms = item["patch"]["requestBody"]["content"].as_object().unwrap();
     assert!(!forms.contains_key("application/strategic-merge-patch+json") && forms.len() == 3);

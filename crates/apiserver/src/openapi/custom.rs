@@ -10,7 +10,7 @@ use apimachinery::schema::Resource;
 use tree::{Map, Value, json};
 
 use super::{gvk, reference, schemas::ANY_KIND};
-use crate::custom::{self, Custom};
+use crate::custom;
 
 pub const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 pub const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -25,15 +25,16 @@ pub fn name(resource: &Resource, kind: &str) -> String {
 pub fn schemas(resource: &Resource) -> Vec<(String, Value)> {
     let Some(custom) = custom::of(resource) else { return Vec::new() };
     let list = &custom.definition.list_kind;
+    let mut said = custom.definition.said(custom.version);
+    let selectable = said["selectableFields"].take();
     vec![
-        (name(resource, &resource.kind), object(resource, custom)),
-        (name(resource, list), list_of(resource, list)),
+        (name(resource, &resource.kind), with_selectable(object(resource, said), &selectable)),
+        (name(resource, list), with_selectable(list_of(resource, list), &selectable)),
     ]
 }
 
-fn object(resource: &Resource, custom: &Custom) -> Value {
-    let mut said = custom.definition.said(custom.version);
-    let selectable = said["selectableFields"].take();
+/// `said`: the resource's version in its definition.
+fn object(resource: &Resource, mut said: Value) -> Value {
     let mut schema = match said["schema"].get_mut("openAPIV3Schema").map(Value::take) {
         Some(schema @ Value::Object(_)) => {
             let mut schema = schema;
@@ -45,6 +46,10 @@ fn object(resource: &Resource, custom: &Custom) -> Value {
     };
     schema["x-kubernetes-group-version-kind"] =
         json!([gvk(&resource.group, &resource.version, &resource.kind)]);
+    schema
+}
+
+fn with_selectable(mut schema: Value, selectable: &Value) -> Value {
     if let Some(fields) = selectable.as_array().filter(|fields| !fields.is_empty()) {
         let path = |field: &Value| json!({"fieldPath": field["jsonPath"].as_str().unwrap_or_default().trim_start_matches('.')});
         schema["x-kubernetes-selectable-fields"] = fields.iter().map(path).collect();
