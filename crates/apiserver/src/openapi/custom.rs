@@ -109,8 +109,8 @@ fn with_metadata(schema: &mut Value) {
 fn embed(schema: &mut Value) {
     for inner in below(schema) {
         embed(inner);
-        if inner["x-kubernetes-int-or-string"] == true && inner["anyOf"].is_null() {
-            inner["anyOf"] = json!([{"type": "integer"}, {"type": "string"}]);
+        if inner["x-kubernetes-int-or-string"] == true {
+            int_or_string(inner);
         }
         if inner["x-kubernetes-embedded-resource"] == true {
             with_metadata(inner);
@@ -127,6 +127,21 @@ fn embed(schema: &mut Value) {
             }
         }
     }
+}
+
+/// Names the two types, unless the author has. An `anyOf` that says something else has to hold as well.
+fn int_or_string(schema: &mut Value) {
+    let types = json!([{"type": "integer"}, {"type": "string"}]);
+    if schema["anyOf"] == types || schema["allOf"][0]["anyOf"] == types {
+        return;
+    }
+    if schema["anyOf"].is_null() {
+        schema["anyOf"] = types;
+        return;
+    }
+    let mut all = schema["allOf"].as_array().cloned().unwrap_or_default();
+    all.insert(0, json!({ "anyOf": types }));
+    schema["allOf"] = all.into();
 }
 
 /// The schemas right below one, those that only limit values aside.
@@ -205,6 +220,28 @@ fn simplify(schema: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_integer_or_a_string() {
+        let types = json!([{"type": "integer"}, {"type": "string"}]);
+        let (own, more) = (json!([{"minimum": 1}, {"pattern": "%$"}]), json!({"maximum": 9}));
+        for (given, mut expect) in [
+            (json!({}), json!({ "anyOf": types })),
+            (json!({ "anyOf": types }), json!({ "anyOf": types })),
+            (json!({"allOf": [{"anyOf": types}]}), json!({"allOf": [{"anyOf": types}]})),
+            (json!({ "anyOf": own }), json!({"anyOf": own, "allOf": [{"anyOf": types}]})),
+            (
+                json!({"anyOf": own, "allOf": [more]}),
+                json!({"anyOf": own, "allOf": [{"anyOf": types}, more]}),
+            ),
+        ] {
+            let mut schema = json!({ "items": given });
+            schema["items"]["x-kubernetes-int-or-string"] = true.into();
+            expect["x-kubernetes-int-or-string"] = true.into();
+            embed(&mut schema);
+            assert_eq!(schema["items"], expect);
+        }
+    }
 
     #[test]
     fn simpler() {
