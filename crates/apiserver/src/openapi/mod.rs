@@ -358,7 +358,13 @@ fn gvk(group: &str, version: &str, kind: &str) -> Value {
 
 /// `apps_v1`, `core_v1`, `rbacAuthorization_v1`
 fn tag(resource: &Resource) -> String {
-    format!("{}_{}", lower(&camel_group(&resource.group)), lower(&camel(&resource.version)))
+    format!("{}_{}", group_tag(&resource.group), lower(&camel(&resource.version)))
+}
+
+/// `certManagerIo`; but `ScaleNet` of `3scale.net`, where the digit that is left out counts as the first word.
+fn group_tag(group: &str) -> String {
+    let name = camel_group(group);
+    if group.starts_with(|c: char| c.is_ascii_digit()) { name } else { lower(&name) }
 }
 
 /// The first letter small.
@@ -373,7 +379,7 @@ fn camel_group(group: &str) -> String {
     camel(group)
 }
 
-/// `CertManagerIo` of `cert-manager.io`: generators make names in their languages of it, which no digit begins.
+/// `CertManagerIo` of `cert-manager.io`: generators make names in their languages of it. One digit in front goes.
 fn camel(name: &str) -> String {
     let name = name.strip_prefix(|c: char| c.is_ascii_digit()).unwrap_or(name);
     name.split(['.', '-']).map(capital).collect()

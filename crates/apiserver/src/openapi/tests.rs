@@ -83,12 +83,14 @@ fn names_of_operations() {
         let resource = api::resources().iter().find(|r| r.group == group && r.version == "v1").unwrap();
         assert_eq!(tag(resource), expect);
     }
-    for (group, expect) in [
-        ("cert-manager.io", "CertManagerIo"),
-        ("cluster.x-k8s.io", "ClusterXK8sIo"),
-        ("3scale.net", "ScaleNet"),
+    for (group, in_names, in_tags) in [
+        ("cert-manager.io", "CertManagerIo", "certManagerIo"),
+        ("cluster.x-k8s.io", "ClusterXK8sIo", "clusterXK8sIo"),
+        ("3scale.net", "ScaleNet", "ScaleNet"),
+        ("42go.net", "2goNet", "2goNet"),
     ] {
-        assert_eq!(camel_group(group), expect);
+        assert_eq!(camel_group(group), in_names);
+        assert_eq!(group_tag(group), in_tags);
     }
 }
 
