@@ -156,9 +156,15 @@ pub fn status(input: &Input) -> PodStatus {
     out.pod_ip = ips.first().cloned();
     out.pod_ips = (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect());
     out.phase = Some(phase);
-    // Who sees a pod fail takes its name and its volumes for free: not before its containers have stopped.
-    let settled = spec::is_terminal(spec::status(pod).phase.as_deref());
-    if input.verdict.is_some() && input.observed.has_running() && !settled {
+    out
+}
+
+/// What others are shown of `new`. Who sees a pod end takes its name and its volumes for free: not before all of its
+/// containers have stopped.
+pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -> PodStatus {
+    let ended = |status: &PodStatus| spec::is_terminal(status.phase.as_deref());
+    let mut out = new.clone();
+    if ended(new) && observed.has_running() && !ended(spec::status(pod)) {
         out.phase = old.phase.clone().or_else(|| Some("Pending".into()));
         out.reason.clone_from(&old.reason);
         out.message.clone_from(&old.message);

@@ -243,7 +243,22 @@ fn a_verdict_is_shown_when_nothing_runs_any_more() {
             resizing: &Resizing::default(),
             now: Timestamp::UNIX_EPOCH,
         });
+        let got = shown(&pod, &old, &got, &observed(&[container]));
         assert_eq!((got.phase.as_deref(), got.reason.as_deref()), (Some(phase), reason));
+    }
+}
+
+#[test]
+fn a_failed_init_container_is_shown_when_the_sidecars_have_stopped() {
+    let mut pod = pod("Never", &["s", "i"], &["a"]);
+    let inits = pod.spec.get_or_insert_default().init_containers.get_or_insert_default();
+    inits[0].restart_policy = Some("Always".into());
+    let old = make(&pod, &PodStatus::default(), &observed(&["s", "i"]), &Reasons::new(), false);
+    for (sidecar, expect) in [("s", "Pending"), ("s:0", "Failed")] {
+        let now = observed(&[sidecar, "i:1"]);
+        let new = make(&pod, &old, &now, &Reasons::new(), false);
+        assert_eq!(new.phase.as_deref(), Some("Failed"), "the worker stops the pod");
+        assert_eq!(shown(&pod, &old, &new, &now).phase.as_deref(), Some(expect));
     }
 }
 

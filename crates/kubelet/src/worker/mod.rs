@@ -176,7 +176,7 @@ impl Worker {
         })
     }
 
-    /// Works out the status and shows it.
+    /// Works out the status and shows it. The answer tells of the pod's end before others are told.
     fn show(&self, pod: &Pod, observed: &Observed, terminal: bool) -> PodStatus {
         let old = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let probed = self.context.probes.probed(spec::uid(pod));
@@ -193,8 +193,9 @@ impl Worker {
             resizing: self.resizing.as_ref().unwrap_or(&Resizing::default()),
             now: self.context.clock.now(),
         });
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = new.clone();
-        self.writer.write(new.clone());
+        let shown = status::shown(pod, &old, &new, observed);
+        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
+        self.writer.write(shown);
         new
     }
 
