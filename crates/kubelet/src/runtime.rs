@@ -136,6 +136,13 @@ impl Runtime {
         Ok(out)
     }
 
+    /// Whether submounts can be made read-only by the default handler, which runs all pods and has no name.
+    pub async fn has_recursive_read_only(&self) -> Result<bool, cri::Error> {
+        let handlers = self.client.status().await?.runtime_handlers;
+        let features = handlers.into_iter().find(|h| h.name.is_empty()).and_then(|h| h.features);
+        Ok(features.is_some_and(|f| f.recursive_read_only_mounts))
+    }
+
     /// The user that an image asks for.
     pub async fn image_user(&self, image: &str) -> Result<crate::pod::security::ImageUser, cri::Error> {
         let image = self.client.image_status(image).await?.unwrap_or_default();

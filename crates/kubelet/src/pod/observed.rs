@@ -50,6 +50,8 @@ pub struct Container {
     pub hash: Option<u64>,
     pub restart_count: i32,
     pub user: Option<v1::LinuxContainerUser>,
+    /// Where it has mounts that are read-only with all below them.
+    pub recursive_read_only: Vec<String>,
 }
 
 impl Observed {
@@ -117,6 +119,7 @@ pub fn state(state: i32) -> State {
 pub fn container(status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
     let state = state(status.state);
     let exited = state == State::Exited;
+    let recursive = status.mounts.iter().filter(|m| m.recursive_read_only);
     Container {
         id: status.id.clone(),
         name: labels::container_name(&status.labels, status.metadata.as_ref()),
@@ -133,5 +136,6 @@ pub fn container(status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
         hash: labels::hash_of(&status.annotations),
         restart_count: labels::restart_count_of(&status.annotations),
         user: status.user.as_ref().and_then(|u| u.linux.clone()),
+        recursive_read_only: recursive.map(|m| m.container_path.clone()).collect(),
     }
 }

@@ -294,7 +294,7 @@ fn container_status(
         image: container.image.clone().unwrap_or_default(),
         state: Some(waiting(default_reason, "")),
         last_state: Some(ContainerState::default()),
-        volume_mounts: volume_mounts(container),
+        volume_mounts: volume_mounts(container, seen.first().copied()),
         ..ContainerStatus::default()
     };
     match seen.first() {
@@ -400,7 +400,13 @@ fn any_regular_created(input: &Input) -> bool {
     spec::spec(input.pod).containers.iter().any(|c| input.observed.container(&c.name).is_some())
 }
 
-fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
+/// No mount is said to be recursively read-only before the runtime has made it so.
+fn volume_mounts(container: &Container, seen: Option<&Seen>) -> Option<Vec<VolumeMountStatus>> {
+    let mode = |path: &str| {
+        let mut made = seen.iter().flat_map(|seen| &seen.recursive_read_only);
+        let recursive = made.any(|made| made.trim_start_matches('/') == path.trim_start_matches('/'));
+        String::from(if recursive { "Enabled" } else { "Disabled" })
+    };
     let list: Vec<_> = container
         .volume_mounts
         .iter()
@@ -409,7 +415,7 @@ fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
             name: m.name.clone(),
             mount_path: m.mount_path.clone(),
             read_only: m.read_only.filter(|r| *r),
-            recursive_read_only: (m.read_only == Some(true)).then(|| "Disabled".into()),
+            recursive_read_only: (m.read_only == Some(true)).then(|| mode(&m.mount_path)),
             ..VolumeMountStatus::default()
         })
         .collect();

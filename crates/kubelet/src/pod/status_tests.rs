@@ -272,3 +272,20 @@ fn containers_share_the_room_for_their_last_words() {
     let message = state.and_then(|state| state.terminated?.message).expect("a message");
     assert_eq!(message.len(), 2456);
 }
+
+#[test]
+fn a_mount_is_shown_as_the_runtime_has_made_it() {
+    let mut pod = pod("Always", &[], &["a"]);
+    let mount = |path: &str| api::core::v1::VolumeMount {
+        mount_path: path.into(),
+        read_only: Some(true),
+        ..Default::default()
+    };
+    pod.spec.get_or_insert_default().containers[0].volume_mounts = Some(vec![mount("deep"), mount("/flat")]);
+    let mut now = observed(&["a"]);
+    now.containers[0].recursive_read_only = vec!["/deep".into()];
+    let got = make(&pod, &PodStatus::default(), &now, &Reasons::new(), false);
+    let mounts = got.container_statuses.expect("statuses").remove(0).volume_mounts.expect("mounts");
+    let modes: Vec<_> = mounts.iter().map(|m| m.recursive_read_only.as_deref()).collect();
+    assert_eq!(modes, [Some("Enabled"), Some("Disabled")]);
+}

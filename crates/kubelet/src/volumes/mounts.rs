@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use api::core::v1::{Container, Pod};
+use api::core::v1::{Container, Pod, VolumeMount};
 use cri::v1;
 
 use super::{claims, subpath};
@@ -11,7 +11,7 @@ use crate::pod::budget::Budget;
 use crate::pod::{env, spec};
 
 /// The mounts of a container's volumes, in their order. `paths` says where the pod's volumes lie, `images` which of them
-/// are images: those the runtime mounts by itself.
+/// are images: those the runtime mounts by itself. `can_recurse` says whether it can make submounts read-only.
 pub fn volume_mounts(
     pod: &Pod,
     container: &Container,
@@ -19,10 +19,12 @@ pub fn volume_mounts(
     paths: &BTreeMap<String, PathBuf>,
     images: &BTreeMap<String, v1::ImageSpec>,
     variables: &BTreeMap<String, String>,
+    can_recurse: bool,
 ) -> Result<Vec<v1::Mount>, String> {
     let mut out = Vec::new();
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let name = &mount.name;
+        let recursive_read_only = is_recursive(mount, can_recurse)?;
         let mut part = mount.sub_path.clone().unwrap_or_default();
         if let Some(expression) = mount.sub_path_expr.as_deref().filter(|e| !e.is_empty()) {
             part = expand(expression, variables)?;
@@ -33,6 +35,7 @@ pub fn volume_mounts(
                 image: Some(image.clone()),
                 image_sub_path: part,
                 readonly: true,
+                recursive_read_only,
                 ..v1::Mount::default()
             });
             continue;
@@ -61,6 +64,7 @@ pub fn volume_mounts(
             container_path: absolute(&mount.mount_path),
             host_path: host_path.to_string_lossy().into_owned(),
             readonly: read_only || mount.read_only == Some(true),
+            recursive_read_only,
             propagation: match mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => v1::MountPropagation::PropagationHostToContainer,
                 Some("Bidirectional") => v1::MountPropagation::PropagationBidirectional,
@@ -70,6 +74,22 @@ pub fn volume_mounts(
         });
     }
     Ok(out)
+}
+
+/// Whether a mount asks that what is mounted below it be read-only too.
+pub fn wants_recursive(mount: &VolumeMount) -> bool {
+    matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
+}
+
+/// Whether it gets that. One that insists is refused rather than left writable.
+fn is_recursive(mount: &VolumeMount, possible: bool) -> Result<bool, String> {
+    if !possible && mount.recursive_read_only.as_deref() == Some("Enabled") {
+        let name = &mount.name;
+        return Err(format!(
+            "volume {name:?} is to be recursively read-only, which is not supported by the runtime"
+        ));
+    }
+    Ok(possible && wants_recursive(mount))
 }
 
 /// A file of the kubelet in a container.
@@ -98,4 +118,34 @@ fn expand(expression: &str, variables: &BTreeMap<String, String>) -> Result<Stri
     let mut missing = missing.into_inner();
     missing.sort();
     if missing.is_empty() { Ok(text) } else { Err(format!("missing value for {}", missing.join(", "))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn submounts_are_read_only_where_that_is_asked_for_and_possible() {
+        let paths = BTreeMap::from([("v".to_owned(), PathBuf::from("/v"))]);
+        for (mode, possible, expect) in [
+            (None, true, Some(false)),
+            (Some("Disabled"), true, Some(false)),
+            (Some("IfPossible"), true, Some(true)),
+            (Some("IfPossible"), false, Some(false)),
+            (Some("Enabled"), true, Some(true)),
+            (Some("Enabled"), false, None),
+        ] {
+            let mount = VolumeMount {
+                name: "v".into(),
+                read_only: Some(true),
+                recursive_read_only: mode.map(str::to_owned),
+                ..VolumeMount::default()
+            };
+            let container = Container { volume_mounts: Some(vec![mount]), ..Container::default() };
+            let (pod, dir) = (Pod::default(), Path::new("/pod"));
+            let got =
+                volume_mounts(&pod, &container, dir, &paths, &BTreeMap::new(), &BTreeMap::new(), possible);
+            assert_eq!(got.ok().map(|all| all[0].recursive_read_only), expect, "{mode:?} {possible}");
+        }
+    }
 }

@@ -269,7 +269,10 @@ impl Worker {
         let dir = context.pod_dir(spec::uid(pod));
         let facts = context.facts(site.ips.clone());
         let env = env::environment(pod, container, &site.sources, &facts)?;
-        let mut all = mounts::volume_mounts(pod, container, &dir, &self.volumes, &images, &env)?;
+        let asked = container.volume_mounts.iter().flatten().any(mounts::wants_recursive);
+        let can_recurse =
+            asked && context.runtime.has_recursive_read_only().await.map_err(|e| describe(&e))?;
+        let mut all = mounts::volume_mounts(pod, container, &dir, &self.volumes, &images, &env, can_recurse)?;
         let own_hosts = container.volume_mounts.iter().flatten().any(|m| m.mount_path == "/etc/hosts");
         if !own_hosts && (!site.ips.is_empty() || spec::host_network(pod)) {
             let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
