@@ -326,3 +326,32 @@ async fn a_node_that_comes_after_its_pod_gets_the_volume() {
     assert_eq!(world.count("volumeattachments"), 1);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_volumes_with_one_handle_are_one_disk() {
+    let world = attachable().await;
+    world.fake.put("persistentvolumes", volume("w", json!({"csi": {"driver": "d", "volumeHandle": "h"}})));
+    world.fake.put("persistentvolumeclaims", claim("twin", ""));
+    use_on(&world, "p", "node").await;
+    let only = |world: &World| {
+        let all = world.fake.list("volumeattachments");
+        assert_eq!(all.len(), 1);
+        all[0].clone()
+    };
+    let first = only(&world);
+    for (name, node) in [("near", "node"), ("far", "a")] {
+        let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "twin"}});
+        world.fake.put("pods", pod(name, json!(node), named));
+        world.settle().await;
+        assert_eq!(only(&world), first, "{name}");
+    }
+    // The volume that it was attached for is not needed any more; the disk is.
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert_eq!(only(&world), first);
+    world.fake.delete("pods", "n", "near", json!({}));
+    world.settle().await;
+    let moved = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "w"}});
+    assert_eq!(only(&world)["spec"], moved);
+    world.stop().await;
+}

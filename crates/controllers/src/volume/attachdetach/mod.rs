@@ -3,6 +3,8 @@
 //!
 //! A node that still uses a volume keeps it. What a node may mount is in its status, and is taken out of there before
 //! the volume is let go.
+//!
+//! What is attached is a *disk*: a driver's handle, under [`plan::unique_name`]. Several volumes may name the same.
 
 mod metrics;
 mod plan;
@@ -32,13 +34,14 @@ use plan::Step;
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
+const BY_DISK: &str = "disk";
 /// When a node turns out to use a volume that was to go, it is looked at again after this time at the latest.
 const AGAIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Item {
-    /// A persistent volume, by its name.
-    Volume(String),
+    /// A disk, with all the volumes that name it.
+    Disk(String),
     /// What a node's status says of volumes.
     Node(String),
 }
@@ -55,6 +58,7 @@ pub(crate) fn start(context: &Context) {
         .store()
         .add_index(BY_VOLUME, |a| a.spec.source.persistent_volume_name.iter().cloned().collect());
     attachments.store().add_index(BY_NODE, |a| vec![a.spec.node_name.clone()]);
+    volumes.store().add_index(BY_DISK, |volume| source(volume).map(plan::unique_name).into_iter().collect());
     let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
@@ -86,8 +90,7 @@ pub(crate) fn start(context: &Context) {
     attachments.add_handler(move |event| {
         let attachment = event.object();
         this.queue.add(Item::Node(attachment.spec.node_name.clone()));
-        let volume = attachment.spec.source.persistent_volume_name.clone();
-        volume.into_iter().for_each(|name| this.queue.add(Item::Volume(name)));
+        this.attachment(attachment);
     });
     let this = controller.clone();
     nodes.add_handler(move |event| {
@@ -116,11 +119,15 @@ pub(crate) fn start(context: &Context) {
         let controller = controller.clone();
         async move {
             match item {
-                Item::Volume(name) => controller.sync(&name).await,
+                Item::Disk(name) => controller.sync(&name).await,
                 Item::Node(name) => controller.report(&name).await,
             }
         }
     });
+}
+
+fn source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
+    volume.spec.as_ref()?.csi.as_ref()
 }
 
 fn is_managed(node: &Node) -> bool {
@@ -141,16 +148,31 @@ struct Controller {
     metrics: Metrics,
 }
 
+/// Who needs a disk, by node.
+#[derive(Default)]
+struct Needs {
+    pods: BTreeMap<String, Vec<Arc<Pod>>>,
+    /// A volume through which they do: the attacher reads in it how to attach.
+    through: BTreeMap<String, Arc<PersistentVolume>>,
+}
+
+impl Needs {
+    /// The name of the volume that a node needs.
+    fn volume(&self, node: &str) -> &str {
+        self.through.get(node).map(|volume| name(&**volume)).unwrap_or_default()
+    }
+}
+
 #[derive(Default)]
 struct State {
     /// Since when nobody has needed a volume on a node, by attachment.
     idle: BTreeMap<String, Instant>,
     /// Attachments that are to go: their nodes may not mount the volumes any more.
     going: BTreeSet<String>,
-    /// What pods were told last of an attachment that is not there yet, or, by `volume uid`, of a volume that others
+    /// What pods were told last of an attachment that is not there yet, or, by `disk uid`, of a volume that others
     /// have.
     told: BTreeMap<String, String>,
-    /// The attachment that was asked for last, by volume, until the store has it.
+    /// The attachment that was asked for last, by disk, until the store has it.
     asked: BTreeMap<String, String>,
 }
 
@@ -160,9 +182,14 @@ impl Controller {
     }
 
     fn volume(&self, volume: &PersistentVolume) {
-        if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) {
-            self.queue.add(Item::Volume(name(volume).to_owned()));
+        if let Some(source) = source(volume) {
+            self.queue.add(Item::Disk(plan::unique_name(source)));
         }
+    }
+
+    fn attachment(&self, attachment: &VolumeAttachment) {
+        let named = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
+        self.volumes.get("", named).iter().for_each(|volume| self.volume(volume));
     }
 
     fn claim(&self, claim: &PersistentVolumeClaim) {
@@ -176,10 +203,7 @@ impl Controller {
 
     fn node(&self, name: &str) {
         self.queue.add(Item::Node(name.to_owned()));
-        for attachment in self.attachments.by_index(BY_NODE, name) {
-            let volume = attachment.spec.source.persistent_volume_name.clone();
-            volume.into_iter().for_each(|name| self.queue.add(Item::Volume(name)));
-        }
+        self.attachments.by_index(BY_NODE, name).iter().for_each(|attachment| self.attachment(attachment));
     }
 
     /// The pods that need a volume, by their nodes, as far as those are this controller's.
@@ -201,9 +225,20 @@ impl Controller {
         wanted
     }
 
+    fn needs(&self, volumes: &[Arc<PersistentVolume>]) -> Needs {
+        let mut needs = Needs::default();
+        for volume in volumes {
+            for (node, pods) in self.wanted(volume) {
+                needs.through.entry(node.clone()).or_insert_with(|| volume.clone());
+                needs.pods.entry(node).or_default().extend(pods);
+            }
+        }
+        needs
+    }
+
     /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
-    async fn caught_up(&self, volume: &str) -> Result<()> {
-        let asked = self.state().asked.get(volume).cloned();
+    async fn caught_up(&self, disk: &str) -> Result<()> {
+        let asked = self.state().asked.get(disk).cloned();
         if let Some(asked) = asked.filter(|asked| self.attachments.get("", asked).is_none()) {
             match self.client.get::<VolumeAttachment>("", &asked).await {
                 Ok(_) => return Err(Error::Behind(format!("attachment {asked}"))),
@@ -211,45 +246,52 @@ impl Controller {
                 answer => drop(answer.doing(|| format!("looking for attachment {asked}"))?),
             }
         }
-        self.state().asked.remove(volume);
+        self.state().asked.remove(disk);
         Ok(())
     }
 
-    async fn sync(&self, volume: &str) -> Result<()> {
-        self.caught_up(volume).await?;
-        let Some(found) = self.volumes.get("", volume) else { return Ok(()) };
-        let Some(source) = found.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { return Ok(()) };
+    async fn sync(&self, disk: &str) -> Result<()> {
+        self.caught_up(disk).await?;
+        let volumes = self.volumes.by_index(BY_DISK, disk);
+        let Some(first) = volumes.first() else { return Ok(()) };
+        let Some(source) = source(first) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
-        let wanted = match driver.and_then(|driver| driver.spec.attach_required) {
-            Some(false) => BTreeMap::new(),
-            _ => self.wanted(&found),
+        let needs = match driver.and_then(|driver| driver.spec.attach_required) {
+            Some(false) => Needs::default(),
+            _ => self.needs(&volumes),
         };
-        let attachments = self.attachments.by_index(BY_VOLUME, volume);
-        let idle = self.idle(&attachments, &wanted);
+        let wanted = &needs.pods;
+        let attachments: Vec<Arc<VolumeAttachment>> =
+            volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, name(&**volume))).collect();
+        // One volume that is for a single node makes the disk so.
+        let strictest = needs.through.values().min_by_key(|volume| plan::is_shared(volume)).unwrap_or(first);
+        let idle = self.idle(&attachments, wanted);
         let on = |a: &Arc<VolumeAttachment>| {
             Some((a.spec.node_name.clone(), self.nodes.get("", &a.spec.node_name)?))
         };
         let seen = plan::Seen {
-            volume: &found,
+            volume: strictest,
             source,
-            wanted: &wanted,
+            wanted,
             attachments: &attachments,
             nodes: &attachments.iter().filter_map(on).collect(),
             idle: &idle,
         };
         let pods: BTreeSet<&str> = wanted.values().flatten().map(|pod| uid(&**pod)).collect();
-        self.state().told.retain(|key, _| match key.split_once(' ') {
-            Some((of, pod)) => of != volume || pods.contains(pod),
+        self.state().told.retain(|key, _| match key.rsplit_once(' ') {
+            Some((of, pod)) => of != disk || pods.contains(pod),
             None => true,
         });
         for attachment in &attachments {
-            self.tell(volume, attachment, wanted.get(&attachment.spec.node_name));
+            let node = &attachment.spec.node_name;
+            self.tell(needs.volume(node), attachment, wanted.get(node));
         }
         for step in plan::plan(&seen) {
             match step {
-                Step::Wait(left) => self.queue.add_after(Item::Volume(volume.to_owned()), left),
-                Step::Busy(node) => self.busy(volume, &node, &wanted),
+                Step::Wait(left) => self.queue.add_after(Item::Disk(disk.to_owned()), left),
+                Step::Busy(node) => self.busy(disk, &node, &needs),
                 Step::Attach(node) => {
+                    let volume = needs.volume(&node);
                     let attachment = VolumeAttachment {
                         metadata: ObjectMeta {
                             name: Some(plan::attachment_name(source, &node)),
@@ -266,7 +308,7 @@ impl Controller {
                         status: None,
                     };
                     self.state().told.insert(name(&attachment).to_owned(), String::new());
-                    self.state().asked.insert(volume.to_owned(), name(&attachment).to_owned());
+                    self.state().asked.insert(disk.to_owned(), name(&attachment).to_owned());
                     match self.client.create(&attachment).await {
                         Err(error) if error.is_already_exists() => {}
                         answer => drop(answer.doing(|| format!("attaching volume {volume}"))?),
@@ -283,13 +325,13 @@ impl Controller {
                     self.report(&node).await?;
                     if forced.is_none() && self.is_in_use(&node, source).await? {
                         self.state().going.remove(attachment);
-                        self.queue.add_after(Item::Volume(volume.to_owned()), AGAIN);
+                        self.queue.add_after(Item::Disk(disk.to_owned()), AGAIN);
                         continue;
                     }
                     let none = DeleteOptions::default();
                     match self.client.delete::<VolumeAttachment>("", attachment, &none).await {
                         Err(error) if error.is_not_found() => {}
-                        answer => answer.doing(|| format!("detaching volume {volume} from {node}"))?,
+                        answer => answer.doing(|| format!("detaching {disk} from {node}"))?,
                     }
                     self.state().told.remove(attachment);
                 }
@@ -362,7 +404,8 @@ impl Controller {
     }
 
     /// Tells the pods of a node that others have their volume, once.
-    fn busy(&self, volume: &str, node: &str, wanted: &BTreeMap<String, Vec<Arc<Pod>>>) {
+    fn busy(&self, disk: &str, node: &str, needs: &Needs) {
+        let (volume, wanted) = (needs.volume(node), &needs.pods);
         let others: Vec<Arc<Pod>> = wanted
             .iter()
             .filter(|(other, _)| *other != node)
@@ -370,7 +413,7 @@ impl Controller {
             .collect();
         for pod in wanted.get(node).into_iter().flatten() {
             let message = plan::busy(volume, pod, &others);
-            let before = self.state().told.insert(format!("{volume} {}", uid(&**pod)), message.clone());
+            let before = self.state().told.insert(format!("{disk} {}", uid(&**pod)), message.clone());
             if before.as_ref() != Some(&message) {
                 self.recorder.event(&**pod, EventType::Warning, "FailedAttachVolume", message);
             }
@@ -389,8 +432,7 @@ impl Controller {
             }
             let volume = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
             let volume = self.volumes.get("", volume);
-            let source = volume.as_ref().and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
-            attached.extend(source.map(|source| AttachedVolume {
+            attached.extend(volume.as_deref().and_then(source).map(|source| AttachedVolume {
                 name: plan::unique_name(source),
                 device_path: String::new(),
             }));

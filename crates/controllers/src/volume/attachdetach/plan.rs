@@ -30,7 +30,7 @@ pub(super) fn attachment_name(source: &CSIPersistentVolumeSource, node: &str) ->
 }
 
 /// Whether several nodes may have the volume at a time.
-fn is_shared(volume: &PersistentVolume) -> bool {
+pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     modes.is_empty() || modes.iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
