@@ -23,6 +23,21 @@ pub(super) struct Binder {
 /// Claims that somebody waits for.
 pub(super) type Awaited = Mutex<BTreeMap<Key, Arc<Notify>>>;
 
+/// Takes a claim out of [`Awaited`] after the last who waits for it, also when the wait is given up.
+struct Waiting<'a> {
+    awaited: &'a Awaited,
+    claim: &'a Key,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        if awaited.get(self.claim).is_some_and(|notify| Arc::strong_count(notify) == 1) {
+            awaited.remove(self.claim);
+        }
+    }
+}
+
 /// What is held for a pod on its node.
 pub(super) struct Held {
     node: Arc<Node>,
@@ -123,22 +138,17 @@ impl Binder {
 
     async fn until_bound(&self, claim: &Key, written: &Written, node: &Node) -> Result<(), String> {
         let awaited = || self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        // Before `notify`, so that it is dropped after it.
+        let _waiting = Waiting { awaited: &self.awaited, claim };
         let notify = awaited().entry(claim.clone()).or_default().clone();
-        let bound = loop {
+        loop {
             let mut changed = std::pin::pin!(notify.notified());
             changed.as_mut().enable();
-            match self.is_bound(claim, written, node) {
-                Ok(false) => changed.await,
-                Ok(true) => break Ok(()),
-                Err(error) => break Err(error),
+            if self.is_bound(claim, written, node)? {
+                return Ok(());
             }
-        };
-        let mut awaited = awaited();
-        // The map's and this one.
-        if Arc::strong_count(&notify) <= 2 {
-            awaited.remove(claim);
+            changed.await;
         }
-        bound
     }
 
     /// Whether the API has done all for a claim.

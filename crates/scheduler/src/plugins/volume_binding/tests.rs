@@ -283,6 +283,7 @@ async fn binding() {
     let (reserved, step) = begin();
     let late = Err(Rejection::error(NAME, "binding volumes: context deadline exceeded"));
     assert_eq!(step.await, late);
+    assert!(reserved.binder.awaited.lock().unwrap().is_empty());
     let written = reserved.server.written.lock().unwrap().clone();
     assert_eq!(written.len(), 2);
     assert_eq!(written[0]["spec"]["claimRef"]["uid"], "c");
