@@ -443,6 +443,18 @@ async fn scaled_without_having_named_replicas() {
 }
 
 #[tokio::test]
+async fn a_scale_as_a_table() {
+    let world = world().await;
+    world.post(WIDGETS, widget("a", json!({"size": 5, "replicas": 2}))).await.ok();
+    let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let table = world.send("GET", &format!("{WIDGETS}/a/scale"), &accept, vec![]).await.ok();
+    let columns = &table["columnDefinitions"];
+    assert_eq!(columns[0]["format"], "name");
+    assert_eq!((&columns[3]["name"], &columns[3]["type"]), (&json!("Age"), &json!("date")));
+    assert_eq!(table["rows"][0]["cells"][1], 2);
+}
+
+#[tokio::test]
 async fn who_would_rather_have_protobuf_gets_json() {
     let world = world().await;
     let both = "application/vnd.kubernetes.protobuf, application/json";

@@ -99,7 +99,7 @@ impl Call<'_> {
                 // A subresource may be of another kind than its resource.
                 let shown = match &value["kind"] {
                     Value::String(kind) if *kind != *self.resource.kind => {
-                        table::Shown::BuiltIn(kinds::columns::columns(&self.resource.group, kind))
+                        table::Shown::of_other(self.resource, kind)
                     }
                     _ => table::Shown::of(self.resource),
                 };

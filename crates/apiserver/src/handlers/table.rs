@@ -59,6 +59,14 @@ impl Shown {
         }
     }
 
+    /// An answer of another kind than the resource's own.
+    pub(super) fn of_other(resource: &ResourceRef, kind: &str) -> Self {
+        match custom::of(resource) {
+            Some(_) if kind == "Scale" => Self::BuiltIn(&kinds::columns::CUSTOM_SCALE),
+            _ => Self::BuiltIn(kinds::columns::columns(&resource.group, kind)),
+        }
+    }
+
     fn custom(&self) -> Option<&custom::Compiled> {
         match self {
             Self::Custom(resource) => custom::of(resource).map(custom::Custom::compiled),

@@ -28,16 +28,16 @@ pub(super) static KINDS: Kinds = &[
     ),
 ];
 
-/// A Scale, whichever group it is read through.
-const SCALE: Columns = Columns::new(
-    &[
-        Column::text("Name", "Name of the scaled object."),
-        Column::number("Desired", "Replicas asked for."),
-        Column::number("Available", "Replicas there are."),
-        AGE,
-    ],
-    |o, now| {
+const DESIRED: Column = Column::number("Desired", "Replicas asked for.");
+const AVAILABLE: Column = Column::number("Available", "Replicas there are.");
+
+/// The Scale of a custom resource, whose name and age are declared as those of its objects.
+pub static CUSTOM_SCALE: Columns =
+    Columns::new(&[NAME, DESIRED, AVAILABLE, Column { kind: "date", ..AGE }], SCALE.cells);
+
+/// A Scale, whichever built-in group it is read through.
+const SCALE: Columns =
+    Columns::new(&[Column::text("Name", "Name of the scaled object."), DESIRED, AVAILABLE, AGE], |o, now| {
         let (desired, there) = (number(&o["spec"]["replicas"]), number(&o["status"]["replicas"]));
         vec![name(o), desired.into(), there.into(), created(o, now)]
-    },
-);
+    });

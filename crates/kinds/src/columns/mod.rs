@@ -32,6 +32,7 @@ use jiff::Timestamp;
 use tree::{Value, json};
 
 pub use cell::{age, human_duration};
+pub use meta::CUSTOM_SCALE;
 
 /// One column of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
