@@ -471,6 +471,33 @@ async fn writers_that_do_not_apply() {
     assert_eq!((&bound["spec"]["nodeName"], owners(&bound)), (&json!("n"), owners(&patched)));
 }
 
+#[tokio::test]
+async fn warnings_follow_the_template_from_one_write_to_the_next() {
+    let world = World::new().await;
+    let path = format!("{DEPLOYMENTS}/d");
+    let (dead, none) = (json!({"scheduler.alpha.kubernetes.io/critical-pod": ""}), json!({"a": "b"}));
+    for (replicas, memory, annotations, expect) in [
+        (1, "1m", &none, 1),
+        (2, "1m", &none, 1),
+        (3, "1m", &none, 1),
+        (3, "1m", &none, 0),
+        (3, "1m", &dead, 2),
+        (3, "1m", &none, 1),
+        (3, "1", &none, 0),
+    ] {
+        let mut config = deployment("d", Some(replicas));
+        let template = &mut config["spec"]["template"];
+        template["metadata"]["annotations"] = annotations.clone();
+        template["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": memory}});
+        let answer = world.apply(&path, "m", config).await;
+        assert_eq!(
+            answer.headers.get_all("warning").iter().count(),
+            expect,
+            "{replicas} {memory} {annotations}"
+        );
+    }
+}
+
 /// What one write has worked out for the next changes no answer: a server that knows nothing gives the same.
 #[tokio::test]
 async fn one_configuration_after_another() {

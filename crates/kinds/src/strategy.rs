@@ -55,6 +55,8 @@ pub struct Strategy {
     pub complete: Option<fn(&mut Value)>,
     /// Warnings for the client: `(new, old, subresource)`.
     pub warnings: fn(&Value, Option<&Value>, &str) -> Vec<String>,
+    /// Of a change, `(new, old, subresource)`: the part from which alone its `warnings` follow, if there is one.
+    pub warned_of: for<'a> fn(&'a Value, &Value, &str) -> Option<&'a Value>,
     pub name: NameRule,
     /// Finalizers other than the standard ones have to say whose they are.
     pub qualified_finalizers: bool,
@@ -111,6 +113,7 @@ pub const GENERIC: Strategy = Strategy {
     stamp: |_, _, _, _| {},
     complete: None,
     warnings: |_, _, _| Vec::new(),
+    warned_of: |_, _, _| None,
     name: subdomain,
     qualified_finalizers: true,
     generation: false,

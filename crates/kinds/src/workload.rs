@@ -60,9 +60,12 @@ pub fn template(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLi
 /// What is warned of in the template at a JSON pointer, `path` being the same place in words: of new objects, and
 /// where a change raised the generation.
 pub fn template_warnings(new: &Value, old: Option<&Value>, pointer: &str, path: &str) -> Vec<String> {
-    let same = old.is_some_and(|old| old["metadata"]["generation"] == new["metadata"]["generation"]);
-    let template = new.pointer(pointer).filter(|_| !same);
+    let template = new.pointer(pointer).filter(|_| old.is_none_or(|old| is_new_generation(new, old)));
     template.map(|template| pod::warnings::template(template, &Path::new(path))).unwrap_or_default()
+}
+
+fn is_new_generation(new: &Value, old: &Value) -> bool {
+    old["metadata"]["generation"] != new["metadata"]["generation"]
 }
 
 /// The template of a Deployment or ReplicaSet.
@@ -174,6 +177,13 @@ pub fn replica_warnings(new: &Value, old: Option<&Value>, subresource: &str) -> 
         warnings.extend(template_warnings(new, old, TEMPLATE, "spec.template"));
     }
     warnings
+}
+
+/// The pod spec, if [`replica_warnings`] of a change are about it alone.
+pub fn replica_warned_of<'a>(new: &'a Value, old: &Value, subresource: &str) -> Option<&'a Value> {
+    let template =
+        new.pointer(TEMPLATE).filter(|_| subresource != "status" && is_new_generation(new, old))?;
+    pod::warnings::are_of_spec(template).then(|| &template["spec"])
 }
 
 /// One more than before, however often it is said.

@@ -55,6 +55,10 @@ pub fn run(bytes: &[u8]) {
     });
     let after = writer("first", 1).apply_after(live.as_ref(), &config, &kind_name, true, earlier.as_ref());
     assert!(after.is_ok_and(|after| (&after.object, &after.managed) == (&applied.object, &applied.managed)));
+    // nor does what was found to add nothing
+    let after =
+        writer("first", 1).apply_after(live.as_ref(), &config, &kind_name, true, applied.configured.as_ref());
+    assert!(after.is_ok_and(|after| (&after.object, &after.managed) == (&applied.object, &applied.managed)));
     let Some(stored) = store(kind.ty, applied) else { return };
 
     // applying the same again changes nothing

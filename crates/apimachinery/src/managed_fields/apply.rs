@@ -110,12 +110,14 @@ impl Writer<'_> {
             .position(|slot| slot.is_of(self.manager, Operation::Apply, self.api_version, self.subresource));
         let before = at.map(|at| slots.remove(at));
         let fields = self.fields_of(config, earlier, before.as_ref());
-        let configured = fields.clone().map(|fields| Configured::new(self, config, fields));
         if fields.is_none() {
             self.check_type(config)?;
         }
 
-        let Merged { changed, mut normal } = merge(self.schema, self.ty, &mut object, config);
+        let contained = earlier.map_or(&[][..], |earlier| &earlier.contained);
+        let Merged { changed, mut normal, contained } =
+            merge(self.schema, self.ty, &mut object, config, contained);
+        let configured = fields.clone().map(|fields| Configured::new(self, config, fields, contained));
         let mut changed = changed || live.is_none();
         normal &= live.is_some();
         let entry = |fields, time| Entry {

@@ -8,6 +8,7 @@ use tree::{Map, Value};
 
 use super::Writer;
 use super::check::Fit;
+use super::merge::Contained;
 use super::plan::{Plan, Walk};
 use super::set::FieldSet;
 use super::text::is_word;
@@ -21,11 +22,23 @@ pub struct Configured {
     subresource: tree::Text,
     config: Value,
     pub(super) fields: tree::Text,
+    pub(super) contained: Vec<Contained>,
 }
 
 impl Configured {
-    pub(super) fn new(writer: &Writer<'_>, config: &Value, fields: tree::Text) -> Configured {
-        Configured { ty: writer.ty, subresource: writer.subresource.into(), config: config.clone(), fields }
+    pub(super) fn new(
+        writer: &Writer<'_>,
+        config: &Value,
+        fields: tree::Text,
+        contained: Vec<Contained>,
+    ) -> Configured {
+        Configured {
+            ty: writer.ty,
+            subresource: writer.subresource.into(),
+            config: config.clone(),
+            fields,
+            contained,
+        }
     }
 
     /// Whether another configuration surely fits too, and has the same FieldsV1. The writer has the schema of the first.

@@ -3,31 +3,55 @@
 //!
 //! The rules are those of structured-merge-diff (`typed/merge.go`), order of lists included.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 
 use tree::{Map, Value};
 
 use super::plan::{Plan, Walk};
 use super::set::PathElement;
-use crate::schema::{List, Schema, Shape, TypeId};
+use crate::schema::{List, Schema, Shape, Type, TypeId};
 
 /// What laying a configuration over an object did.
 pub(super) struct Merged {
     pub changed: bool,
     /// The object is as much in normal form as it was: only texts have changed.
     pub normal: bool,
+    /// For the next time.
+    pub contained: Vec<Contained>,
 }
 
+/// A larger part of a configuration, and a value to which it adds nothing. They are seldom equal: the value has defaults.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Contained {
+    /// The address of their type.
+    ty: usize,
+    object: Map,
+    config: Map,
+}
+
+/// With fewer fields at all its levels a part is merged sooner than it is kept.
+const FEWEST_FIELDS: usize = 16;
+/// Each part is looked for among all that are kept, so they are few.
+const MOST_CONTAINED: usize = 16;
+
 /// Lays `config`, in which no list has two elements of one key, over `object`. Both are of the type `ty`.
-pub(super) fn merge(schema: &Schema, ty: TypeId, object: &mut Value, config: &Value) -> Merged {
-    let merge = Merge { walk: Walk { schema }, normal: Cell::new(true) };
+/// What an `earlier` merge under the same schema has found is not looked at again.
+pub(super) fn merge(
+    schema: &Schema,
+    ty: TypeId,
+    object: &mut Value,
+    config: &Value,
+    earlier: &[Contained],
+) -> Merged {
+    let (normal, fields, contained) = (Cell::new(true), Cell::new(0), RefCell::default());
+    let merge = Merge { walk: Walk { schema }, normal, fields, earlier, contained };
     let merged = merge.merge(Plan::Struct(&schema[ty]), object, config);
     let changed = merged.is_some();
     if let Some(merged) = merged {
         *object = merged;
     }
-    Merged { changed, normal: merge.normal.get() }
+    Merged { changed, normal: merge.normal.get(), contained: merge.contained.into_inner() }
 }
 
 /// The two lists do not have the same elements in the same order.
@@ -36,6 +60,10 @@ struct Unlike;
 struct Merge<'a> {
     walk: Walk<'a>,
     normal: Cell<bool>,
+    /// How many were looked at.
+    fields: Cell<usize>,
+    earlier: &'a [Contained],
+    contained: RefCell<Vec<Contained>>,
 }
 
 impl<'a> Merge<'a> {
@@ -44,7 +72,10 @@ impl<'a> Merge<'a> {
         match (plan, object, config) {
             _ if object.is(config) => None,
             (Plan::List(_), ..) if object == config => None,
-            (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(into), Value::Object(from)) => {
+            (Plan::Struct(ty), Value::Object(into), Value::Object(from)) => {
+                self.merge_structs(ty, into, from).map(Value::Object)
+            }
+            (Plan::Map(_) | Plan::Free, Value::Object(into), Value::Object(from)) => {
                 self.merge_maps(plan, into, from).map(Value::Object)
             }
             // what is there is not taken away by saying null
@@ -74,7 +105,29 @@ impl<'a> Merge<'a> {
         }
     }
 
+    /// [`Merge::merge_maps`], unless it is known to change nothing.
+    fn merge_structs(&self, ty: &'a Type, into: &Map, from: &Map) -> Option<Map> {
+        let address = std::ptr::from_ref(ty).addr();
+        let (fields, outside) = (self.fields.get(), self.contained.borrow().len());
+        match self.earlier.iter().any(|it| it.object.is(into) && it.config.is(from) && it.ty == address) {
+            true => self.fields.set(fields + FEWEST_FIELDS),
+            false => {
+                let merged = self.merge_maps(Plan::Struct(ty), into, from);
+                if merged.is_some() {
+                    return merged;
+                }
+            }
+        }
+        if self.fields.get() - fields >= FEWEST_FIELDS && outside < MOST_CONTAINED {
+            let mut contained = self.contained.borrow_mut();
+            contained.truncate(outside);
+            contained.push(Contained { ty: address, object: into.clone(), config: from.clone() });
+        }
+        None
+    }
+
     fn merge_maps(&self, plan: Plan<'a>, into: &Map, from: &Map) -> Option<Map> {
+        self.fields.set(self.fields.get() + from.len());
         let mut merged = None;
         for (key, value) in from {
             let value = match into.get(key) {

@@ -25,7 +25,7 @@ pub fn overlay(schema: &Schema, ty: TypeId, object: &mut Value, config: &Value) 
             atomics.found.join(", ")
         ));
     }
-    merge(schema, ty, object, config);
+    merge(schema, ty, object, config, &[]);
     Ok(())
 }
 

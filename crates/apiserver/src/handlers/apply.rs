@@ -19,7 +19,7 @@ use crate::{
     registry::{
         generic::{Outcome, Warnings},
         managed_fields::AppliedTo,
-        meta,
+        meta, strategy,
     },
     storage::{LastApplied, keeps_written},
 };
@@ -53,11 +53,16 @@ pub(super) async fn apply(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
             )));
         }
+        let mut defaulted = &last.defaulted;
         if changed {
-            settle(custom::of(call.resource), expected, &mut object)?;
+            settle(custom::of(call.resource), expected, &mut object, defaulted)?;
+            let spec = strategy::of(call.resource).pod_spec.and_then(|pointer| object.pointer(pointer));
+            defaulted = spec.unwrap_or(&Value::Null);
         }
         if keeps {
-            this.get_or_init(|| Arc::new(LastApplied { text: config.parts, fields: configured }));
+            this.get_or_init(|| {
+                Arc::new(LastApplied { text: config.parts, fields: configured, defaulted: defaulted.clone() })
+            });
         }
         fits(call, object)
     };

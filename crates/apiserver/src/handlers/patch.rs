@@ -167,7 +167,7 @@ pub(super) fn apply(
             false => format!("{given}, Kind={kind} is not {api_version}, Kind={}", expected.kind),
         }));
     }
-    settle(custom, expected, &mut value)?;
+    settle(custom, expected, &mut value, &Value::Null)?;
     if resets {
         meta::set(&mut value, "managedFields", Some(json!([])));
     }

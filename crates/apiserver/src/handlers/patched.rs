@@ -6,17 +6,18 @@ use tree::Value;
 use super::{Call, body::Expected};
 use crate::{conversion, custom::Custom, registry::meta};
 
-/// What follows from the fields of a changed object.
+/// What follows from the fields of a changed object. `done`: see [`kinds::defaults::apply_after`].
 pub(super) fn settle(
     custom: Option<&Custom>,
     expected: Expected<'_>,
     object: &mut Value,
+    done: &Value,
 ) -> Result<(), Status> {
     match custom {
         Some(custom) => custom.default(object),
         None => {
             conversion::agree(expected.group, expected.kind, object);
-            kinds::defaults::apply(expected.object, object);
+            kinds::defaults::apply_after(expected.object, object, done);
             Ok(())
         }
     }

@@ -78,7 +78,7 @@ impl Scope<'_> {
                                 &written,
                                 object.clone(),
                                 Some(&kv),
-                                None,
+                                Default::default(),
                             );
                             revision = written.mod_revision;
                             kv_now = Some(written);

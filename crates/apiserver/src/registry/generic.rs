@@ -29,7 +29,7 @@ use crate::{
     handlers::options::WriteOptions,
     request::{AdmissionAttributes, Operation, Options, UserInfo},
     server::ApiServer,
-    storage,
+    storage::{self, Known},
 };
 
 /// How often a generated name is drawn anew when it is taken (KEP-4420).
@@ -432,7 +432,7 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &object, None);
         let mut faults = strategy::validate_create(self.resource, &self.server.gates, &object);
-        let passed = faults.passed.take();
+        let found = Known { passed: faults.passed.take(), ..Known::default() };
         errors.extend(faults);
         self.check_privileged(&object, &mut errors);
         if errors.is_empty() && meta::name(&object).len() > LONGEST_NAME {
@@ -478,7 +478,7 @@ impl Scope<'_> {
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
-                self.server.storage.note_written(self.resource, &kv, object, None, passed);
+                self.server.storage.note_written(self.resource, &kv, object, None, found);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
@@ -565,7 +565,7 @@ impl Scope<'_> {
             let value = self.encode(&mut new, Some((&kv, &old))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
-                self.server.storage.note_written(self.resource, &written, new, Some(&kv), None);
+                self.server.storage.note_written(self.resource, &written, new, Some(&kv), Known::default());
                 return Ok(());
             }
         }
@@ -619,7 +619,7 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let (kind, gates) = ((self.resource, self.subresource), &self.server.gates);
-        let passed = self.server.storage.known(self.resource, kv).passed;
+        let Known { passed, warned, .. } = self.server.storage.known(self.resource, kv);
         let mut faults = strategy::validate_update(kind, gates, &new, &old, passed, self.warnings);
         let passed = faults.passed.take();
         errors.extend(faults);
@@ -627,7 +627,8 @@ impl Scope<'_> {
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&new), &errors));
         }
-        strategy::warnings(self.resource, self.subresource, &new, Some(&old), self.warnings);
+        let warned = strategy::warnings_of_update(kind, &new, &old, warned, self.warnings);
+        let found = Known { passed, warned, applied: None };
         if managed_fields::equal_but_for_times(&new, &old) {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
         }
@@ -672,7 +673,7 @@ impl Scope<'_> {
         let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
         match written {
             Ok(written) => {
-                self.server.storage.note_written(self.resource, &written, new, Some(kv), passed);
+                self.server.storage.note_written(self.resource, &written, new, Some(kv), found);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }

@@ -1,7 +1,7 @@
 //! The engine's view of `kinds::strategy`: what is the same for all kinds around what each adds.
 
 use std::collections::BTreeSet;
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy};
@@ -9,7 +9,7 @@ use tree::{Text, Value, json};
 
 use super::{generic::Warnings, meta, validate_meta};
 use crate::server::features::Gates;
-use crate::{conversion, custom};
+use crate::{conversion, custom, storage::Warned};
 
 /// The rules of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
@@ -206,6 +206,27 @@ pub fn warnings(
     for warning in (of(resource).warnings)(&for_rules(resource, new), old.as_deref(), subresource) {
         warnings.add(warning);
     }
+}
+
+/// [`warnings`] of a change, for less if they are those of an `earlier` one. The answer is `earlier` to the next.
+pub fn warnings_of_update(
+    (resource, subresource): (&Resource, &str),
+    new: &Value,
+    old: &Value,
+    earlier: Option<Arc<Warned>>,
+    all: &Warnings,
+) -> Option<Arc<Warned>> {
+    let strategy = of(resource);
+    let Some(part) = (strategy.warned_of)(new, old, subresource) else {
+        warnings(resource, subresource, new, Some(old), all);
+        return None;
+    };
+    let texts = || (strategy.warnings)(new, Some(old), subresource);
+    let earlier = earlier.filter(|earlier| earlier.of == *part);
+    debug_assert!(earlier.iter().all(|earlier| earlier.texts == texts()), "warnings follow from more");
+    let warned = earlier.unwrap_or_else(|| Arc::new(Warned { of: part.clone(), texts: texts() }));
+    warned.texts.iter().for_each(|text| all.add(text.as_str()));
+    Some(warned)
 }
 
 /// Finalizers of custom resources need not say whose they are, but had better.

@@ -11,7 +11,25 @@ use tree::Value;
 pub struct Known {
     /// See [`apimachinery::field::ErrorList::unless_passed`].
     pub passed: Option<Value>,
+    pub warned: Option<Arc<Warned>>,
     pub applied: Option<Arc<LastApplied>>,
+}
+
+impl Known {
+    /// With what was known `before` where nothing newer is.
+    pub(super) fn or(self, before: Known) -> Known {
+        Known {
+            passed: self.passed.or(before.passed),
+            warned: self.warned.or(before.warned),
+            applied: self.applied.or(before.applied),
+        }
+    }
+}
+
+/// The warnings of a change, and the part that they follow from: see [`kinds::strategy::Strategy::warned_of`].
+pub struct Warned {
+    pub of: Value,
+    pub texts: Vec<String>,
 }
 
 /// The configuration that was applied last, by whomever.
@@ -19,4 +37,6 @@ pub struct Known {
 pub struct LastApplied {
     pub text: json::Parts,
     pub fields: Option<Configured>,
+    /// The pod spec as defaults have left it; null if there was none.
+    pub defaulted: Value,
 }

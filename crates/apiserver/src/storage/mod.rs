@@ -43,7 +43,7 @@ use crate::{
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     keys::{ROOT, key, name_in, prefix, range},
-    known::{Known, LastApplied},
+    known::{Known, LastApplied, Warned},
     seen::Seen,
     selection::Selection,
     writes::Beside,
@@ -213,18 +213,17 @@ impl Storage {
         Ok(value)
     }
 
-    /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `passed` is
-    /// [`Known::passed`], if the write has validated anything.
+    /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `found` is
+    /// what the write has worked out.
     pub fn note_written(
         &self,
         resource: &Resource,
         kv: &KeyValue,
         object: Value,
         replaced: Option<&Arc<KeyValue>>,
-        passed: Option<Value>,
+        found: Known,
     ) {
-        let before = replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default();
-        let known = Known { passed: passed.or(before.passed), ..before };
+        let known = found.or(replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default());
         if keeps_written(resource) {
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),

@@ -13,6 +13,7 @@ pub const STRATEGY: Strategy = Strategy {
     validate: |object, errors| validate(&object["spec"], &Value::Null, errors),
     validate_update,
     warnings: workload::replica_warnings,
+    warned_of: workload::replica_warned_of,
     ..GENERIC
 };
 

@@ -26,6 +26,7 @@ struct Plan(BTreeMap<TypeId, Work>);
 #[derive(Default)]
 struct Work {
     rule: Option<Rule>,
+    is_pod_spec: bool,
     /// Defaults that the schema gives: (field, whether it is a pointer, value).
     fields: Vec<(String, bool, Value)>,
     /// The fields that lead to more work.
@@ -50,7 +51,8 @@ impl Plan {
             let id =
                 schema.find(&format!("io.k8s.api.{name}")).or_else(|| schema.find(&format!("io.k8s.{name}")));
             if let Some(id) = id {
-                plan.0.entry(id).or_default().rule = Some(*rule);
+                let is_pod_spec = *name == "core.v1.PodSpec";
+                plan.0.insert(id, Work { rule: Some(*rule), is_pod_spec, ..Work::default() });
             }
         }
         for (id, ty) in schema.types() {
@@ -86,17 +88,17 @@ impl Plan {
         }
     }
 
-    fn walk_type(&self, id: TypeId, value: &mut Value) {
-        if let Some(work) = self.0.get(&id) {
-            self.walk(work, value);
+    fn walk_type(&self, id: TypeId, value: &mut Value, done: &Value) {
+        if let Some(work) = self.0.get(&id).filter(|work| !(work.is_pod_spec && value.is(done))) {
+            self.walk(work, value, done);
         }
     }
 
     /// A message, or lists of it.
-    fn walk(&self, work: &Work, value: &mut Value) {
+    fn walk(&self, work: &Work, value: &mut Value, done: &Value) {
         let map = match value {
             Value::Array(items) if items.iter().all(|item| work.passes(item)) => return,
-            Value::Array(items) => return items.update(|item| self.walk(work, item)),
+            Value::Array(items) => return items.update(|item| self.walk(work, item, done)),
             Value::Object(map) => map,
             _ => return,
         };
@@ -109,7 +111,7 @@ impl Plan {
             }
         }
         for (name, inner) in &work.ways {
-            map.update(name, |value| self.walk_type(*inner, value));
+            map.update(name, |value| self.walk_type(*inner, value, done));
         }
     }
 }
@@ -124,7 +126,12 @@ fn inner(shape: &Shape) -> Option<TypeId> {
 
 /// Fills in the defaults of an object of a built-in type. Idempotent.
 pub fn apply(object: TypeId, value: &mut Value) {
-    PLAN.walk_type(object, value);
+    apply_after(object, value, &Value::Null);
+}
+
+/// [`apply`] for less, if the object has the very pod spec that an earlier call has left, `done`.
+pub fn apply_after(object: TypeId, value: &mut Value, done: &Value) {
+    PLAN.walk_type(object, value, done);
 }
 
 /// Sets a field that is absent or `null`. An empty text is absent in normal form unless it is behind a pointer,

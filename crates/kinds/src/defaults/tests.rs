@@ -9,6 +9,20 @@ fn check(group: &str, kind: &str, mut object: Value, expect: Value) {
 }
 
 #[test]
+fn only_the_very_pod_spec_that_is_done_is_passed_over() {
+    let id = api::object_type("apps", "v1", "Deployment").expect("a built-in kind");
+    let spec = || json!({"containers": []});
+    let done = spec();
+    for (spec, passed) in [(done.clone(), true), (spec(), false)] {
+        let mut object = json!({"spec": {"template": {}}});
+        object["spec"]["template"]["spec"] = spec;
+        super::apply_after(id, &mut object, &done);
+        assert_eq!(object["spec"]["template"]["spec"].get("dnsPolicy").is_none(), passed);
+        assert_eq!(object["spec"]["replicas"], 1);
+    }
+}
+
+#[test]
 fn deployment() {
     check(
         "apps",

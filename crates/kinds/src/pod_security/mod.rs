@@ -184,6 +184,9 @@ pub struct Violation {
 
 /// Everything in a pod (its `metadata` and `spec`) that the standard forbids, in upstream's order.
 pub fn evaluate(standard: Standard, metadata: &Value, spec: &Value) -> Vec<Violation> {
+    if standard.level == Level::Privileged {
+        return Vec::new();
+    }
     checks::of(standard).filter_map(|check| check(metadata, spec)).collect()
 }
 

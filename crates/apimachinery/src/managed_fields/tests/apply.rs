@@ -530,13 +530,33 @@ fn duplicates_that_are_there() {
 }
 
 #[test]
+fn what_added_nothing_is_merged_again_when_either_side_is_another() {
+    let (schema, ty) = schema();
+    let pod = |image: &str| {
+        let containers: Value = (0..9).map(|n| json!({"name": n.to_string(), "image": image})).collect();
+        json!({"metadata": {"name": "a"}, "spec": {"containers": containers}})
+    };
+    let (mut live, mut config) = (pod("old"), pod("old"));
+    config["metadata"]["name"] = "b".into();
+    let earlier = merge::merge(&schema, ty, &mut live, &config, &[]).contained;
+    assert_eq!(earlier.len(), 1, "the spec");
+    let mut other = config.clone();
+    other["spec"] = pod("new")["spec"].take();
+    for (live, config) in [(&live, &config), (&live, &other), (&other, &config)] {
+        let mut merged = live.clone();
+        let changed = merge::merge(&schema, ty, &mut merged, config, &earlier).changed;
+        assert_eq!((&merged, changed), (config, live != config));
+    }
+}
+
+#[test]
 fn order_of_lists() {
     let check = |old: &str, wanted: &str, expect: &str| {
         let list = |names: &str| -> Value { names.chars().map(|c| json!(c.to_string())).collect() };
         let finalizers = |names: &str| json!({"metadata": {"finalizers": list(names)}});
         let (schema, ty) = schema();
         let mut object = finalizers(old);
-        merge::merge(&schema, ty, &mut object, &finalizers(wanted));
+        merge::merge(&schema, ty, &mut object, &finalizers(wanted), &[]);
         assert_eq!(object, finalizers(expect), "{old} {wanted}");
     };
     for (old, wanted, expect) in [

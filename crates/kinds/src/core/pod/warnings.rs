@@ -19,6 +19,17 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 /// Resources that are counted in bytes.
 const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
+const DEAD_ANNOTATIONS: [(&str, &str); 3] = [
+    (
+        "scheduler.alpha.kubernetes.io/critical-pod",
+        "non-functional in v1.16+; use the \"priorityClassName\" field instead",
+    ),
+    ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
+    (
+        "security.alpha.kubernetes.io/unsafe-sysctls",
+        "non-functional in v1.11+; use the \"sysctls\" field instead",
+    ),
+];
 
 /// Warnings about a new pod's AppArmor annotations, before they are copied into its fields.
 pub fn pod_as_given(pod: &Value) -> Vec<String> {
@@ -69,24 +80,18 @@ pub fn template(template: &Value, path: &Path<'_>) -> Vec<String> {
     warnings
 }
 
+/// Whether the metadata of a template have no part in its warnings.
+pub fn are_of_spec(template: &Value) -> bool {
+    let metadata = &template["metadata"];
+    !annotations::names_profiles(metadata)
+        && DEAD_ANNOTATIONS.iter().all(|(key, _)| metadata["annotations"].get(*key).is_none())
+}
+
 fn check(spec: &Value, metadata: &Value, path: &Path<'_>, is_pod: bool, warnings: &mut Vec<String>) {
     let at = path.child("spec");
     node_labels(spec, &at, warnings);
     let notes = path.child("metadata.annotations");
-    for (key, why) in [
-        (
-            "scheduler.alpha.kubernetes.io/critical-pod",
-            "non-functional in v1.16+; use the \"priorityClassName\" field instead",
-        ),
-        (
-            "security.alpha.kubernetes.io/sysctls",
-            "non-functional in v1.11+; use the \"sysctls\" field instead",
-        ),
-        (
-            "security.alpha.kubernetes.io/unsafe-sysctls",
-            "non-functional in v1.11+; use the \"sysctls\" field instead",
-        ),
-    ] {
+    for (key, why) in DEAD_ANNOTATIONS {
         if metadata["annotations"].get(key).is_some() {
             warnings.push(format!("{}: {why}", notes.key(key)));
         }
