@@ -19,9 +19,6 @@ use crate::{
 /// Bodies from here on are compressed for clients that ask (upstream's `defaultGzipThresholdBytes`).
 pub const GZIP_FROM: u64 = 128 * 1024;
 
-/// From so many bytes on, copying a text to end its line costs more than a frame for that end.
-const LONG_LINE: usize = 8 << 10;
-
 /// A connection's body as ours.
 pub fn incoming(incoming: hyper::body::Incoming) -> Body {
     crate::server::drained(incoming.map_err(Into::into).boxed_unsync())
@@ -128,9 +125,7 @@ pub fn write_json(value: &Value, out: &mut Vec<u8>) {
 /// put answers one below the other.
 pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
-        (Format::Json, false) if json.len() >= LONG_LINE => {
-            bytes(code, "application/json", Bytes::new()).map(|_| crate::server::line(json))
-        }
+        // Copied, so that it goes out in one frame and can be compressed as one piece.
         (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
         (Format::Json, true) => bytes(code, "application/json", indent(&json)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json)),
@@ -195,7 +190,7 @@ pub fn compress(headers: &HeaderMap, response: &mut Response<Body>) {
         return;
     }
     let plain = std::mem::replace(response.body_mut(), body(Bytes::new()));
-    // The body is there: collecting it never waits.
+    // The body is one piece that is there: collecting it never waits.
     let Some(Ok(collected)) = plain.collect().now_or_never() else { return };
     let mut gzip = Gzip::default();
     let mut packed = gzip.push(&collected.to_bytes()).to_vec();
@@ -219,10 +214,7 @@ const LONGEST_WARNING: usize = 256;
 /// `Warning: 299 - "text"`, one header each; what a header cannot hold is escaped or dropped, and so is what is too
 /// much: some of it is said by strangers.
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
-    // Characters are no more than bytes, which need no counting.
-    let is_short = warnings.iter().map(String::len).sum::<usize>() < MOST_WARNED;
-    let length = |text: &str| if is_short { text.len() } else { text.chars().count() };
-    let total: usize = warnings.iter().map(|warning| length(warning)).sum();
+    let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
     let longest = if total > MOST_WARNED { LONGEST_WARNING } else { MOST_WARNED };
     let mut written = 0;
     for warning in warnings {
@@ -231,7 +223,7 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         }
         let end = (warning.len() > longest).then(|| warning.char_indices().nth(longest)).flatten();
         let warning = &warning[..end.map_or(warning.len(), |(at, _)| at)];
-        written += length(warning);
+        written += warning.chars().count();
         let mut text = String::with_capacity(warning.len() + 16);
         text.push_str("299 - \"");
         escape(warning, &mut text);

@@ -7,7 +7,6 @@ mod drain;
 pub mod features;
 pub mod flow;
 pub mod headers;
-mod line;
 mod listener;
 mod pipeline;
 mod served;
@@ -36,7 +35,6 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::drained;
-pub(crate) use self::line::line;
 pub use self::listener::serve;
 pub use self::served::{Error as ServedError, Served};
 pub(crate) use self::upgrade::{Connection, Upgrade};
