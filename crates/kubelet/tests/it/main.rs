@@ -229,7 +229,7 @@ async fn what_the_runtime_refuses_is_not_tried_at_every_look() {
         return;
     }
     let node = Node::start("refused").await;
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     let missing = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "missing.json"}});
     node.create("p", json!({"securityContext": missing, "containers": [shell(WAIT)]}));
     let is_refused =
