@@ -77,7 +77,9 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let client = handle.client();
     let images = Images::new(&config);
     let path = dir.path().join("image.tar");
+    let long = "localhost/a-name-with-hyphens/that-is-longer-than-a-column:1";
     for (name, image) in [
+        (long, oci::pause(long).expect("pause")),
         ("localhost/pause:1", oci::pause("localhost/pause:1").expect("pause")),
         ("localhost/busybox:1", busybox()),
     ] {

@@ -1,7 +1,7 @@
 //! Importing image archives.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use super::{Config, Error};
@@ -41,24 +41,14 @@ impl Images {
         if let Err(source) = std::fs::File::open(path) {
             return Err(Error::Io { doing: "opening the image archive", path: path.to_owned(), source });
         }
-        let output = tokio::process::Command::new(&self.ctr)
-            .args(["--namespace", NAMESPACE, "--address"])
-            .arg(&self.socket)
-            .args(["images", "import", "--snapshotter", &self.snapshotter])
-            .arg(path)
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await
-            .map_err(|e| match e.kind() {
-                std::io::ErrorKind::NotFound => {
-                    Error::NotInstalled { program: "ctr", binary: self.ctr.clone(), package: "containerd" }
-                }
-                _ => fail(e.to_string()),
-            })?;
+        // Since containerd 2 the daemon imports, unless told otherwise, and the names in its table of progress are
+        // cut short and have blanks for hyphens. Before 1.7 there is no such flag, and no need for it.
+        let mut output = self.run(path, &["--local"]).await?;
+        if String::from_utf8_lossy(&output.stderr).contains("not defined: -local") {
+            output = self.run(path, &[]).await?;
+        }
         if !output.status.success() {
-            let text = String::from_utf8_lossy(&output.stderr);
-            return Err(fail(text.trim().trim_start_matches("ctr: ").to_owned()));
+            return Err(fail(complaint(&String::from_utf8_lossy(&output.stderr)).to_owned()));
         }
         let names = imported(&String::from_utf8_lossy(&output.stdout));
         if names.is_empty() {
@@ -68,6 +58,25 @@ impl Images {
             self.await_known(&client, name).await.map_err(|e| fail(e.to_string()))?;
         }
         Ok(names)
+    }
+
+    async fn run(&self, path: &Path, flags: &[&str]) -> Result<Output, Error> {
+        tokio::process::Command::new(&self.ctr)
+            .args(["--namespace", NAMESPACE, "--address"])
+            .arg(&self.socket)
+            .args(["images", "import", "--snapshotter", &self.snapshotter])
+            .args(flags)
+            .arg(path)
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output()
+            .await
+            .map_err(|e| match e.kind() {
+                std::io::ErrorKind::NotFound => {
+                    Error::NotInstalled { program: "ctr", binary: self.ctr.clone(), package: "containerd" }
+                }
+                _ => Error::Import { path: path.to_owned(), message: e.to_string() },
+            })
     }
 
     /// The CRI learns of an import through an event, a moment later.
@@ -82,17 +91,15 @@ impl Images {
     }
 }
 
-/// The names in what the client program prints: `unpacking NAME (sha256:…)...done`, or since containerd 2 a table of
-/// `NAME` and `saved`.
+/// The names in what the client program prints: `unpacking NAME (sha256:…)...done`.
 fn imported(output: &str) -> Vec<String> {
-    let name = |line: &str| {
-        let (name, _) = match line.trim().strip_prefix("unpacking ") {
-            Some(rest) => rest.split_once(" (")?,
-            None => line.split_once('\t').filter(|(_, state)| state.trim() == "saved")?,
-        };
-        Some(name.trim().to_owned())
-    };
-    output.split(['\n', '\r']).filter_map(name).collect()
+    let name = |line: &str| Some(line.strip_prefix("unpacking ")?.split_once(" (")?.0.to_owned());
+    output.lines().filter_map(name).collect()
+}
+
+/// Why the client program has failed, without the warnings that it has logged before.
+fn complaint(stderr: &str) -> &str {
+    stderr.split_once("ctr: ").map_or(stderr, |(_, why)| why).trim()
 }
 
 #[cfg(test)]
@@ -102,8 +109,13 @@ mod tests {
         let text =
             "unpacking registry.local/a:1 (sha256:12)...done\nunpacking docker.io/library/b:2 (sha256:34)...";
         assert_eq!(super::imported(text), ["registry.local/a:1", "docker.io/library/b:2"]);
-        let text = "registry.local/a:1      \tsaved\t\napplication/vnd.oci.image.manifest.v1+json sha256:12\nImporting\telapsed: 0.2 s\t\n";
-        assert_eq!(super::imported(text), ["registry.local/a:1"]);
         assert!(super::imported("nothing").is_empty());
+    }
+
+    #[test]
+    fn a_warning_is_not_the_complaint() {
+        let text = "time=\"…\" level=warning msg=\"DEPRECATION: cgroup v1\"\nctr: unexpected EOF\n";
+        assert_eq!(super::complaint(text), "unexpected EOF");
+        assert_eq!(super::complaint("killed\n"), "killed");
     }
 }
