@@ -10,7 +10,7 @@ use tree::{Map, Value};
 
 use super::plan::{Plan, Walk};
 use super::set::PathElement;
-use crate::schema::{List, Schema, Shape, Type, TypeId};
+use crate::schema::{List, Name, Schema, Shape, Type, TypeId};
 
 /// What laying a configuration over an object did.
 pub(super) struct Merged {
@@ -24,8 +24,8 @@ pub(super) struct Merged {
 /// A larger part of a configuration, and a value to which it adds nothing. They are seldom equal: the value has defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Contained {
-    /// The address of their type.
-    ty: usize,
+    /// The name of their type. Like a [`TypeId`], it says which one only within a schema.
+    ty: Name,
     object: Map,
     config: Map,
 }
@@ -107,9 +107,8 @@ impl<'a> Merge<'a> {
 
     /// [`Merge::merge_maps`], unless it is known to change nothing.
     fn merge_structs(&self, ty: &'a Type, into: &Map, from: &Map) -> Option<Map> {
-        let address = std::ptr::from_ref(ty).addr();
         let (fields, outside) = (self.fields.get(), self.contained.borrow().len());
-        match self.earlier.iter().any(|it| it.object.is(into) && it.config.is(from) && it.ty == address) {
+        match self.earlier.iter().any(|it| it.object.is(into) && it.config.is(from) && it.ty == ty.name) {
             true => self.fields.set(fields + FEWEST_FIELDS),
             false => {
                 let merged = self.merge_maps(Plan::Struct(ty), into, from);
@@ -121,7 +120,7 @@ impl<'a> Merge<'a> {
         if self.fields.get() - fields >= FEWEST_FIELDS && outside < MOST_CONTAINED {
             let mut contained = self.contained.borrow_mut();
             contained.truncate(outside);
-            contained.push(Contained { ty: address, object: into.clone(), config: from.clone() });
+            contained.push(Contained { ty: ty.name.clone(), object: into.clone(), config: from.clone() });
         }
         None
     }

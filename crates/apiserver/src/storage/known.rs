@@ -7,6 +7,8 @@ use tree::Value;
 
 /// It goes from each lately written version to the next, and ends with [`super::Storage::note_written`]'s object. All of it
 /// is true whatever has become of the object: it saves work, and changes no answer.
+///
+/// Only built-in kinds have it (`keeps_written`). [`Configured`] holds under one schema, and a custom kind's changes.
 #[derive(Clone, Default)]
 pub struct Known {
     /// See [`apimachinery::field::ErrorList::unless_passed`].
