@@ -441,7 +441,7 @@ impl Scope<'_> {
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&object), &errors));
         }
-        strategy::warnings(self.resource, self.subresource, &object, None, self.warnings);
+        strategy::warnings_of_create(self.resource, self.subresource, &object, self.warnings);
         let _charged = self.check(Operation::Create, &object, None, options.into()).await?;
         if !options.dry_run
             && meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0)

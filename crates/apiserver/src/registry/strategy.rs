@@ -192,23 +192,17 @@ pub fn validate_update(
     errors
 }
 
-pub fn warnings(
-    resource: &Resource,
-    subresource: &str,
-    new: &Value,
-    old: Option<&Value>,
-    warnings: &Warnings,
-) {
+/// What the client is told of a new object.
+pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value, all: &Warnings) {
     if custom::of(resource).is_some() {
-        finalizers(new, old, warnings);
+        finalizers(object, None, all);
     }
-    let old = old.map(|old| for_rules(resource, old));
-    for warning in (of(resource).warnings)(&for_rules(resource, new), old.as_deref(), subresource) {
-        warnings.add(warning);
+    for warning in (of(resource).warnings)(&for_rules(resource, object), None, subresource) {
+        all.add(warning);
     }
 }
 
-/// [`warnings`] of a change, for less if they are those of an `earlier` one. The answer is `earlier` to the next.
+/// The same of a change, for less if they are the warnings of an `earlier` one. The answer is `earlier` to the next.
 pub fn warnings_of_update(
     (resource, subresource): (&Resource, &str),
     new: &Value,
@@ -216,12 +210,16 @@ pub fn warnings_of_update(
     earlier: Option<Arc<Warned>>,
     all: &Warnings,
 ) -> Option<Arc<Warned>> {
+    if custom::of(resource).is_some() {
+        finalizers(new, Some(old), all);
+    }
     let strategy = of(resource);
-    let Some(part) = (strategy.warned_of)(new, old, subresource) else {
-        warnings(resource, subresource, new, Some(old), all);
+    let (new, old) = (for_rules(resource, new), for_rules(resource, old));
+    let texts = || (strategy.warnings)(&new, Some(&*old), subresource);
+    let Some(part) = (strategy.warned_of)(&new, &old, subresource) else {
+        texts().into_iter().for_each(|text| all.add(text));
         return None;
     };
-    let texts = || (strategy.warnings)(new, Some(old), subresource);
     let earlier = earlier.filter(|earlier| earlier.of == *part);
     debug_assert!(earlier.iter().all(|earlier| earlier.texts == texts()), "warnings follow from more");
     let warned = earlier.unwrap_or_else(|| Arc::new(Warned { of: part.clone(), texts: texts() }));
