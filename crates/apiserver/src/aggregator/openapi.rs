@@ -3,8 +3,9 @@
 //! gets one here, made of its v2.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use bytes::Bytes;
 use etcd::Store;
 use serde::de::Error as _;
 use sha2::{Digest as _, Sha256};
@@ -26,6 +27,8 @@ pub(crate) struct Specification {
     pub definitions: Map,
     /// Names the contents.
     pub sum: String,
+    /// It as v3 in gzip, of JSON and of protobuf, or why there is none: made when somebody first asks.
+    pub as_v3: [OnceLock<Result<Bytes, String>>; 2],
 }
 
 /// The specifications that were merged last.
@@ -53,7 +56,8 @@ impl Specification {
             }
         }
         let sum = Sha256::new().chain_update(prefix).chain_update(text).finalize();
-        Ok(Self { paths, definitions, sum: sum.iter().map(|b| format!("{b:02X}")).collect() })
+        let sum = sum.iter().map(|b| format!("{b:02X}")).collect();
+        Ok(Self { paths, definitions, sum, as_v3: Default::default() })
     }
 }
 

@@ -179,8 +179,13 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02X}")).collect()
 }
 
-/// The document of an extension server that has none but in v2.
+/// The document of an extension server that has none but in v2. It is kept with that, and goes when that changes.
 fn of_older(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
+    let make = || converted(older, protobuf).map_err(|error| error.to_string());
+    older.as_v3[usize::from(protobuf)].get_or_init(make).clone().map_err(io::Error::other)
+}
+
+fn converted(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
     if older.paths.values().map(from_v2::size_of_bodies).sum::<u64>() > MOST_OF_BODIES {
         return Err(io::Error::other("too many bodies in too many media types"));
     }

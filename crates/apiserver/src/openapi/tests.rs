@@ -137,3 +137,12 @@ fn bodies_do_not_multiply_without_end() {
     assert!(made(10).is_ok());
     assert!(made(1500).is_err());
 }
+
+#[test]
+fn v3_is_made_of_v2_once_in_each_form() {
+    let older = Specification::default();
+    let [text, protobuf] = [false, true].map(|protobuf| of_older(&older, protobuf).unwrap());
+    assert_ne!(text, protobuf);
+    assert_eq!(of_older(&older, false).unwrap().as_ptr(), text.as_ptr());
+    assert_eq!(of_older(&older, true).unwrap().as_ptr(), protobuf.as_ptr());
+}
