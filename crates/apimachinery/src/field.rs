@@ -78,8 +78,7 @@ pub fn cut(shown: &dyn fmt::Display) -> String {
     impl Write for Cut {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             let room = LONGEST.saturating_sub(self.0.len());
-            let end = (0..=room.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
-            self.0.push_str(&text[..end.unwrap_or(0)]);
+            self.0.push_str(&text[..text.floor_char_boundary(room)]);
             if text.len() > room { Err(fmt::Error) } else { Ok(()) }
         }
     }

@@ -107,8 +107,7 @@ fn last_index_of<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     }
     // The match may begin at the offset at the latest.
     let end = place(text, offset)?;
-    let end = (end + wanted.len()).min(text.len());
-    let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
+    let end = text.ceil_char_boundary(end + wanted.len());
     let found = text[..end].rmatch_indices(wanted).map(|(at, _)| text[..at].chars().count() as i64);
     Ok(Value::Int(found.into_iter().find(|at| *at <= offset).unwrap_or(-1)))
 }

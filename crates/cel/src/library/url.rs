@@ -164,8 +164,7 @@ fn unescape(text: &str, part: Part) -> std::result::Result<String, Fault> {
                 let digits = bytes.get(at + 1..at + 3).filter(|it| it.iter().all(u8::is_ascii_hexdigit));
                 let value = digits.and_then(|it| u8::from_str_radix(std::str::from_utf8(it).ok()?, 16).ok());
                 let Some(value) = value else {
-                    let end =
-                        (at + 3..=text.len()).find(|it| text.is_char_boundary(*it)).unwrap_or(text.len());
+                    let end = text.ceil_char_boundary(at + 3);
                     return Err(format!("invalid URL escape {}", quoted(&text[at..end])));
                 };
                 // Only what is not ASCII may be escaped in a host, but for the sign itself.

@@ -219,8 +219,7 @@ fn shorten_messages(status: &mut PodStatus) {
     let part = MESSAGES / all.len().max(1);
     let states = all.into_iter().flat_map(|s| [&mut s.state, &mut s.last_state]).flatten();
     for message in states.filter_map(|state| state.terminated.as_mut()?.message.as_mut()) {
-        let end = (0..=part.min(message.len())).rfind(|at| message.is_char_boundary(*at));
-        message.truncate(end.unwrap_or_default());
+        message.truncate(message.floor_char_boundary(part));
     }
 }
 
