@@ -28,7 +28,7 @@ use crate::context::{Context, name, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Metrics, Result, pods};
-use plan::Step;
+use plan::{Needs, Step};
 
 /// On a node: this controller attaches its volumes.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
@@ -148,21 +148,6 @@ struct Controller {
     metrics: Metrics,
 }
 
-/// Who needs a disk, by node.
-#[derive(Default)]
-struct Needs {
-    pods: BTreeMap<String, Vec<Arc<Pod>>>,
-    /// A volume through which they do: the attacher reads in it how to attach.
-    through: BTreeMap<String, Arc<PersistentVolume>>,
-}
-
-impl Needs {
-    /// The name of the volume that a node needs.
-    fn volume(&self, node: &str) -> &str {
-        self.through.get(node).map(|volume| name(&**volume)).unwrap_or_default()
-    }
-}
-
 #[derive(Default)]
 struct State {
     /// Since when nobody has needed a volume on a node, by attachment.
@@ -225,17 +210,6 @@ impl Controller {
         wanted
     }
 
-    fn needs(&self, volumes: &[Arc<PersistentVolume>]) -> Needs {
-        let mut needs = Needs::default();
-        for volume in volumes {
-            for (node, pods) in self.wanted(volume) {
-                needs.through.entry(node.clone()).or_insert_with(|| volume.clone());
-                needs.pods.entry(node).or_default().extend(pods);
-            }
-        }
-        needs
-    }
-
     /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
     async fn caught_up(&self, disk: &str) -> Result<()> {
         let asked = self.state().asked.get(disk).cloned();
@@ -253,26 +227,22 @@ impl Controller {
     async fn sync(&self, disk: &str) -> Result<()> {
         self.caught_up(disk).await?;
         let volumes = self.volumes.by_index(BY_DISK, disk);
-        let Some(first) = volumes.first() else { return Ok(()) };
-        let Some(source) = source(first) else { return Ok(()) };
+        let Some(source) = volumes.first().and_then(|first| source(first)) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
             Some(false) => Needs::default(),
-            _ => self.needs(&volumes),
+            _ => plan::needs(volumes.iter().map(|volume| (volume.clone(), self.wanted(volume)))),
         };
         let wanted = &needs.pods;
         let attachments: Vec<Arc<VolumeAttachment>> =
             volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, name(&**volume))).collect();
-        // One volume that is for a single node makes the disk so.
-        let strictest = needs.through.values().min_by_key(|volume| plan::is_shared(volume)).unwrap_or(first);
         let idle = self.idle(&attachments, wanted);
         let on = |a: &Arc<VolumeAttachment>| {
             Some((a.spec.node_name.clone(), self.nodes.get("", &a.spec.node_name)?))
         };
         let seen = plan::Seen {
-            volume: strictest,
             source,
-            wanted,
+            needs: &needs,
             attachments: &attachments,
             nodes: &attachments.iter().filter_map(on).collect(),
             idle: &idle,

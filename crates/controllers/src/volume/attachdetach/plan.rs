@@ -30,17 +30,45 @@ pub(super) fn attachment_name(source: &CSIPersistentVolumeSource, node: &str) ->
 }
 
 /// Whether several nodes may have the volume at a time.
-pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
+fn is_shared(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     modes.is_empty() || modes.iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
-/// What a decision about one volume rests on.
+/// Pods by their nodes.
+type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
+
+/// Who needs a disk, by node.
+#[derive(Default)]
+pub(super) struct Needs {
+    pub(super) pods: ByNode,
+    /// A volume through which they do: the attacher reads in it how to attach.
+    through: BTreeMap<String, Arc<PersistentVolume>>,
+}
+
+impl Needs {
+    /// The name of the volume that a node needs.
+    pub(super) fn volume(&self, node: &str) -> &str {
+        self.through.get(node).map(|volume| name(&**volume)).unwrap_or_default()
+    }
+}
+
+/// Puts together who needs each of the volumes that name one disk.
+pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode)>) -> Needs {
+    let mut needs = Needs::default();
+    for (volume, wanted) in volumes {
+        for (node, pods) in wanted {
+            needs.through.entry(node.clone()).or_insert_with(|| volume.clone());
+            needs.pods.entry(node).or_default().extend(pods);
+        }
+    }
+    needs
+}
+
+/// What a decision about one disk rests on.
 pub(super) struct Seen<'a> {
-    pub(super) volume: &'a PersistentVolume,
     pub(super) source: &'a CSIPersistentVolumeSource,
-    /// Nodes with the pods there that need the volume.
-    pub(super) wanted: &'a BTreeMap<String, Vec<Arc<Pod>>>,
+    pub(super) needs: &'a Needs,
     pub(super) attachments: &'a [Arc<VolumeAttachment>],
     /// The nodes that attachments name, as far as they are there.
     pub(super) nodes: &'a BTreeMap<String, Arc<Node>>,
@@ -67,7 +95,7 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
         let node = &attachment.spec.node_name;
         held = true;
         // One that is being deleted is gone soon.
-        if seen.wanted.contains_key(node) || attachment.metadata.deletion_timestamp.is_some() {
+        if seen.needs.pods.contains_key(node) || attachment.metadata.deletion_timestamp.is_some() {
             continue;
         }
         let idle = seen.idle.get(node).copied().unwrap_or_default();
@@ -76,8 +104,10 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
             Err(left) => steps.push(Step::Wait(left)),
         }
     }
-    for node in seen.wanted.keys().filter(|node| !attached.contains(*node)) {
-        if held && !is_shared(seen.volume) {
+    // One volume that is for a single node makes the disk so.
+    let shared = seen.needs.through.values().all(|volume| is_shared(volume));
+    for node in seen.needs.pods.keys().filter(|node| !attached.contains(*node)) {
+        if held && !shared {
             steps.push(Step::Busy(node.clone()));
         } else {
             held = true;
@@ -154,6 +184,32 @@ mod tests {
         Arc::new(tree::from_value(json!({"metadata": meta})).unwrap())
     }
 
+    /// A volume, and a pod on each of these nodes that needs it.
+    fn needed(name: &str, mode: &str, nodes: &[&str]) -> (Arc<PersistentVolume>, ByNode) {
+        let volume = json!({"metadata": {"name": name}, "spec": {"accessModes": [mode]}});
+        let pods = nodes.iter().map(|node| ((*node).to_owned(), vec![pod("n", "p")])).collect();
+        (Arc::new(tree::from_value(volume).unwrap()), pods)
+    }
+
+    #[test]
+    fn the_strictest_volume_that_is_needed_decides_for_its_disk() {
+        let source: CSIPersistentVolumeSource =
+            tree::from_value(json!({"driver": "d", "volumeHandle": "h"})).unwrap();
+        let (nodes, idle) = (BTreeMap::new(), BTreeMap::new());
+        let steps = |needs: &Needs| {
+            plan(&Seen { source: &source, needs, attachments: &[], nodes: &nodes, idle: &idle })
+        };
+        let both = needs(
+            [needed("many", "ReadWriteMany", &["a"]), needed("one", "ReadWriteOnce", &["b"])].into_iter(),
+        );
+        assert_eq!((both.volume("a"), both.volume("b")), ("many", "one"));
+        assert_eq!(steps(&both), [Step::Attach("a".to_owned()), Step::Busy("b".to_owned())]);
+        let shared = needs(
+            [needed("many", "ReadWriteMany", &["a", "b"]), needed("one", "ReadWriteOnce", &[])].into_iter(),
+        );
+        assert_eq!(steps(&shared), [Step::Attach("a".to_owned()), Step::Attach("b".to_owned())]);
+    }
+
     #[test]
     fn where_a_volume_is_attached() {
         let source: CSIPersistentVolumeSource =
@@ -178,7 +234,6 @@ mod tests {
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         // Where it is wanted, where it is attached (`-` in front: being deleted), minutes without pods.
         let check = |mode: &str, wanted: &[&str], attached: &[&str], idle: u64, expect: &[Step]| {
-            let volume = json!({"metadata": {"name": "v"}, "spec": {"accessModes": [mode]}});
             let attachment = |name: &&str| -> Arc<VolumeAttachment> {
                 let time = name.starts_with('-').then_some("2024-01-01T00:00:00Z");
                 let spec = json!({"attacher": "d", "nodeName": name.trim_start_matches('-'), "source": {}});
@@ -187,9 +242,8 @@ mod tests {
             };
             let attachments: Vec<_> = attached.iter().map(attachment).collect();
             let seen = Seen {
-                volume: &tree::from_value(volume).unwrap(),
                 source: &source,
-                wanted: &wanted.iter().map(|node| ((*node).to_owned(), vec![pod("n", "p")])).collect(),
+                needs: &needs(std::iter::once(needed("v", mode, wanted))),
                 attachments: &attachments,
                 nodes: &nodes,
                 idle: &attached.iter().map(|node| ((*node).to_owned(), minutes(idle))).collect(),
