@@ -671,6 +671,8 @@ async fn a_rule_about_the_version_holds_for_what_was_made_in_another() {
     world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
     let older = format!("{}/a", WIDGETS.replace("/v1/", "/v1beta1/"));
     assert_eq!(world.patch("merge", &older, json!({"spec": {"size": 2}})).await.code, 422);
+    // Also for a write that changes nothing.
+    assert_eq!(world.patch("merge", &older, json!({})).await.code, 422);
 }
 
 #[tokio::test]

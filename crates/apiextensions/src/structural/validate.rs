@@ -26,6 +26,13 @@ pub fn validate(
     outcome.faults.into_iter().map(|fault| fault.into_error(base)).collect()
 }
 
+/// [`validate`] of a whole object in place of an `old` one. Its parts may be let pass, but never the object itself: upstream
+/// takes for unchanged only what the schema describes, and none describes metadata.
+pub fn validate_update(object: &Value, schema: &Structural, old: &Value) -> ErrorList {
+    let outcome = check(object, schema, Some(old), &At { parent: None, step: Step::Root });
+    outcome.faults.into_iter().map(|fault| fault.into_error(&field::Path::NIL)).collect()
+}
+
 /// Where in the value a node is, in the validator's own notation: `spec.a[0].b`, empty at the root.
 #[derive(Clone, Copy)]
 struct At<'a> {
