@@ -666,6 +666,18 @@ async fn defaults_bring_no_unknown_metadata() {
 }
 
 #[tokio::test]
+async fn an_unknown_field_of_metadata_has_no_default() {
+    let text = json!({"type": "string", "default": "x"});
+    let metadata = json!({"type": "object", "properties": {"name": text, "unknown": text}});
+    let schema = json!({"type": "object", "x-kubernetes-embedded-resource": true,
+        "x-kubernetes-preserve-unknown-fields": true, "properties": {"metadata": metadata}});
+    let world = with_property("inner", &schema).await;
+    let mut object = widget("a", json!({"size": 1}));
+    object["inner"] = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}});
+    assert_eq!(world.post(WIDGETS, object).await.ok()["inner"]["metadata"], json!({"name": "x"}));
+}
+
+#[tokio::test]
 async fn a_rule_about_the_version_holds_for_what_was_made_in_another() {
     let world = with_property("apiVersion", &json!({"type": "string", "pattern": "/v1$"})).await;
     world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();

@@ -165,7 +165,7 @@ fn pruned(
         let mut object = surround(default.clone(), way);
         metadata::drop_malformed(&mut object, root, meta);
         prune::prune(&mut object, root);
-        take(object, way).or_else(|| Some(default.clone())).filter(|value| !value.is_null())
+        take(object, way).filter(|value| !value.is_null())
     });
     let default = default.filter(|pruned| *pruned != node.default);
     if others.is_none() && items.is_none() && !changed && default.is_none() {
