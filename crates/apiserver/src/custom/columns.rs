@@ -19,11 +19,11 @@ pub struct Columns {
 #[derive(Debug)]
 struct Column {
     kind: Box<str>,
-    path: Option<JsonPath>,
+    path: JsonPath,
 }
 
 impl Columns {
-    /// Reads the columns; without any, an object is shown by its age.
+    /// Reads the columns; without any, an object is shown by its age. They end before a path that cannot be read, as upstream's.
     pub(super) fn new(columns: &Value) -> Columns {
         let mut definitions =
             tree::List::from(vec![json!({"name": "Name", "type": "string", "format": "name",
@@ -35,13 +35,14 @@ impl Columns {
         for column in given.or(age.as_array()).into_iter().flatten() {
             let text = |field: &str| column[field].as_str().unwrap_or_default();
             let path = text("jsonPath");
+            let Ok(read) = JsonPath::parse(path) else { break };
             let description = match text("description") {
                 "" => format!("Custom resource definition column (in JSONPath format): {path}"),
                 own => own.to_owned(),
             };
             definitions.push(json!({"name": text("name"), "type": text("type"), "format": text("format"),
                 "description": description, "priority": column["priority"].as_i64().unwrap_or(0)}));
-            rest.push(Column { kind: text("type").into(), path: JsonPath::parse(path).ok() });
+            rest.push(Column { kind: text("type").into(), path: read });
         }
         Columns { definitions, rest }
     }
@@ -56,7 +57,7 @@ impl Columns {
         let mut cells = vec![object["metadata"]["name"].clone()];
         let (mut search, mut text) = (Search::default(), 0);
         cells.extend(self.rest.iter().map(|column| {
-            let path = column.path.as_ref().filter(|_| text < MOST_TEXT);
+            let path = (text < MOST_TEXT).then_some(&column.path);
             let found = path.and_then(|path| search.find(path, object).first().copied());
             let cell = found.map_or(Value::Null, |value| cell(&column.kind, value, now));
             text += cell.as_str().map_or(0, str::len);
@@ -125,6 +126,18 @@ mod tests {
         assert_eq!(columns.definitions()[3]["priority"], 1);
         assert_eq!(Columns::new(&Value::Null).cells(&object, now), [json!("n"), json!("60s")]);
         assert_eq!(cell("date", &json!("0001-01-01T00:00:00Z"), now), "<unknown>");
+    }
+
+    #[test]
+    fn columns_end_before_a_path_that_cannot_be_read() {
+        let given: Value = [".a", ".b[", ".c"]
+            .into_iter()
+            .map(|path| json!({"name": "n", "type": "integer", "jsonPath": path}))
+            .collect();
+        let columns = Columns::new(&given);
+        assert_eq!(columns.definitions().len(), 2);
+        let object = json!({"metadata": {"name": "n"}, "a": 1, "c": 3});
+        assert_eq!(columns.cells(&object, Timestamp::UNIX_EPOCH), [json!("n"), json!(1)]);
     }
 
     #[test]
