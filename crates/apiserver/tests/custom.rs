@@ -452,6 +452,10 @@ async fn a_scale_as_a_table() {
     assert_eq!(columns[0]["format"], "name");
     assert_eq!((&columns[3]["name"], &columns[3]["type"]), (&json!("Age"), &json!("date")));
     assert_eq!(table["rows"][0]["cells"][1], 2);
+    world.post(WIDGETS, widget("none", json!({"size": 5, "replicas": 0}))).await.ok();
+    let table = world.send("GET", &format!("{WIDGETS}/none/scale"), &accept, vec![]).await.ok();
+    let cells = &table["rows"][0]["cells"];
+    assert_eq!((&cells[1], &cells[2]), (&Value::Null, &json!(0)));
 }
 
 #[tokio::test]

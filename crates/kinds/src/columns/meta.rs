@@ -33,7 +33,10 @@ const AVAILABLE: Column = Column::number("Available", "Replicas there are.");
 
 /// The Scale of a custom resource, whose name and age are declared as those of its objects.
 pub static CUSTOM_SCALE: Columns =
-    Columns::new(&[NAME, DESIRED, AVAILABLE, Column { kind: "date", ..AGE }], SCALE.cells);
+    Columns::new(&[NAME, DESIRED, AVAILABLE, Column { kind: "date", ..AGE }], |o, now| {
+        // Upstream finds the cells by paths, and a Scale that wants none does not have the field.
+        vec![name(o), o["spec"]["replicas"].clone(), number(&o["status"]["replicas"]).into(), created(o, now)]
+    });
 
 /// A Scale, whichever built-in group it is read through.
 const SCALE: Columns =
