@@ -279,6 +279,28 @@ async fn a_service_does_not_lead_into_another_namespace() {
 }
 
 #[tokio::test]
+async fn a_review_tells_of_selectors_that_it_could_not_read() {
+    let w = World::new().await;
+    let (known, new) =
+        (json!({"key": "a", "operator": "In", "values": ["b"]}), json!({"key": "a", "operator": "Near"}));
+    for name in ["fieldSelector", "labelSelector"] {
+        for (selector, how) in [
+            (json!({"rawSelector": "a=b"}), None),
+            (json!({"requirements": [known]}), None),
+            (json!({"rawSelector": "&"}), Some("ignored")),
+            (json!({"requirements": [new]}), Some("ignored")),
+            (json!({"requirements": [known, new]}), Some("partially ignored")),
+        ] {
+            let mut review = json!({"spec": {"resourceAttributes": {"verb": "list", "resource": "pods"}}});
+            review["spec"]["resourceAttributes"][name] = selector;
+            let review = w.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review).await.ok();
+            let expect = how.map(|how| format!("spec.resourceAttributes.{name} {how} due to parse error"));
+            assert_eq!(review["status"]["evaluationError"].as_str(), expect.as_deref(), "{review}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn rules_are_complete_though_a_role_is_missing() {
     let w = World::new().await;
     let binding = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "lost"},

@@ -2,7 +2,8 @@
 
 pub mod escalation;
 
-use apimachinery::fields::escape;
+use apimachinery::fields::{self, escape};
+use apimachinery::labels::{self, Operator, Requirement};
 use apimachinery::{field::ErrorList, status::Status};
 use tree::{Value, json};
 
@@ -99,10 +100,37 @@ async fn answer(scope: &Scope<'_>, user: &UserInfo, spec: &Value) -> Value {
     if !reason.is_empty() {
         status["reason"] = reason.into();
     }
-    if let Some(why) = decision.reason().failure() {
-        status["evaluationError"] = why.into();
+    let failure = decision.reason().failure().map(str::to_owned);
+    let faults: Vec<String> = failure.into_iter().chain(unread_selectors(resource)).collect();
+    if !faults.is_empty() {
+        status["evaluationError"] = faults.join("; ").into();
     }
     status
+}
+
+/// What a review is told of selectors that could not be read, or not all: it was answered as if it had asked for more.
+fn unread_selectors(resource: &Value) -> Vec<String> {
+    let unread = |name: &str, parses: fn(&str) -> bool, is_known: fn(&Value) -> bool| {
+        let (mut all, mut known) = (0, 0);
+        for requirement in resource[name]["requirements"].as_array().into_iter().flatten() {
+            all += 1;
+            known += usize::from(is_known(requirement));
+        }
+        let how = if known > 0 { "partially ignored" } else { "ignored" };
+        (known < all || !parses(text(&resource[name], "rawSelector")))
+            .then(|| format!("spec.resourceAttributes.{name} {how} due to parse error"))
+    };
+    let of_fields = unread(
+        "fieldSelector",
+        |raw| fields::Selector::parse(raw).is_ok(),
+        |r| matches!(text(r, "operator"), "In" | "NotIn") && strings(&r["values"]).count() == 1,
+    );
+    let of_labels = unread(
+        "labelSelector",
+        |raw| labels::Selector::parse(raw).is_ok(),
+        |r| label_requirement(r).is_some(),
+    );
+    of_fields.into_iter().chain(of_labels).collect()
 }
 
 /// As text, whichever way it was given; what is not an equality says nothing to our authorizers.
@@ -128,17 +156,19 @@ fn labels_of(selector: &Value) -> String {
     if !raw.is_empty() {
         return raw.to_owned();
     }
-    let terms = selector["requirements"].as_array().into_iter().flatten().filter_map(|r| {
-        let (key, values) = (text(r, "key"), strings(&r["values"]).collect::<Vec<_>>().join(","));
-        Some(match text(r, "operator") {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "Exists" => key.to_owned(),
-            "DoesNotExist" => format!("!{key}"),
-            _ => return None,
-        })
-    });
-    terms.collect::<Vec<_>>().join(",")
+    let terms = selector["requirements"].as_array().into_iter().flatten().filter_map(label_requirement);
+    labels::Selector::new(terms.collect()).to_string()
+}
+
+fn label_requirement(given: &Value) -> Option<Requirement> {
+    let operator = match text(given, "operator") {
+        "In" => Operator::In,
+        "NotIn" => Operator::NotIn,
+        "Exists" => Operator::Exists,
+        "DoesNotExist" => Operator::DoesNotExist,
+        _ => return None,
+    };
+    Requirement::new(text(given, "key"), operator, strings(&given["values"]).collect()).ok()
 }
 
 /// SelfSubjectRulesReview: what `kubectl auth can-i --list` shows.
