@@ -301,6 +301,15 @@ async fn a_review_tells_of_selectors_that_it_could_not_read() {
 }
 
 #[tokio::test]
+async fn a_port_is_missed_before_the_endpoints_are() {
+    let w = World::new().await;
+    let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
+    w.post(&format!("{CORE}/services"), service).await.ok();
+    assert_eq!(w.get(&format!("{CORE}/services/s:81/proxy/")).await.code, 503);
+    assert_eq!(w.get(&format!("{CORE}/services/s:80/proxy/")).await.code, 404);
+}
+
+#[tokio::test]
 async fn rules_are_complete_though_a_role_is_missing() {
     let w = World::new().await;
     let binding = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "lost"},

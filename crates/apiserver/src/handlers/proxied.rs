@@ -83,6 +83,7 @@ async fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Addre
                 Ok(_) => stored("services", call.namespace(), target.name)?,
                 Err(_) => Value::Null,
             };
+            let port = target.port_name(&service)?;
             let endpoints = stored("endpoints", call.namespace(), target.name)?;
             let mut random = [0; 8];
             call.server.entropy.fill(&mut random);
@@ -93,7 +94,7 @@ async fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Addre
                 namespace == call.namespace() && addresses.iter().any(|address| address["ip"] == ip)
             };
             let id = &call.info.name;
-            target.service(id, &service, &endpoints, usize::from_le_bytes(random), pod_has)?
+            target.service(id, &port, &endpoints, usize::from_le_bytes(random), pod_has)?
         }
         _ => target.pod(&stored("pods", call.namespace(), target.name)?)?,
     };

@@ -74,6 +74,20 @@ impl<'a> Target<'a> {
         Ok(self.at(host, self.number(self.port)?))
     }
 
+    /// The name of the port that is meant. The Service is looked at only for one that is given by its number.
+    ///
+    /// # Errors
+    /// 503 when it has no such port.
+    pub fn port_name(&self, service: &Value) -> Result<String, Status> {
+        let Ok(number) = self.port.parse::<i64>() else { return Ok(self.port.to_owned()) };
+        let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
+        let found = ports.find(|p| p["port"].as_i64() == Some(number)).ok_or_else(|| {
+            let name = quote(self.name);
+            Status::service_unavailable(format!("no service port {number} found for service {name}"))
+        })?;
+        Ok(found["name"].as_str().unwrap_or_default().to_owned())
+    }
+
     /// An endpoint behind the Service, `random` says which. Only pods are gone to: `pod_has` tells whether the
     /// pod of `(namespace, name)` has this address.
     ///
@@ -82,20 +96,11 @@ impl<'a> Target<'a> {
     pub fn service(
         &self,
         id: &str,
-        service: &Value,
+        port: &str,
         endpoints: &Value,
         random: usize,
         pod_has: impl Fn(&str, &str, &str) -> bool,
     ) -> Result<Address, Status> {
-        let mut port = self.port;
-        if let Ok(number) = port.parse::<i64>() {
-            let ports = service["spec"]["ports"].as_array().into_iter().flatten();
-            let found = ports.into_iter().find(|p| p["port"].as_i64() == Some(number)).ok_or_else(|| {
-                let name = quote(self.name);
-                Status::service_unavailable(format!("no service port {number} found for service {name}"))
-            })?;
-            port = found["name"].as_str().unwrap_or_default();
-        }
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let mut found = Vec::new();
         for subset in list(&endpoints["subsets"]) {
@@ -227,7 +232,9 @@ mod tests {
         ]});
         let check = |id: &str, endpoints: &Value, random: usize, expect: Result<&str, &str>| {
             let has = |_: &str, name: &str, ip: &str| (name, ip) != ("b", "10.0.0.2");
-            let got = Target::parse(id).unwrap().service(id, &service, endpoints, random, has);
+            let target = Target::parse(id).unwrap();
+            let got =
+                target.port_name(&service).and_then(|port| target.service(id, &port, endpoints, random, has));
             let got = got.map(show).map_err(|s| s.message);
             assert_eq!(got, expect.map(str::to_owned).map_err(str::to_owned), "{id}");
         };
