@@ -7,7 +7,7 @@ use api::core::v1::Pod;
 use tokio::sync::Notify;
 
 use crate::context::Context;
-use crate::pod::spec;
+use crate::pod::{news, spec};
 use crate::worker::{self, Handle};
 
 #[derive(Default)]
@@ -44,9 +44,13 @@ impl Pods {
         let uid = spec::uid(&pod).to_owned();
         let mut table = self.table();
         if let Some(handle) = table.workers.get(&uid) {
-            handle.desired.send_modify(|d| {
+            let said = handle.status();
+            // The newest pod is kept in any case: statuses are written against it.
+            handle.desired.send_if_modified(|d| {
+                let wakes = d.removed || news::is_news(&d.pod, &pod, &said);
                 d.pod = pod;
                 d.removed = false;
+                wakes
             });
             return;
         }

@@ -13,6 +13,7 @@ pub mod env;
 pub mod fields;
 pub mod hosts;
 pub mod labels;
+pub mod news;
 pub mod observed;
 pub mod plan;
 pub mod resize;

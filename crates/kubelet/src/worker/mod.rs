@@ -95,8 +95,6 @@ pub struct Worker {
     shown: Arc<Mutex<PodStatus>>,
     /// Why containers do not start.
     reasons: Reasons,
-    /// Containers that the runtime has refused more than once: of which generation of the pod, and until when they wait.
-    refused: BTreeMap<String, (Option<i64>, Timestamp)>,
     backoff: Backoff,
     verdict: Option<Verdict>,
     /// Where the pod's volumes lie, once they are made.
@@ -127,7 +125,6 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         stage: Stage::Running,
         shown,
         reasons: Reasons::new(),
-        refused: BTreeMap::new(),
         backoff: Backoff::for_containers(),
         verdict: None,
         volumes: BTreeMap::new(),

@@ -23,8 +23,6 @@ use crate::volumes::{self, claims, mounts, payload, setup};
 
 /// A start that failed is tried again after this time, or when something that the pod refers to changes.
 const AGAIN: SignedDuration = SignedDuration::from_secs(10);
-/// The reason when the runtime does not make a container.
-const REFUSED: &str = "CreateContainerError";
 
 /// What starting containers of one sandbox takes.
 struct Site {
@@ -150,13 +148,6 @@ impl Worker {
         observed: &Observed,
         site: &Site,
     ) -> bool {
-        if let Some(&(generation, until)) = self.refused.get(&container.name)
-            && generation == pod.metadata.generation
-            && self.context.clock.now() < until
-        {
-            self.soon(until);
-            return false;
-        }
         match self.start(pod, container, observed, site).await {
             Ok(()) => {
                 self.reasons.remove(&container.name);
@@ -174,9 +165,10 @@ impl Worker {
                 self.soon(again);
                 let reason = (error.reason, error.message);
                 let before = self.reasons.insert(container.name.clone(), reason.clone());
-                // Each refusal names a new id and so makes a new status, which wakes the worker for the next.
-                if reason.0 == REFUSED && before.as_ref().is_some_and(|(before, _)| before == REFUSED) {
-                    self.refused.insert(container.name.clone(), (pod.metadata.generation, again));
+                // These leave a dead container, which may be the pod's end, and the runtime need not tell of it.
+                let has_died = matches!(reason.0.as_str(), "RunContainerError" | "PostStartHookError");
+                if has_died && before.as_ref().is_none_or(|(before, _)| *before != reason.0) {
+                    self.soon(now);
                 }
                 if before.as_ref() != Some(&reason) {
                     self.show(pod, observed, false);
@@ -220,7 +212,7 @@ impl Worker {
             };
         let log = PathBuf::from(&site.sandbox.log_directory).join(&config.log_path);
         let created = client.create_container(&site.sandbox_id, config, site.sandbox.clone()).await;
-        let id = created.map_err(|e| failed(REFUSED, plain(&e)))?;
+        let id = created.map_err(|e| failed("CreateContainerError", plain(&e)))?;
         context.events.container(pod, name, false, "Created", "Container created");
         client.start_container(&id).await.map_err(|e| failed("RunContainerError", plain(&e)))?;
         context.events.container(pod, name, false, "Started", "Container started");

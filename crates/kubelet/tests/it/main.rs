@@ -224,7 +224,7 @@ async fn containers_end_in_their_ways() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_runtime_refuses_is_not_tried_at_every_look() {
+async fn its_own_status_does_not_make_a_worker_try_again() {
     if !node::possible() {
         return;
     }
@@ -234,16 +234,14 @@ async fn what_the_runtime_refuses_is_not_tried_at_every_look() {
     node.create("p", json!({"securityContext": missing, "containers": [shell(WAIT)]}));
     let is_refused =
         |pod: &Value| container(pod, "c")["state"]["waiting"]["reason"] == "CreateContainerError";
-    let mut pod = node.api.until("refused", |api| api.pod("p").filter(is_refused)).await;
-    for look in 0..20 {
-        pod["metadata"]["labels"] = json!({"look": look.to_string()});
-        pod = node.api.put("api/v1", "pods", pod);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let pod = node.api.until("refused", |api| api.pod("p").filter(is_refused)).await;
+    // Each refusal names a new id, and so makes a new status.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     // Each attempt leaves a file for the container's last words.
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let attempts = node.config.root_dir.join(format!("pods/{uid}/containers/c")).read_dir().unwrap().count();
-    assert!((2..=2 + began.elapsed().as_secs() / 10).contains(&(attempts as u64)), "{attempts}");
+    // A few looks follow the new sandbox; then only the pause and the runtime's list bring one.
+    assert!((1..=6 + began.elapsed().as_secs() / 5).contains(&(attempts as u64)), "{attempts}");
     node.end().await;
 }
 

@@ -1,0 +1,86 @@
+//! Which changes of a pod are news to its worker. What it has written itself is not: else an error whose text
+//! differs every time would make a new status, and that the next attempt, without end.
+
+use std::collections::BTreeMap;
+
+use api::core::v1::{Pod, PodCondition, PodStatus};
+
+use super::conditions::OWNED;
+use super::spec;
+
+/// Whether the worker has to look again, now that `old` has become `new`. `said` is the status that it gave last.
+pub fn is_news(old: &Pod, new: &Pod, said: &PodStatus) -> bool {
+    let (was, is) = (&old.metadata, &new.metadata);
+    let (before, after) = (spec::status(old), spec::status(new));
+    was.generation != is.generation
+        || was.deletion_timestamp != is.deletion_timestamp
+        || was.deletion_grace_period_seconds != is.deletion_grace_period_seconds
+        || was.labels != is.labels
+        || was.annotations != is.annotations
+        || old.spec != new.spec
+        || !foreign(before).eq(foreign(after))
+        || before.resource_claim_statuses != after.resource_claim_statuses
+        || before.extended_resource_claim_status != after.extended_resource_claim_status
+        || before.node_allocatable_resource_claim_statuses != after.node_allocatable_resource_claim_statuses
+        || contradicts(after, said)
+}
+
+/// Conditions that others write: those of readiness gates, for one.
+fn foreign(status: &PodStatus) -> impl Iterator<Item = &PodCondition> {
+    status.conditions.iter().flatten().filter(|c| !OWNED.contains(&c.type_.as_str()))
+}
+
+/// Controllers write some of what is the kubelet's: they fail a pod, or take its readiness when its node was silent.
+/// None of this follows the text of an error, so an own write that comes back late costs one look and no more.
+fn contradicts(status: &PodStatus, said: &PodStatus) -> bool {
+    status.phase != said.phase
+        || status.reason != said.reason
+        || status.message != said.message
+        || holding(status) != holding(said)
+}
+
+/// Whether each of the kubelet's conditions holds.
+fn holding(status: &PodStatus) -> BTreeMap<&str, &str> {
+    let own = status.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
+    own.map(|c| (c.type_.as_str(), c.status.as_str())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_what_others_write_is_news() {
+        let ready = json!({"type": "Ready", "status": "True"});
+        let before = json!({"metadata": {"name": "p"}, "spec": {"containers": []},
+            "status": {"phase": "Running", "conditions": [ready.clone()]}});
+        let old: Pod = tree::from_value(before.clone()).expect("a pod");
+        let check = |part: &str, key: &str, value: Value, expect: bool| {
+            let mut after = before.clone();
+            after[part][key] = value;
+            let new: Pod = tree::from_value(after).expect("a pod");
+            assert_eq!(is_news(&old, &new, spec::status(&old)), expect, "{part}.{key}");
+        };
+        let refused = json!([{"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0,
+            "state": {"waiting": {"message": "another id"}}}]);
+        check("status", "containerStatuses", refused, false);
+        check("status", "conditions", json!([{"type": "Ready", "status": "True", "message": "m"}]), false);
+        check("metadata", "resourceVersion", json!("2"), false);
+
+        check("metadata", "labels", json!({"a": "b"}), true);
+        check("metadata", "annotations", json!({"a": "b"}), true);
+        check("metadata", "deletionTimestamp", json!("2026-01-01T00:00:00Z"), true);
+        check("metadata", "deletionGracePeriodSeconds", json!(1), true);
+        check("spec", "activeDeadlineSeconds", json!(1), true);
+        check("status", "conditions", json!([ready, {"type": "a.b/gate", "status": "True"}]), true);
+        check("status", "conditions", json!([{"type": "Ready", "status": "False"}]), true);
+        check("status", "phase", json!("Failed"), true);
+        check("status", "resourceClaimStatuses", json!([{"name": "c"}]), true);
+
+        let mut ended = old.clone();
+        ended.status.get_or_insert_default().phase = Some("Succeeded".into());
+        assert!(!is_news(&old, &ended, spec::status(&ended)), "the worker has said so itself");
+    }
+}
