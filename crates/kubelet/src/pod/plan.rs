@@ -205,15 +205,22 @@ fn why_kill(container: &Container, hash: Option<u64>, health: Option<&Health>) -
 
 /// Plans the init containers; answers whether the pod's own containers may be started.
 fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) -> bool {
-    let regular_seen = spec::spec(pod).containers.iter().any(|c| {
-        let in_sandbox = |o: &&super::observed::Container| Some(&o.sandbox_id) == plan.sandbox_id.as_ref();
-        observed.container(&c.name).filter(in_sandbox).is_some()
-    });
-    for (index, container) in spec::init_containers(pod).iter().enumerate() {
-        let in_sandbox = |o: &&super::observed::Container| Some(&o.sandbox_id) == plan.sandbox_id.as_ref();
-        let seen = observed.container(&container.name).filter(in_sandbox);
+    let sandbox_id = plan.sandbox_id.clone();
+    let find =
+        |c: &Container| observed.container(&c.name).filter(|o| Some(&o.sandbox_id) == sandbox_id.as_ref());
+    let inits = spec::init_containers(pod);
+    // Whatever comes before the last container that was begun has had its turn: of those only sidecars are kept
+    // running, and none holds up the others.
+    let reached = if spec::spec(pod).containers.iter().any(|c| find(c).is_some()) {
+        inits.len()
+    } else {
+        inits.iter().rposition(|c| find(c).is_some()).unwrap_or_default()
+    };
+    for (index, container) in inits.iter().enumerate() {
+        let seen = find(container);
         let sidecar = spec::is_sidecar(container);
-        if regular_seen && !sidecar {
+        let passed = index < reached;
+        if passed && !sidecar {
             continue;
         }
         match seen.map(|c| (c.state, c)) {
@@ -233,7 +240,7 @@ fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) 
                     let message = format!("{message}, will be restarted");
                     plan.kill.push(Kill { id: c.id.clone(), name: c.name.clone(), message, why });
                     plan.start_init.push(index);
-                } else if regular_seen || health_of.is_some_and(|h| h.started) {
+                } else if health_of.is_some_and(|h| h.started) {
                     continue;
                 }
             }
@@ -246,13 +253,14 @@ fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) 
                     plan.start_init.push(index);
                 } else {
                     plan.kill_pod = true;
+                    plan.kill.clear();
+                    plan.start_init.clear();
                 }
             }
         }
-        if regular_seen {
-            continue;
+        if !passed {
+            return false;
         }
-        return false;
     }
     true
 }
@@ -394,6 +402,27 @@ mod tests {
         for (started, expect) in [(false, ""), (true, "start0")] {
             let healths = Healths::from([("id-i".into(), Health { started, ..Health::default() })]);
             assert_eq!(text(&plan(&pod, &observed, &healths)), expect);
+        }
+    }
+
+    #[test]
+    fn a_sidecar_that_has_had_its_turn_holds_up_nothing() {
+        let pod = pod("Never", &["+s", "i", "j"], &["a"]);
+        let cases: &[(&[&str], &str)] = &[
+            (&["s:1"], "init0"),
+            (&["s:1", "i"], "init0"),
+            (&["s:1", "i:0"], "init0 init2"),
+            (&["s:1", "i:0", "j:0"], "init0 start0"),
+            // Started anew, and not past its startup probe.
+            (&["s", "i:0"], "init2"),
+            (&["s:1", "i:1"], "kill-pod"),
+            // What has been removed from the runtime does not run again, unless it is a sidecar.
+            (&["j"], "init0"),
+        ];
+        for (containers, expect) in cases {
+            let containers = containers.iter().map(|c| seen(c)).collect();
+            let observed = Observed { sandboxes: vec![sandbox(true)], containers };
+            assert_eq!(&text(&plan(&pod, &observed, &Healths::new())), expect, "{observed:?}");
         }
     }
 
