@@ -184,7 +184,7 @@ fn addresses(input: &Input, phase: &str) -> Vec<String> {
 }
 
 /// What was never seen to end counts as failed, once no container will be started any more. Containers that the
-/// pod's init containers never let start stay waiting.
+/// pod's init containers never let start stay waiting, and so do init containers whose turn never came.
 fn settle(pod: &Pod, status: &mut PodStatus) {
     let inits = spec::init_containers(pod);
     let ended = |s: &ContainerStatus| s.state.as_ref().is_some_and(|s| s.terminated.is_some());
@@ -195,10 +195,12 @@ fn settle(pod: &Pod, status: &mut PodStatus) {
     let statuses = status.container_statuses.as_deref().unwrap_or_default();
     let last_init = status.init_container_statuses.iter().flatten().next_back();
     let initialized = inits.is_empty() || statuses.iter().any(moved) || last_init.is_some_and(|s| s.ready);
-    if !initialized {
-        return;
-    }
-    for container in status.container_statuses.iter_mut().flatten().filter(|s| !ended(s)) {
+    let init_statuses = status.init_container_statuses.as_deref().unwrap_or_default();
+    // The first one's turn has always come.
+    let begun = init_statuses.iter().rposition(moved).unwrap_or_default() + 1;
+    let first = status.init_container_statuses.iter_mut().flatten().take(begun);
+    let regular = status.container_statuses.iter_mut().flatten().filter(|_| initialized);
+    for container in first.chain(regular).filter(|s| !ended(s)) {
         container.state = Some(terminated(ContainerStateTerminated {
             reason: Some("ContainerStatusUnknown".into()),
             message: Some("The container could not be located when the pod was terminated".into()),

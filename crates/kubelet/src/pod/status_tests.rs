@@ -289,3 +289,22 @@ fn a_mount_is_shown_as_the_runtime_has_made_it() {
     let modes: Vec<_> = mounts.iter().map(|m| m.recursive_read_only.as_deref()).collect();
     assert_eq!(modes, [Some("Enabled"), Some("Disabled")]);
 }
+
+#[test]
+fn init_containers_that_never_ended_are_marked_at_the_end() {
+    let pod = pod("Always", &["i", "j", "k"], &["a"]);
+    let cases: &[(&[&str], [Option<i32>; 4])] = &[
+        (&[], [Some(137), None, None, None]),
+        (&["i:0"], [Some(0), None, None, None]),
+        (&["j:2"], [Some(137), Some(2), None, None]),
+        (&["i:0", "j:0", "k:0"], [Some(0), Some(0), Some(0), Some(137)]),
+    ];
+    for (containers, expect) in cases {
+        let got = make(&pod, &PodStatus::default(), &observed(containers), &Reasons::new(), true);
+        let all = got.init_container_statuses.iter().chain(&got.container_statuses).flatten();
+        let codes: Vec<Option<i32>> =
+            all.map(|s| Some(s.state.as_ref()?.terminated.as_ref()?.exit_code)).collect();
+        assert_eq!(codes, *expect, "{containers:?}");
+        assert_eq!(got.phase.as_deref(), Some("Failed"));
+    }
+}
