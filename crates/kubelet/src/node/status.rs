@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus,
-    NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use api::resource::Quantity;
 use client::Patch;
@@ -21,6 +21,9 @@ pub struct Identity {
     port: u16,
     info: NodeSystemInfo,
     images: Vec<ContainerImage>,
+    /// `None` until the runtime has answered.
+    handlers: Option<Vec<NodeRuntimeHandler>>,
+    features: Option<NodeFeatures>,
 }
 
 /// The processor family as Go names it.
@@ -51,14 +54,17 @@ impl Identity {
             kube_proxy_version: String::new(),
             swap: None,
         };
-        Identity { port, info, images: Vec::new() }
+        Identity { port, info, ..Identity::default() }
     }
 
-    /// Asks the runtime for its version and its images.
+    /// Asks the runtime for its version, what it can do, and its images.
     pub async fn refresh(&mut self, context: &Context) {
         let client = &context.runtime.client;
         if let Ok(v) = client.version().await {
             self.info.container_runtime_version = format!("{}://{}", v.runtime_name, v.runtime_version);
+        }
+        if let Ok(answer) = client.status().await {
+            self.take_abilities(answer);
         }
         if let Ok(mut images) = client.list_images().await {
             // The largest first, as upstream has them.
@@ -70,6 +76,23 @@ impl Identity {
             };
             self.images = images.into_iter().map(image).collect();
         }
+    }
+
+    fn take_abilities(&mut self, mut answer: cri::v1::StatusResponse) {
+        // The runtime's order may differ from one answer to the next.
+        answer.runtime_handlers.sort_by(|a, b| a.name.cmp(&b.name));
+        let handler = |h: cri::v1::RuntimeHandler| NodeRuntimeHandler {
+            name: Some(h.name),
+            features: Some(NodeRuntimeHandlerFeatures {
+                recursive_read_only_mounts: Some(h.features.is_some_and(|f| f.recursive_read_only_mounts)),
+                // Whatever the runtime can do, this kubelet does not ask it for any.
+                user_namespaces: Some(false),
+            }),
+        };
+        self.handlers = Some(answer.runtime_handlers.into_iter().map(handler).collect());
+        self.features = answer
+            .features
+            .map(|f| NodeFeatures { supplemental_groups_policy: Some(f.supplemental_groups_policy) });
     }
 }
 
@@ -109,6 +132,8 @@ pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) ->
         }),
         node_info: Some(identity.info.clone()),
         images: Some(identity.images.clone()),
+        runtime_handlers: identity.handlers.clone(),
+        features: identity.features.clone(),
         declared_features: Some(vec![client::streaming::NODE_SPEAKS_WEBSOCKET.to_owned()]),
         ..NodeStatus::default()
     }
@@ -312,5 +337,36 @@ mod tests {
             second.iter().map(|c| c.last_transition_time.as_ref().map_or(0, |t| t.0.as_second())).collect();
         assert_eq!(times, [10, 20, 10, 20]);
         assert_eq!(ready(&second).reason.as_deref(), Some("KubeletReady"));
+    }
+
+    #[test]
+    fn the_node_tells_what_its_runtime_can_do() {
+        use cri::v1::{RuntimeFeatures, RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
+        let all = RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces: true };
+        let mut identity = Identity::default();
+        identity.take_abilities(StatusResponse {
+            runtime_handlers: vec![
+                RuntimeHandler { name: "other".into(), features: None },
+                RuntimeHandler { name: String::new(), features: Some(all) },
+            ],
+            features: Some(RuntimeFeatures {
+                supplemental_groups_policy: true,
+                ..RuntimeFeatures::default()
+            }),
+            ..StatusResponse::default()
+        });
+        let handler = |name: &str, recursive: bool| NodeRuntimeHandler {
+            name: Some(name.into()),
+            features: Some(NodeRuntimeHandlerFeatures {
+                recursive_read_only_mounts: Some(recursive),
+                user_namespaces: Some(false),
+            }),
+        };
+        assert_eq!(identity.handlers, Some(vec![handler("", true), handler("other", false)]));
+        assert_eq!(identity.features, Some(NodeFeatures { supplemental_groups_policy: Some(true) }));
+
+        // As containerd before 2.0 answers.
+        identity.take_abilities(StatusResponse::default());
+        assert_eq!((identity.handlers, identity.features), (Some(Vec::new()), None));
     }
 }
