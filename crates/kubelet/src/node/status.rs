@@ -11,6 +11,7 @@ use client::Patch;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
+use crate::pod::restart_all;
 use crate::pod::status::seconds;
 
 const NAMES_PER_IMAGE: usize = 5;
@@ -134,7 +135,10 @@ pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) ->
         images: Some(identity.images.clone()),
         runtime_handlers: identity.handlers.clone(),
         features: identity.features.clone(),
-        declared_features: Some(vec![client::streaming::NODE_SPEAKS_WEBSOCKET.to_owned()]),
+        declared_features: Some(vec![
+            client::streaming::NODE_SPEAKS_WEBSOCKET.to_owned(),
+            restart_all::FEATURE.to_owned(),
+        ]),
         ..NodeStatus::default()
     }
 }

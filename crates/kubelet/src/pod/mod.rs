@@ -18,6 +18,7 @@ pub mod observed;
 pub mod plan;
 pub mod resize;
 pub mod resources;
+pub mod restart_all;
 pub mod sandbox;
 pub mod security;
 pub mod spec;

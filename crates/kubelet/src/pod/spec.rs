@@ -112,16 +112,22 @@ pub fn field_path(pod: &Pod, name: &str) -> String {
     format!("spec.{list}{{{name}}}")
 }
 
+/// The action of the first of a container's rules that is about `exit_code`.
+pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
+    let rule = container.restart_policy_rules.iter().flatten().find(|rule| {
+        rule.exit_codes.as_ref().is_some_and(|on| {
+            let listed = on.values.iter().flatten().any(|v| *v == exit_code);
+            if on.operator == "NotIn" { !listed } else { listed }
+        })
+    });
+    rule.map(|rule| rule.action.as_str())
+}
+
 /// Whether a container that ended with `exit_code` is to be started again: its own rules first, then its own
 /// policy, then the pod's (KEP 5307).
 pub fn should_restart(pod: &Pod, container: &Container, exit_code: i32) -> bool {
-    for rule in container.restart_policy_rules.iter().flatten() {
-        let Some(on) = &rule.exit_codes else { continue };
-        let listed = on.values.iter().flatten().any(|v| *v == exit_code);
-        let matches = if on.operator == "NotIn" { !listed } else { listed };
-        if matches {
-            return rule.action == "Restart";
-        }
+    if let Some(action) = restart_action(container, exit_code) {
+        return matches!(action, "Restart" | "RestartAllContainers");
     }
     match container.restart_policy.as_deref().unwrap_or_else(|| restart_policy(pod)) {
         "Never" => false,

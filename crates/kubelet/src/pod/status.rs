@@ -14,7 +14,7 @@ use super::conditions::{self, OWNED};
 use super::observed::{Container as Seen, Observed, State};
 use super::plan::should_start;
 use super::resize::Resizing;
-use super::{resources, spec};
+use super::{resources, restart_all, spec};
 
 /// Bytes of termination messages that a pod's containers share, so that its status can always be stored.
 const MESSAGES: usize = 12 * 1024;
@@ -105,6 +105,10 @@ pub fn status(input: &Input) -> PodStatus {
         .cloned()
         .collect();
     let mut phase = phase(pod, &all, input.terminal).to_owned();
+    if restart_all::is_under_way(old) && !input.terminal && spec::is_terminal(Some(&phase)) {
+        // Containers that were stopped for the restart are not the pod's end.
+        phase = old.phase.clone().unwrap_or_else(|| "Pending".into());
+    }
     for earlier in [old.phase.as_deref(), spec::status(pod).phase.as_deref()] {
         if let Some(earlier) =
             earlier.filter(|e| spec::is_terminal(Some(e)) && !spec::is_terminal(Some(&phase)))
@@ -133,6 +137,7 @@ pub fn status(input: &Input) -> PodStatus {
         spec::status(pod).conditions.iter().flatten().filter(foreign).cloned().collect();
     let mut all_conditions = kept.clone();
     all_conditions.extend(conditions::conditions(pod, input.observed, &all, &phase, &kept));
+    all_conditions.extend(restart_all::condition(pod, input.observed, old, &phase));
     if !input.terminal {
         all_conditions.extend(input.resizing.conditions());
     }
@@ -298,7 +303,13 @@ fn container_status(
         volume_mounts: volume_mounts(container, seen.first().copied()),
         ..ContainerStatus::default()
     };
+    let restarting = restart_all::is_under_way(input.old);
     match seen.first() {
+        None if restarting && old.is_some_and(|o| o.container_id.is_some()) => {
+            out.state = Some(waiting(restart_all::REASON, restart_all::MESSAGE));
+            out.last_state = Some(restart_all::removed());
+            out.restart_count = old.map_or(0, |o| o.restart_count.saturating_add(1));
+        }
         None => {
             if let Some(old) = old {
                 let running = old.state.as_ref().is_some_and(|s| s.running.is_some());
@@ -342,7 +353,8 @@ fn container_status(
             out.allocated_resources = container.resources.as_ref().and_then(|r| r.requests.clone());
             if let Some(before) = seen.get(1) {
                 out.last_state = Some(state_of(before, input.runtime, None));
-            } else if let Some(before) = old.filter(|o| o.container_id == out.container_id) {
+            } else if let Some(before) = old.filter(|o| o.container_id == out.container_id || was_removed(o))
+            {
                 // The former life has been collected, and is still remembered.
                 out.last_state = before.last_state.clone().or(Some(ContainerState::default()));
             }
@@ -350,7 +362,7 @@ fn container_status(
     }
 
     let newest = seen.first().copied();
-    if init && newest.is_none() && any_regular_created(input) && !spec::is_sidecar(container) {
+    if init && newest.is_none() && !restarting && any_regular_created(input) && !spec::is_sidecar(container) {
         if out.state.as_ref().is_some_and(|s| s.waiting.is_some()) {
             out.state = Some(terminated(ContainerStateTerminated {
                 reason: Some("Completed".into()),
@@ -375,6 +387,10 @@ fn container_status(
 
     probe_results(input, container, newest, init, &mut out);
     out
+}
+
+fn was_removed(status: &ContainerStatus) -> bool {
+    status.last_state.as_ref().and_then(|s| s.terminated.as_ref()).is_some_and(restart_all::was_removed)
 }
 
 /// Sets `started` and `ready`.
@@ -426,6 +442,9 @@ fn volume_mounts(container: &Container, seen: Option<&Seen>) -> Option<Vec<Volum
 /// The pod's phase from its containers' states, as upstream's `getPhase`. Public for its table of tests.
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'static str {
     let find = |name: &str| statuses.iter().find(|s| s.name == name);
+    let restarts = |c: &Container, ended: &ContainerStateTerminated| {
+        restart_all::was_removed(ended) || spec::should_restart(pod, c, ended.exit_code)
+    };
     let (mut pending_init, mut pending_sidecar) = (0, 0);
     let (mut unknown, mut running, mut waiting) = (0, 0, 0);
     let (mut stopped, mut stopped_for_good, mut succeeded) = (0, 0, 0);
@@ -465,7 +484,7 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
         };
         match ended {
             None => pending_init += 1,
-            Some(t) if t.exit_code != 0 => failed_for_good |= !spec::should_restart(pod, c, t.exit_code),
+            Some(t) if t.exit_code != 0 => failed_for_good |= !restarts(c, t),
             Some(_) => {}
         }
     }
@@ -473,9 +492,9 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
         let status = find(&c.name);
         let state = status.and_then(|s| s.state.as_ref());
         let last = status.and_then(|s| s.last_state.as_ref()?.terminated.as_ref());
-        let mut stop = |exit_code: i32| {
+        let mut stop = |ended: &ContainerStateTerminated| {
             stopped += 1;
-            stopped_for_good += i32::from(!spec::should_restart(pod, c, exit_code));
+            stopped_for_good += i32::from(!restarts(c, ended));
         };
         match state {
             Some(s) if s.running.is_some() => {
@@ -483,13 +502,13 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
                 has_initialized = true;
             }
             Some(ContainerState { terminated: Some(t), .. }) => {
-                stop(t.exit_code);
+                stop(t);
                 succeeded += i32::from(t.exit_code == 0);
                 has_initialized = true;
             }
             Some(s) if s.waiting.is_some() => match last {
                 Some(t) => {
-                    stop(t.exit_code);
+                    stop(t);
                     has_initialized = true;
                 }
                 None => waiting += 1,

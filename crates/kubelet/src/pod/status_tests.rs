@@ -308,3 +308,43 @@ fn init_containers_that_never_ended_are_marked_at_the_end() {
         assert_eq!(got.phase.as_deref(), Some("Failed"));
     }
 }
+
+#[test]
+fn a_restart_of_all_containers_is_not_the_pods_end() {
+    let mut pod = pod("Never", &["i", "s"], &["a"]);
+    let sidecar = &mut pod.spec.get_or_insert_default().init_containers.get_or_insert_default()[1];
+    sidecar.restart_policy = Some("Always".into());
+    let rules =
+        tree::json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    sidecar.restart_policy_rules = Some(tree::from_value(rules).expect("rules"));
+
+    let caused = observed(&["i:0", "s:42", "a"]);
+    let order: Vec<&str> = restart_all::to_remove(&pod, &caused).iter().map(|c| c.name.as_str()).collect();
+    assert_eq!(order, ["i", "a", "s"]);
+
+    // What the runtime shows, whether the removal is under way, and whether `a` is known to have been removed.
+    let looks: &[(&[&str], bool, bool)] = &[
+        (&["i:0", "s:1", "a"], false, false),
+        (&["i:0", "s:42", "a"], true, false),
+        (&["s:42", "a:137"], true, false),
+        (&["s:42"], true, true),
+        (&[], false, true),
+        (&[], false, true),
+        (&["i:0", "s", "a"], false, true),
+    ];
+    let mut old = PodStatus::default();
+    for (containers, under_way, removed) in looks {
+        old = make(&pod, &old, &observed(containers), &Reasons::new(), false);
+        let a = &old.container_statuses.as_ref().expect("statuses")[0];
+        assert_eq!(
+            (old.phase.as_deref(), restart_all::is_under_way(&old), was_removed(a)),
+            (Some("Running"), *under_way, *removed),
+            "{containers:?}"
+        );
+        if a.container_id.is_none() {
+            assert_eq!(a.restart_count, 1, "{containers:?}");
+        }
+    }
+    let ended = make(&pod, &old, &observed(&["i:0", "s:42", "a:0"]), &Reasons::new(), false);
+    assert_eq!((ended.phase.as_deref(), restart_all::is_under_way(&ended)), (Some("Succeeded"), false));
+}

@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::pod::backoff::Backoff;
 use crate::pod::observed::Observed;
 use crate::pod::status::{self, Reasons, Verdict};
-use crate::pod::{plan, resize::Resizing, spec};
+use crate::pod::{plan, resize::Resizing, restart_all, spec};
 use write::Writer;
 
 /// A sync that failed is repeated after this time.
@@ -235,6 +235,10 @@ impl Worker {
                 return Step::Again;
             }
         };
+
+        if restart_all::is_under_way(&status) {
+            return self.remove_for_restart(pod, &observed).await;
+        }
 
         let mut plan = plan::plan(pod, &observed, &self.context.probes.healths(uid));
         if let Some(resizing) = &self.resizing {

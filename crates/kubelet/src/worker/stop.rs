@@ -12,10 +12,12 @@ use super::{Desired, RETRY, Stage, Step, Worker};
 use crate::lifecycle;
 use crate::pod::observed::{Container, Observed, State};
 use crate::pod::plan::Why;
-use crate::pod::spec;
+use crate::pod::{restart_all, spec};
 
 /// Even a pod without grace gets this much, so as not to be killed while it is just ending.
 const LEAST_GRACE: i64 = 2;
+/// Before all containers begin anew. No back-off holds them: the runtime has forgotten that they crashed.
+const BEFORE_RESTART: Duration = Duration::from_secs(1);
 
 impl Worker {
     /// Stops one container: hook, signal, and the kill after what is left of the grace.
@@ -100,6 +102,37 @@ impl Worker {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
             }
+        }
+        Ok(())
+    }
+
+    /// Stops a pod's containers without grace and removes them, so that all of them begin anew.
+    pub(super) async fn remove_for_restart(&mut self, pod: &Pod, observed: &Observed) -> Step {
+        if let Err(error) = self.remove_containers(pod, &restart_all::to_remove(pod, observed)).await {
+            tracing::warn!(pod = spec::full(pod), "restarting all containers: {error}");
+            return Step::Wait(RETRY);
+        }
+        self.reasons.clear();
+        tokio::time::sleep(BEFORE_RESTART).await;
+        Step::Again
+    }
+
+    async fn remove_containers(&self, pod: &Pod, all: &[&Container]) -> Result<(), cri::Error> {
+        let mut stops = Vec::new();
+        for container in all {
+            if matches!(container.state, State::Running | State::Unknown) {
+                stops.push(self.kill(pod, container, "Stopping container to restart all containers", 0));
+            }
+        }
+        for result in join_all(stops).await {
+            result?;
+        }
+        for container in all {
+            self.context.runtime.client.remove_container(&container.id).await?;
+            self.unlink(pod, container);
+            // The newest log stays: the next life takes its number from it.
+            let before = format!("{}.log", container.restart_count.saturating_sub(1));
+            let _ = std::fs::remove_file(self.context.log_dir(pod).join(&container.name).join(before));
         }
         Ok(())
     }

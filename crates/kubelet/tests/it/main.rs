@@ -246,6 +246,31 @@ async fn its_own_status_does_not_make_a_worker_try_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_container_restarts_all() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("all").await;
+    let mounts = json!([{"name": "e", "mountPath": "/e"}]);
+    let once = format!("test -e /e/once || {{ touch /e/once; exit 42; }}; trap 'exit 0' TERM; {WAIT}");
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let init =
+        json!({"name": "i", "command": ["sh", "-c", "echo ran >> /e/log"], "volumeMounts": mounts.clone()});
+    let cause = json!({"name": "cause", "command": ["sh", "-c", once], "volumeMounts": mounts,
+        "restartPolicy": "Never", "restartPolicyRules": rules});
+    node.create(
+        "p",
+        json!({"restartPolicy": "Never", "volumes": [{"name": "e", "emptyDir": {}}],
+        "initContainers": [init], "containers": [shell(WAIT), cause]}),
+    );
+    let again = |pod: &Value| ready(pod) && container(pod, "c")["restartCount"] == json!(1);
+    let pod = node.api.until("all restarted", |api| api.pod("p").filter(again)).await;
+    assert_eq!(container(&pod, "c")["lastState"]["terminated"]["reason"], "RestartingAllContainers");
+    assert_eq!(node.exec("p", "cause", &["cat", "/e/log"]).await, "ran\nran\n");
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probes_decide() {
     if !node::possible() {
         return;

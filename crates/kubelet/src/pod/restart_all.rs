@@ -1,0 +1,82 @@
+//! A container whose end restarts all of its pod (KEP-5532). The sandbox and the volumes stay; the containers are
+//! removed from the runtime, and the usual plan then finds a pod that has yet to begin. A condition says that the
+//! removal is under way.
+
+use api::core::v1::{Container, ContainerState, ContainerStateTerminated, Pod, PodCondition, PodStatus};
+
+use super::observed::{Container as Seen, Observed, State};
+use super::spec;
+
+/// What a node declares, so that such pods are scheduled to it.
+pub const FEATURE: &str = "RestartAllContainersOnContainerExits";
+/// Why a container waits, and why its last life ended.
+pub const REASON: &str = "RestartingAllContainers";
+pub const MESSAGE: &str = "The container was removed, to be restarted with all others of its pod";
+const ACTION: &str = "RestartAllContainers";
+const CONDITION: &str = "AllContainersRestarting";
+
+/// Ephemeral containers have no part in it.
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    spec::init_containers(pod).iter().chain(&spec::spec(pod).containers)
+}
+
+fn is_cause(container: &Container, seen: &Seen) -> bool {
+    seen.state == State::Exited && spec::restart_action(container, seen.exit_code) == Some(ACTION)
+}
+
+pub fn is_under_way(status: &PodStatus) -> bool {
+    status.conditions.iter().flatten().any(|c| c.type_ == CONDITION && c.status == "True")
+}
+
+/// What has to go, the causes last: a kubelet that is cut short finds them again.
+pub fn to_remove<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Seen> {
+    let mut all = Vec::new();
+    for container in containers(pod) {
+        let lives = observed.containers.iter().filter(|seen| seen.name == container.name);
+        all.extend(lives.map(|seen| (is_cause(container, seen), seen)));
+    }
+    all.sort_by_key(|(cause, seen)| (*cause, seen.created_at));
+    all.into_iter().map(|(_, seen)| seen).collect()
+}
+
+/// The condition, for a pod that has such a rule.
+pub fn condition(pod: &Pod, observed: &Observed, old: &PodStatus, phase: &str) -> Option<PodCondition> {
+    if !containers(pod)
+        .flat_map(|c| c.restart_policy_rules.iter().flatten())
+        .any(|rule| rule.action == ACTION)
+    {
+        return None;
+    }
+    let begun = is_under_way(old);
+    let due = pod.metadata.deletion_timestamp.is_none()
+        && containers(pod)
+            .any(|c| observed.container(&c.name).is_some_and(|seen| begun || is_cause(c, seen)));
+    let (holds, reason) = match phase {
+        "Succeeded" => (false, Some("PodCompleted")),
+        "Failed" => (false, Some("PodFailed")),
+        _ => (due, due.then_some("RestartAllContainersStarted")),
+    };
+    Some(PodCondition {
+        type_: CONDITION.into(),
+        status: if holds { "True" } else { "False" }.into(),
+        reason: reason.map(str::to_owned),
+        message: holds.then(|| "container exited with restart policy rule".to_owned()),
+        ..PodCondition::default()
+    })
+}
+
+/// The last state of a container that has been removed.
+pub fn removed() -> ContainerState {
+    let ended = ContainerStateTerminated {
+        reason: Some(REASON.into()),
+        message: Some(MESSAGE.into()),
+        exit_code: 137,
+        ..ContainerStateTerminated::default()
+    };
+    ContainerState { terminated: Some(ended), ..ContainerState::default() }
+}
+
+/// Such a container runs again whatever its policy says.
+pub fn was_removed(ended: &ContainerStateTerminated) -> bool {
+    ended.reason.as_deref() == Some(REASON)
+}
