@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
+use api::resource::Quantity;
+use kinds::pod::resources as sums;
 use linux::cgroup::Resources;
 use serde::Serialize;
 
@@ -56,6 +58,16 @@ fn of(container: &Container) -> ResourceRequirements {
     container.resources.clone().unwrap_or_default()
 }
 
+fn texts(amounts: sums::Amounts) -> Option<BTreeMap<String, Quantity>> {
+    (!amounts.is_empty())
+        .then(|| amounts.into_iter().map(|(name, amount)| (name, Quantity(amount.canonical()))).collect())
+}
+
+/// What is granted to the pod `pod`, as allocated, as a whole.
+pub fn allocated_to_pod(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
+    texts(sums::requests(spec::spec(pod)))
+}
+
 /// What the specification desires.
 pub fn desired(pod: &Pod) -> Named {
     containers(pod).map(|c| (c.name.clone(), of(c))).collect()
@@ -98,6 +110,21 @@ impl Resizing {
             Some(actuated) if amounts(actuated) != amounts(&allocated) => actuated.clone(),
             _ => allocated,
         }
+    }
+
+    /// What the pod's own group has. It has no limit unless the pod, or each of its containers, names one.
+    pub fn actual_of_pod(&self, pod: &Pod) -> ResourceRequirements {
+        let before = self.in_progress.as_ref().map(|_| with(&Arc::new(pod.clone()), &self.actuated));
+        let pod = before.as_deref().unwrap_or(pod);
+        let total = resources::total(pod);
+        let (mut requests, mut limits) = (sums::requests(spec::spec(pod)), sums::limits(spec::spec(pod)));
+        requests.retain(|name, _| sums::is_pod_level(name));
+        limits.retain(|name, _| match name.as_str() {
+            "cpu" => total.cpu_limit.is_some(),
+            "memory" => total.memory_limit.is_some(),
+            other => sums::is_pod_level(other),
+        });
+        ResourceRequirements { requests: texts(requests), limits: texts(limits), claims: None }
     }
 
     /// `PodResizePending` and `PodResizeInProgress`, as far as they hold.

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use super::conditions::{self, OWNED};
 use super::observed::{Container as Seen, Observed, State};
 use super::plan::should_start;
-use super::resize::Resizing;
+use super::resize::{self, Resizing};
 use super::{resources, restart_all, spec};
 
 /// Bytes of termination messages that a pod's containers share, so that its status can always be stored.
@@ -77,6 +77,8 @@ pub fn status(input: &Input) -> PodStatus {
         start_time: old.start_time.clone().or_else(|| Some(seconds(input.now))),
         nominated_node_name: old.nominated_node_name.clone(),
         resource_claim_statuses: old.resource_claim_statuses.clone(),
+        allocated_resources: resize::allocated_to_pod(pod),
+        resources: Some(input.resizing.actual_of_pod(pod)),
         ..PodStatus::default()
     };
 

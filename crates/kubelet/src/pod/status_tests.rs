@@ -348,3 +348,29 @@ fn a_restart_of_all_containers_is_not_the_pods_end() {
     let ended = make(&pod, &old, &observed(&["i:0", "s:42", "a:0"]), &Reasons::new(), false);
     assert_eq!((ended.phase.as_deref(), restart_all::is_under_way(&ended)), (Some("Succeeded"), false));
 }
+
+#[test]
+fn a_pod_shows_what_it_has_as_a_whole() {
+    use tree::json;
+    let of = |value: tree::Value| -> api::core::v1::ResourceRequirements {
+        tree::from_value(value).expect("resources")
+    };
+    let mut pod = pod("Always", &[], &["a", "b"]);
+    let containers = &mut pod.spec.get_or_insert_default().containers;
+    containers[0].resources =
+        Some(of(json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "1", "memory": "1Gi"}})));
+    containers[1].resources = Some(of(json!({"requests": {"cpu": "500m"}, "limits": {"memory": "1Gi"}})));
+    let got = make(&pod, &PodStatus::default(), &observed(&["a", "b"]), &Reasons::new(), false);
+    let expect = of(json!({"requests": {"cpu": "1"}, "limits": {"memory": "2Gi"}}));
+    assert_eq!(got.allocated_resources, expect.requests);
+    assert_eq!(got.resources, Some(expect));
+
+    // Until the runtime has been told, it has what it had.
+    let actuated = [("b".to_owned(), of(json!({"requests": {"cpu": "100m"}})))].into();
+    let resizing = Resizing { actuated, in_progress: Some((None, None)), ..Resizing::default() };
+    assert_eq!(resizing.actual_of_pod(&pod), of(json!({"requests": {"cpu": "600m"}})));
+
+    let own = of(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "3", "memory": "4Gi"}}));
+    pod.spec.get_or_insert_default().resources = Some(own.clone());
+    assert_eq!(Resizing::default().actual_of_pod(&pod), own);
+}
