@@ -13,7 +13,6 @@ use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
 use rustls::client::ResolvesClientCert;
 use rustls::server::ResolvesServerCert;
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -182,7 +181,7 @@ pub async fn start_with(
     identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::Agreement,
 ) -> Result<Serving> {
-    let listener = TcpListener::bind(address).await.with_context(|| {
+    let listener = super::listener::bind(address).await.with_context(|| {
         format!("binding the API server to {address}; --secure-port chooses another port")
     })?;
     let address = listener.local_addr()?;
