@@ -24,6 +24,7 @@ use tokio_util::{
 use super::{
     ApiServer, Peer,
     conduct::{Conduct, Stranger},
+    streams::Streams,
     tls::Acceptor,
 };
 use crate::response;
@@ -32,7 +33,7 @@ use crate::response;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long an HTTP/1.1 client may take for its request head.
 const HEADER: Duration = Duration::from_secs(32);
-/// A connection over which nothing was asked by then is dropped.
+/// A connection over which nothing was asked by then is dropped; one of HTTP/2 that has had no stream for so long is told to go.
 const SILENCE: Duration = Duration::from_secs(90);
 /// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
 /// several connections; here a watch costs little.
@@ -174,7 +175,8 @@ async fn connection(
         }
     });
     let (wire, begun) = (Wire::new(stream), Begun::default());
-    let mut builder = auto::Builder::new(begun.clone());
+    let streams = Streams::new(begun.clone());
+    let mut builder = auto::Builder::new(streams.clone());
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -192,8 +194,14 @@ async fn connection(
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
     // What is in flight is still answered.
     let turns = Turns::new(connection, wire, begun);
-    let mut served =
-        pin!(turns.until(conduct.goaway.cancelled(), |connection| connection.graceful_shutdown()));
+    let ending = async {
+        tokio::select! {
+            biased;
+            () = conduct.goaway.cancelled() => {}
+            () = streams.idle_for(SILENCE) => {}
+        }
+    };
+    let mut served = pin!(turns.until(ending, |connection| connection.graceful_shutdown()));
     // More than can have been under way when the first of them was told to go.
     let mut served = poll_fn(|cx| match conduct.strangers() > MAX_STREAMS {
         true => Poll::Ready(Ok(())),

@@ -10,6 +10,7 @@ pub mod headers;
 mod listener;
 mod pipeline;
 mod served;
+mod streams;
 pub mod tls;
 mod upgrade;
 mod upkeep;

@@ -1,0 +1,93 @@
+//! When a connection of HTTP/2 has had nothing to do for long. hyper does not tell, but it hands each stream to an executor.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use etcd::http::Begun;
+use futures::FutureExt as _;
+use hyper::rt::Executor;
+use tokio::time::{Instant, sleep};
+
+/// An executor that counts the streams of one connection, and has another run them.
+#[derive(Clone)]
+pub struct Streams {
+    executor: Begun,
+    count: Arc<Mutex<Count>>,
+}
+
+#[derive(Default)]
+struct Count {
+    open: u32,
+    /// When the last one ended, if none is open. Never with HTTP/1.1, which has no streams.
+    idle_since: Option<Instant>,
+}
+
+/// A stream counts while this lives.
+struct Open(Arc<Mutex<Count>>);
+
+fn lock(count: &Mutex<Count>) -> MutexGuard<'_, Count> {
+    count.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Open {
+    fn new(shared: &Arc<Mutex<Count>>) -> Self {
+        let mut count = lock(shared);
+        count.open += 1;
+        count.idle_since = None;
+        Self(shared.clone())
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        let mut count = lock(&self.0);
+        count.open -= 1;
+        count.idle_since = (count.open == 0).then(Instant::now);
+    }
+}
+
+impl Streams {
+    pub fn new(executor: Begun) -> Self {
+        Self { executor, count: Arc::default() }
+    }
+
+    /// Returns when there have been streams, and none for so long. It looks now and then, so that no request has to wake it.
+    pub async fn idle_for(&self, patience: Duration) {
+        loop {
+            let since = lock(&self.count).idle_since;
+            let left = patience.saturating_sub(since.map_or(Duration::ZERO, |since| since.elapsed()));
+            if left.is_zero() {
+                return;
+            }
+            sleep(left).await;
+        }
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        let open = Open::new(&self.count);
+        self.executor.execute(stream.map(move |()| drop(open)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_is_what_has_had_streams_and_has_none() {
+        const PATIENCE: Duration = Duration::from_secs(90);
+        let streams = Streams::new(Begun::default());
+        let goes_within = |time: Duration| timeout(time, streams.idle_for(PATIENCE));
+        assert!(goes_within(PATIENCE * 10).await.is_err(), "it may be one of HTTP/1.1");
+        drop(Open::new(&streams.count));
+        assert!(goes_within(PATIENCE / 2).await.is_err());
+        assert!(goes_within(PATIENCE).await.is_ok());
+        streams.execute(std::future::pending::<()>());
+        drop(Open::new(&streams.count));
+        assert!(goes_within(PATIENCE * 10).await.is_err(), "a watch is open");
+    }
+}
