@@ -675,3 +675,16 @@ async fn what_is_served_here_is_registered() {
     world.delete(&format!("{definitions}/things.c.test")).await.ok();
     assert_eq!(events.brief().await.0, "DELETED");
 }
+
+#[tokio::test]
+async fn what_connection_names_does_not_go_on() {
+    let e = Box::pin(Extension::new()).await;
+    e.register().await;
+    e.until("Passed").await;
+    let headers = [("connection", "X-Hop, x-remote-user, audit-id"), ("x-hop", "1"), ("x-far", "2")];
+    Box::pin(e.world.send("GET", THINGS, &headers, Vec::new())).await;
+    let seen = e.seen.lock().unwrap();
+    let (_, got) = seen.iter().find(|(line, _)| line.ends_with(THINGS)).unwrap();
+    let has = ["x-hop", "x-far", "x-remote-user", "audit-id"].map(|name| got.contains_key(name));
+    assert_eq!(has, [false, true, true, true]);
+}

@@ -237,7 +237,24 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
     }
 }
 
+/// What `Connection` names is for this hop alone. A request loses it before the server adds its own headers, which a client
+/// could else have taken away.
+pub(crate) fn remove_named(headers: &mut HeaderMap) {
+    let named: Vec<HeaderName> = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+        .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
+        // To Go it is no header, and HTTP/1.1 cannot do without.
+        .filter(|name| *name != header::HOST)
+        .collect();
+    for name in named {
+        headers.remove(name);
+    }
+}
+
 pub(crate) fn clean_response(headers: &mut HeaderMap) {
+    remove_named(headers);
     hop_by_hop(headers);
     // Whoever serves the proxied page does not speak for the API server.
     for name in ["origin", "credentials", "headers", "methods"] {
@@ -251,4 +268,21 @@ fn hop_by_hop(headers: &mut HeaderMap) {
     }
     headers.remove(HeaderName::from_static("keep-alive"));
     headers.remove(HeaderName::from_static("proxy-connection"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_loses_what_its_connection_names() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in
+            [("connection", "close, X-A ,"), ("connection", "x-b"), ("x-a", "1"), ("x-b", "2"), ("x-c", "3")]
+        {
+            headers.append(name, http::HeaderValue::from_static(value));
+        }
+        clean_response(&mut headers);
+        assert_eq!(headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["x-c"]);
+    }
 }

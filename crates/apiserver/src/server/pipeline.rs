@@ -13,6 +13,7 @@ use crate::{
     aggregator, apart, audit,
     authentication::{self, Remark, Sender},
     authorization, discovery, handlers, health, metrics, metrics_api, negotiation, openapi,
+    proxy::backend,
     registry::generic::Scope,
     request::{Query, RequestInfo, UserInfo},
     response, storage, zpages,
@@ -215,10 +216,13 @@ impl ApiServer {
         }
     }
 
-    /// For a request that goes on to another server: what only a proxy may say is gone, and where it came from is added.
+    /// For a request that goes on to another server: what only a proxy may say is gone, as is what was meant for this hop, and where it came from is added.
     fn sign_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
         const WAY: &str = "x-forwarded-for";
         self.authenticator.request_header().inspect(|proxies| proxies.strip(headers));
+        if !backend::is_upgrade(headers) {
+            backend::remove_named(headers);
+        }
         let Some(address) = arrived.address.map(|address| address.to_canonical().to_string()) else { return };
         let way: Vec<&[u8]> =
             headers.get_all(WAY).iter().map(HeaderValue::as_bytes).chain([address.as_bytes()]).collect();
