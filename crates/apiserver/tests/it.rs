@@ -31,6 +31,7 @@ mod pod_certificates;
 mod pods;
 mod policies;
 mod services;
+mod several;
 mod streaming;
 mod table;
 mod tls;

@@ -154,8 +154,12 @@ impl World {
 
     /// Another server on the same store.
     pub fn another(&self, config: Config) -> Arc<ApiServer> {
-        let random = Arc::new(Counter(AtomicU64::new(2)));
-        ApiServer::build(config, self.store.clone(), self.clock.clone(), random)
+        self.another_on(self.store.clone(), config)
+    }
+
+    /// Another server with the same clock.
+    pub fn another_on(&self, store: etcd::Store, config: Config) -> Arc<ApiServer> {
+        ApiServer::build(config, store, self.clock.clone(), Arc::new(Counter(AtomicU64::new(2))))
     }
 
     pub fn advance(&self, seconds: i64) {

@@ -133,32 +133,48 @@ impl Authenticator {
         lookup: &Lookup,
         now: Timestamp,
     ) -> impl Future<Output = Sender> + Send + use<'a> {
-        let mut offered = self.offered(peer, headers, lookup, now);
-        async move {
-            if let Offered::Token(token, faults) = offered {
-                offered = match crate::apart(|| self.ask(&token, None, faults, now)).await {
-                    Ok(Some(found)) => Offered::Good(found),
-                    Ok(None) => Offered::Bad("invalid bearer token".into()),
-                    Err(why) => Offered::Bad(why),
-                };
-            }
-            let unauthorized = || Status::unauthorized("Unauthorized");
-            match offered {
-                Offered::Good(found) => return Sender { user: Ok(found.user), remarks: found.remarks },
-                Offered::Nothing(remark) => {
-                    let anonymous = || Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED]));
-                    let user = self.anonymous.load().allows(path).then(anonymous).ok_or_else(unauthorized);
-                    return Sender { user, remarks: Vec::from_iter(remark) };
-                }
-                Offered::Bad(why) => tracing::warn!(error = %why, "could not authenticate a request"),
-                Offered::Token(..) => {}
-            }
-            unauthorized().into()
+        self.decide(self.offered(peer, headers, lookup, now), path, now)
+    }
+
+    /// Whether it is a token that the cluster has signed and that is not good here: what it names may be on its way from another server.
+    pub(crate) fn may_be_early(&self, offered: &Offered) -> bool {
+        let (Offered::Token(token, faults), Some(verifier)) = (offered, &self.config.service_accounts) else {
+            return false;
+        };
+        !faults.is_empty() && jwt::verify::<serde::de::IgnoredAny>(token, &verifier.keys()).is_ok()
+    }
+
+    /// The second half of [`Self::identify`]: others are asked about a token that is not good here.
+    pub(crate) async fn decide(&self, mut offered: Offered, path: &str, now: Timestamp) -> Sender {
+        if let Offered::Token(token, faults) = offered {
+            offered = match crate::apart(|| self.ask(&token, None, faults, now)).await {
+                Ok(Some(found)) => Offered::Good(found),
+                Ok(None) => Offered::Bad("invalid bearer token".into()),
+                Err(why) => Offered::Bad(why),
+            };
         }
+        let unauthorized = || Status::unauthorized("Unauthorized");
+        match offered {
+            Offered::Good(found) => return Sender { user: Ok(found.user), remarks: found.remarks },
+            Offered::Nothing(remark) => {
+                let anonymous = || Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED]));
+                let user = self.anonymous.load().allows(path).then(anonymous).ok_or_else(unauthorized);
+                return Sender { user, remarks: Vec::from_iter(remark) };
+            }
+            Offered::Bad(why) => tracing::warn!(error = %why, "could not authenticate a request"),
+            Offered::Token(..) => {}
+        }
+        unauthorized().into()
     }
 
     /// What can be said without asking anybody outside.
-    fn offered(&self, peer: &Peer, headers: &HeaderMap, lookup: &Lookup, now: Timestamp) -> Offered {
+    pub(crate) fn offered(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+        lookup: &Lookup,
+        now: Timestamp,
+    ) -> Offered {
         let mut failure = None;
         match peer {
             Peer::Identity(user) => return Offered::Good(user.clone().into()),
@@ -348,7 +364,7 @@ impl Authenticator {
 }
 
 /// What a request offers to prove who sent it, as far as is known here.
-enum Offered {
+pub(crate) enum Offered {
     Good(Authenticated),
     /// A token that nobody here knows, with what is wrong with it.
     Token(String, Vec<String>),

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use apimachinery::{field, status::Status};
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
 use super::{ApiServer, Body, Peer, conduct::Stranger, flow, headers};
@@ -18,6 +18,9 @@ use crate::{
     request::{Query, RequestInfo, UserInfo},
     response, storage, zpages,
 };
+
+/// How long a token waits at most for what other servers have written.
+const CATCHING_UP: Duration = Duration::from_secs(10);
 
 /// From where a request came, and how long it may take.
 struct Arrived<'a> {
@@ -243,8 +246,17 @@ impl ApiServer {
 
     async fn authenticate(self: &Arc<Self>, peer: &Peer, info: &RequestInfo, headers: &HeaderMap) -> Sender {
         let now = self.clock.now();
-        let found = self.authenticator.identify(peer, headers, &info.path, &self.lookup(), now);
-        let found = found.await;
+        let store = self.storage.store();
+        let seen = store.revision();
+        let mut offered = self.authenticator.offered(peer, headers, &self.lookup(), now);
+        if self.authenticator.may_be_early(&offered) {
+            // If the store does not answer, what is known here counts.
+            let _ = apart(|| timeout(CATCHING_UP, store.linearizable())).await;
+            if store.revision() != seen {
+                offered = self.authenticator.offered(peer, headers, &self.lookup(), now);
+            }
+        }
+        let found = self.authenticator.decide(offered, &info.path, now).await;
         self.metrics.authenticated(found.user.as_deref().ok());
         found
     }

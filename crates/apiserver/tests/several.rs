@@ -1,0 +1,55 @@
+//! Several servers over one etcd are like one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::server::{Peer, body};
+use etcd::mirror::{self, Mirror};
+use etcd::server::{self, Server, Tokens, Work};
+use http::Request;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tree::json;
+
+use crate::access::{cluster, config};
+use crate::world::World;
+
+/// What another server has of the world's store. It stays as it is now until the mirror runs.
+async fn mirror_of(w: &World) -> (etcd::Store, Mirror) {
+    let world = server::World {
+        seconds: Arc::new(|| 0),
+        random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
+        aside: Arc::new(|work: Work| work()),
+    };
+    let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
+    let served = Server::new(w.store.clone(), server::Config::default(), tokens, world);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = vec![format!("http://{}", listener.local_addr().unwrap())];
+    tokio::spawn(async move { served.serve(listener, None, CancellationToken::new()).await });
+    let client = etcd::client::Config { endpoints, ..etcd::client::Config::default() };
+    let config = mirror::Config {
+        client,
+        prefix: "/registry".into(),
+        remote_prefix: "/registry".into(),
+        memory: 64 << 20,
+    };
+    Mirror::open(config).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_token_of_an_account_that_another_has_just_made() {
+    if World::is_elsewhere() {
+        return;
+    }
+    let w = cluster(true).await;
+    let (store, mirror) = mirror_of(&w).await;
+    let behind = w.another_on(store, config(true));
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    w.post(accounts, json!({"metadata": {"name": "new"}})).await.ok();
+    let made = w.post(&format!("{accounts}/new/token"), json!({"spec": {}})).await.ok();
+    let bearer = format!("Bearer {}", made["status"]["token"].as_str().unwrap());
+    let request = Request::get("/version").header("authorization", bearer).body(body("")).unwrap();
+    // There is one thread: the mirror has its turn only when the request waits.
+    tokio::spawn(async { mirror.run().await.unwrap() });
+    assert_eq!(behind.handle(Peer::Plain, request).await.status(), 200);
+}
