@@ -349,8 +349,9 @@ async fn tokens_that_a_webhook_knows() {
     // Nor does it become good by a review, and an audience put before it.
     let both = json!({"spec": {"token": "other", "audiences": ["api", "elsewhere"]}});
     send(&world, "POST", "/apis/authentication.k8s.io/v1/tokenreviews", "outsider", both).await.ok();
-    let protocol = "base64url.bearer.authorization.k8s.io.ZWxzZXdoZXJlCm90aGVy";
+    let protocol = "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.ZWxzZXdoZXJlCm90aGVy";
     let request = http::Request::get("/version")
+        .header("connection", "upgrade")
         .header("upgrade", "websocket")
         .header("sec-websocket-protocol", protocol);
     let answer = world.server.handle(Peer::Plain, request.body(apiserver::server::body("")).unwrap()).await;

@@ -66,11 +66,12 @@ fn token(bytes: &[u8]) {
     for (name, prefix) in [
         (header::AUTHORIZATION, ""),
         (header::AUTHORIZATION, "Bearer "),
-        (header::SEC_WEBSOCKET_PROTOCOL, "base64url.bearer.authorization.k8s.io."),
+        (header::SEC_WEBSOCKET_PROTOCOL, "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io."),
     ] {
         let Ok(value) = HeaderValue::from_bytes(format!("{prefix}{text}").as_bytes()) else { return };
         let mut headers = HeaderMap::new();
         headers.insert(name, value);
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         let found = RUNTIME.block_on(CHAIN.identify(&Peer::Plain, &headers, "/", &lookup, now));
         if let Ok(user) = found.user {

@@ -17,6 +17,7 @@ pub mod request_header;
 pub mod service_account;
 pub mod token_file;
 pub mod token_webhook;
+mod websocket;
 pub mod x509;
 pub(crate) mod x509_direct;
 
@@ -26,8 +27,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use apimachinery::field::aggregate_messages;
 use apimachinery::status::Status;
 use arc_swap::ArcSwap;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
 pub use kinds::jwt;
@@ -192,7 +191,11 @@ impl Authenticator {
             }
             Peer::Tls { .. } | Peer::Plain => {}
         }
-        if let Some(token) = bearer_token(headers) {
+        let token = match bearer_token(headers) {
+            Ok(token) => token,
+            Err(why) => return Offered::Bad(why.into()),
+        };
+        if let Some(token) = token {
             return match self.known(&token, None, lookup, now) {
                 Ok(found) => Offered::Good(found),
                 Err(faults) => Offered::Token(token, faults),
@@ -403,20 +406,12 @@ fn unescape(key: &str) -> String {
     String::from_utf8(out).unwrap_or_else(|_| key.to_owned())
 }
 
-/// The token of an `Authorization: Bearer` header, or of a WebSocket's protocol list (browsers cannot set the
-/// header).
-fn bearer_token(headers: &HeaderMap) -> Option<String> {
-    if let Some(token) = client::bearer_token(headers) {
-        return Some(token.to_owned());
+/// The token of an `Authorization: Bearer` header, or of a WebSocket's protocol list.
+fn bearer_token(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
+    match client::bearer_token(headers) {
+        Some(token) => Ok(Some(token.to_owned())),
+        None => websocket::token(headers),
     }
-    if !headers.contains_key(header::UPGRADE) {
-        return None;
-    }
-    let protocols = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|v| v.to_str().ok());
-    let encoded = protocols
-        .flat_map(|v| v.split(','))
-        .find_map(|p| p.trim().strip_prefix("base64url.bearer.authorization.k8s.io."))?;
-    String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok().filter(|t| !t.is_empty())
 }
 
 /// Whether a token may have been meant, and [`bearer_token`] has found none because of a blank too many.

@@ -1,5 +1,7 @@
 //! Credentials, good and bad: whatever is offered and not good is 401, never anonymous.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer as CaIssuer, KeyPair,
     PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
@@ -313,6 +315,7 @@ fn headers() {
     assert_eq!((status.code, &*status.reason, &*status.message), (401, "Unauthorized", "Unauthorized"));
     let mut socket = HeaderMap::new();
     socket.insert(header::UPGRADE, "websocket".parse().unwrap());
+    socket.insert(header::CONNECTION, "Upgrade".parse().unwrap());
     let protocols = format!(
         "v4.channel.k8s.io, base64url.bearer.authorization.k8s.io.{}",
         URL_SAFE_NO_PAD.encode("secret")
@@ -322,6 +325,31 @@ fn headers() {
     let inside = Peer::Identity(UserInfo::new("system:kube-scheduler", &[AUTHENTICATED]).into());
     let found = identify(&a, &inside, &header("Bearer nonsense"), &objects, now()).unwrap();
     assert_eq!(found.name, "system:kube-scheduler");
+}
+
+#[test]
+fn tokens_among_protocols() {
+    let a = authenticator(Vec::new(), true);
+    // `c2VjcmV0` is `secret`, `cGxhaW4` is `plain`.
+    for (upgrade, protocols, expect) in [
+        ("websocket", "v5, @c2VjcmV0", Ok("jane")),
+        ("websocket", "v5, @cGxhaW5", Ok("joe")),
+        ("websocket", "v5, @", Ok(ANONYMOUS)),
+        ("SPDY/3.1", "v5, @c2VjcmV0", Ok(ANONYMOUS)),
+        ("websocket", "@c2VjcmV0", Err(401)),
+        ("websocket", "v5, @c2VjcmV0, @c2VjcmV0", Err(401)),
+        ("websocket", "v5, @cGxhaW4=", Err(401)),
+        ("websocket", "v5, @_w", Err(401)),
+    ] {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONNECTION, "Upgrade".parse().unwrap());
+        headers.insert(header::UPGRADE, upgrade.parse().unwrap());
+        let written = protocols.replace('@', client::streaming::websocket::BEARER_PROTOCOL);
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, written.parse().unwrap());
+        let found = identify(&a, &Peer::Plain, &headers, &objects, now());
+        let found = found.as_ref().map(|user| user.name.as_str()).map_err(|status| status.code);
+        assert_eq!(found, expect, "{upgrade}: {protocols}");
+    }
 }
 
 #[test]
