@@ -152,6 +152,12 @@ async fn requests_are_classified() {
     assert_eq!(code, 429, "{text}");
     assert_eq!(headers, json!({"schema": schema, "level": level, "retry": "1"}));
     assert_eq!(text, "Too many requests, please try again later.\n");
+    // After three in a second, clients are told to wait longer.
+    for _ in 0..2 {
+        assert_eq!(ask(&world, "/version").await.1["retry"], "1");
+    }
+    world.advance(1);
+    assert_eq!(ask(&world, "/version").await.1["retry"], "2");
     assert_eq!(ask(&world, "/healthz").await.0, 200);
     world.delete(&format!("{group}/flowschemas/jane")).await.ok();
     assert_eq!(ask(&world, "/version").await.0, 200);

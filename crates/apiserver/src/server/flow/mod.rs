@@ -1,7 +1,7 @@
 //! How much is done at once. With `--enable-priority-and-fairness` (the default) flow schemas sort requests into
 //! priority levels ([`classify`]), and each level has its share of the seats and its queues ([`levels`]; KEP-1040);
 //! without it there are two limits, for requests that change something and for others. Either way what is too
-//! much is answered with 429 and `Retry-After`.
+//! much is answered with 429 and `Retry-After` ([`retry`]).
 //!
 //! A list takes as many seats as it goes through bytes ([`estimate`]), a watch too until it has begun; what waits
 //! does so in a hand of shared queues ([`queues`]). Simpler than upstream's: levels lend idle seats at the moment
@@ -14,6 +14,7 @@ mod dump;
 mod estimate;
 mod levels;
 mod queues;
+mod retry;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -54,6 +55,8 @@ pub struct FlowControl {
     rules: ArcSwap<Rules>,
     levels: Levels,
     sizes: estimate::Sizes,
+    /// By level.
+    backoffs: Mutex<BTreeMap<Arc<str>, retry::Backoff>>,
 }
 
 /// Where a request belongs, and its seat if it takes one. Dropped when the answer is there: see [`Admitted::leave_after`].
@@ -61,6 +64,8 @@ pub struct FlowControl {
 pub struct Admitted {
     flow_schema_uid: Option<Arc<str>>,
     priority_level_uid: Option<Arc<str>>,
+    /// Seconds, if a level has refused it.
+    retry_after: Option<i64>,
     _seat: Option<Seat>,
     _counted: Option<Counted>,
 }
@@ -107,6 +112,7 @@ impl FlowControl {
             rules: ArcSwap::from_pointee(rules),
             levels,
             sizes: estimate::Sizes::default(),
+            backoffs: Mutex::default(),
         }
     }
 
@@ -148,7 +154,12 @@ impl FlowControl {
                 admitted._seat = Some(seat);
                 Ok(admitted)
             }
-            Err(refusal) => Err((admitted, refusal)),
+            Err(refusal) => {
+                let mut backoffs = self.backoffs.lock().unwrap_or_else(PoisonError::into_inner);
+                let backoff = backoffs.entry(level.clone()).or_default();
+                admitted.retry_after = Some(backoff.refuse(server.clock.now().as_second()));
+                Err((admitted, refusal))
+            }
         }
     }
 
@@ -234,7 +245,7 @@ pub fn handle(server: &super::ApiServer, info: &RequestInfo) -> Option<Response<
 /// The answer to what is too much, as upstream's: text, not a Status.
 pub fn refused(admitted: &Admitted) -> Response<Body> {
     let mut answer = response::text(429, "Too many requests, please try again later.");
-    answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(admitted.retry_after.unwrap_or(1)));
     admitted.mark(answer.headers_mut());
     answer
 }
