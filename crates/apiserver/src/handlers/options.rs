@@ -231,7 +231,9 @@ impl ListOptions {
         let match_path = Path::new("resourceVersionMatch");
         let mut forbid = |path: &Path<'_>, why: &str| errors.push(field::Error::forbidden(path, why));
         if watch {
-            if !continue_token.is_empty() && matching.is_empty() {
+            // Upstream's defaults give such a watch a `resourceVersionMatch`. Others ignore the token.
+            let is_defaulted = matching.is_empty() && send.is_none() && matches!(version, "" | "0");
+            if !continue_token.is_empty() && is_defaulted {
                 forbid(&match_path, "resourceVersionMatch is forbidden when continue is provided");
             }
             if send.is_some() && matching != "NotOlderThan" {
@@ -292,7 +294,8 @@ impl ListOptions {
                 }
             })?),
         };
-        if !continue_token.is_empty() && !watch {
+        let continue_token = if watch { "" } else { continue_token };
+        if !continue_token.is_empty() {
             crate::storage::continue_token::decode(continue_token)?;
         }
         if !continue_token.is_empty() && resource_version.is_some_and(|v| v != 0) {
@@ -378,6 +381,15 @@ mod tests {
             true,
             r#"ListOptions.meta.k8s.io "" is invalid: resourceVersionMatch: Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan"#,
         );
+    }
+
+    #[test]
+    fn a_watch_from_a_version_ignores_continue() {
+        let parse = |query: &str| ListOptions::parse(&Query::parse(Some(query)), true);
+        assert_eq!(parse("continue=x&resourceVersion=7").unwrap().continue_token, "");
+        for query in ["continue=x", "continue=x&resourceVersion=0"] {
+            assert_eq!(parse(query).unwrap_err().code, 422, "{query}");
+        }
     }
 
     #[test]
