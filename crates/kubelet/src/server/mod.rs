@@ -170,11 +170,9 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
-        ("exec", [namespace, pod, container]) => {
-            stream::exec(request, shared, namespace, pod, None, container).await
-        }
-        ("exec", [namespace, pod, uid, container]) => {
-            stream::exec(request, shared, namespace, pod, Some(uid), container).await
+        // Upstream does not look at the uid of this one.
+        ("exec", [namespace, pod, container] | [namespace, pod, _, container]) => {
+            stream::exec(request, shared, namespace, pod, container).await
         }
         ("attach", [namespace, pod, container]) => {
             stream::attach(request, shared, namespace, pod, None, container).await

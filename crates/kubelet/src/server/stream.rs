@@ -2,6 +2,9 @@
 //! that address, byte by byte. So SPDY and older WebSockets pass as they are; what runtimes do not speak,
 //! `v5.channel.k8s.io` and tunnelled port-forward, is turned into SPDY here (KEP-4006).
 
+use std::sync::Arc;
+
+use api::core::v1::Pod;
 use apimachinery::status::Status;
 use bytes::Bytes;
 use client::streaming::{self, Upgraded, remote_command, remote_command::Streams, tunnel, websocket};
@@ -13,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use super::{Body, Shared, full, query, text};
-use crate::pod::observed::State;
+use crate::pod::observed::{Observed, State};
 use crate::pod::spec;
 
 /// Which streams a client wants.
@@ -36,38 +39,40 @@ fn wants(pairs: &[(String, String)]) -> Result<Streams, &'static str> {
     }
 }
 
-/// The id of a running container.
-async fn running(
-    shared: &Shared,
-    namespace: &str,
-    pod: &str,
-    uid: Option<&str>,
-    name: &str,
-) -> Result<String, Response<Body>> {
-    let observed = observed(shared, namespace, pod, uid).await?;
-    match observed.container(name).filter(|c| c.state == State::Running) {
-        Some(container) => Ok(container.id.clone()),
-        None => Err(text(StatusCode::INTERNAL_SERVER_ERROR, format!("container not found (\"{name}\")"))),
-    }
-}
-
+/// The pod of this name, and what the runtime has of it.
 async fn observed(
     shared: &Shared,
     namespace: &str,
     name: &str,
-    uid: Option<&str>,
-) -> Result<crate::pod::observed::Observed, Response<Body>> {
-    let missing = || text(StatusCode::NOT_FOUND, "pod does not exist");
-    let handle = match uid {
-        Some(uid) => shared.pods.get(uid).or_else(|| shared.pods.find(namespace, name)),
-        None => shared.pods.find(namespace, name),
+) -> Result<(Arc<Pod>, Observed), Response<Body>> {
+    let Some(handle) = shared.pods.find(namespace, name) else {
+        return Err(text(StatusCode::NOT_FOUND, "pod does not exist"));
     };
-    let pod = handle.ok_or_else(missing)?.pod();
-    if spec::namespace(&pod) != namespace || spec::name(&pod) != name {
-        return Err(missing());
-    }
+    let pod = handle.pod();
     let observed = shared.context.runtime.observe(spec::uid(&pod)).await;
-    observed.map_err(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))
+    Ok((pod, observed.map_err(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?))
+}
+
+/// The id of a running container.
+fn running(observed: &Observed, name: &str) -> Option<String> {
+    observed.container(name).filter(|c| c.state == State::Running).map(|c| c.id.clone())
+}
+
+/// The container to attach to, and whether it has a terminal: that was settled when it started, whatever the client says.
+fn attachment(
+    pod: &Pod,
+    uid: Option<&str>,
+    name: &str,
+    id: Option<String>,
+) -> Result<(String, bool), String> {
+    let full_name = format!("{}_{}", spec::name(pod), spec::namespace(pod));
+    let Some((id, container)) = id.zip(spec::container(pod, name)) else {
+        return Err(format!("container {name} not found in pod {full_name}"));
+    };
+    if uid.is_some_and(|uid| uid != spec::uid(pod)) {
+        return Err(format!("pod {full_name} not found"));
+    }
+    Ok((id, container.tty == Some(true)))
 }
 
 pub async fn exec(
@@ -75,7 +80,6 @@ pub async fn exec(
     shared: &Shared,
     namespace: &str,
     pod: &str,
-    uid: Option<&str>,
     container: &str,
 ) -> Response<Body> {
     let pairs = query(request.uri());
@@ -84,9 +88,12 @@ pub async fn exec(
         Err(error) => return text(StatusCode::BAD_REQUEST, error),
     };
     let cmd: Vec<String> = pairs.into_iter().filter(|(k, _)| k == "command").map(|(_, v)| v).collect();
-    let container_id = match running(shared, namespace, pod, uid, container).await {
-        Ok(id) => id,
+    let found = match observed(shared, namespace, pod).await {
+        Ok((_, observed)) => running(&observed, container),
         Err(refused) => return refused,
+    };
+    let Some(container_id) = found else {
+        return text(StatusCode::INTERNAL_SERVER_ERROR, format!("container not found (\"{container}\")"));
     };
     let Streams { stdin, stdout, stderr, tty } = wants;
     let asked = v1::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr };
@@ -106,11 +113,15 @@ pub async fn attach(
         Ok(wants) => wants,
         Err(error) => return text(StatusCode::BAD_REQUEST, error),
     };
-    let container_id = match running(shared, namespace, pod, uid, container).await {
-        Ok(id) => id,
+    let found = match observed(shared, namespace, pod).await {
+        Ok((pod, observed)) => attachment(&pod, uid, container, running(&observed, container)),
         Err(refused) => return refused,
     };
-    let Streams { stdin, stdout, stderr, tty } = wants;
+    let (container_id, tty) = match found {
+        Ok(found) => found,
+        Err(why) => return text(StatusCode::INTERNAL_SERVER_ERROR, why),
+    };
+    let Streams { stdin, stdout, stderr, .. } = wants;
     let asked = v1::AttachRequest { container_id, stdin, tty, stdout, stderr };
     let address = shared.context.runtime.client.attach(asked).await;
     command(request, address, wants).await
@@ -129,8 +140,11 @@ pub async fn port_forward(
     let Ok(port) = ports.map(str::parse::<i32>).collect::<Result<Vec<_>, _>>() else {
         return text(StatusCode::BAD_REQUEST, "unable to parse the ports");
     };
-    let observed = match observed(shared, namespace, pod, uid).await {
-        Ok(observed) => observed,
+    let observed = match observed(shared, namespace, pod).await {
+        Ok((found, _)) if uid.is_some_and(|uid| uid != spec::uid(&found)) => {
+            return text(StatusCode::NOT_FOUND, "pod not found");
+        }
+        Ok((_, observed)) => observed,
         Err(refused) => return refused,
     };
     let Some(sandbox) = observed.ready_sandbox() else {
@@ -331,6 +345,22 @@ async fn pass_on(mut request: Request<Incoming>, address: &str) -> Result<Respon
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_attached_to() {
+        let pod: Pod =
+            tree::from_value(tree::json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"},
+            "spec": {"containers": [{"name": "plain"}, {"name": "shell", "tty": true}]}}))
+            .expect("a pod");
+        let id = || Some("id".to_owned());
+        assert_eq!(attachment(&pod, None, "plain", id()), Ok(("id".to_owned(), false)));
+        assert_eq!(attachment(&pod, Some("u"), "shell", id()), Ok(("id".to_owned(), true)));
+        assert_eq!(attachment(&pod, Some("other"), "shell", id()), Err("pod p_n not found".to_owned()));
+        assert_eq!(
+            attachment(&pod, None, "shell", None),
+            Err("container shell not found in pod p_n".to_owned())
+        );
+    }
 
     #[test]
     fn streams_that_are_wanted() {

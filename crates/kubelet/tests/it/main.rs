@@ -139,6 +139,11 @@ async fn a_pod_runs_and_goes() {
             "{path}: {out}"
         );
     }
+    assert_eq!(get("/portForward/default/web/other", "good").await, (404, "pod not found".into()));
+    assert_eq!(
+        get("/attach/default/web/other/c?output=1", "good").await,
+        (500, "pod web_default not found".into())
+    );
     assert!(get("/metrics", "good").await.1.contains("kubelet_running_pods 1"));
     let figures = get("/metrics/resource", "good").await.1;
     for line in [
