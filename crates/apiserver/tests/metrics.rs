@@ -94,8 +94,19 @@ async fn what_a_client_makes_up_is_no_label() {
         }
     }
     assert!(!world.get("/metrics").await.text.contains("madeup"));
-    assert_eq!(count(&world, "apiserver_request_total", "code=401").await, 6);
-    assert_eq!(count(&world, "apiserver_request_total", "code=403 resource=pods").await, 2);
+}
+
+#[tokio::test]
+async fn who_is_not_let_in_has_only_tried() {
+    let world = cluster(true).await;
+    for (token, code, attempts, result) in [
+        ("wrong", 401, "authentication_attempts", "result=failure"),
+        ("jane-token", 403, "authorization_attempts_total", "result=no-opinion"),
+    ] {
+        assert_eq!(get(&world, MAPS, token).await.code, code);
+        assert_eq!(count(&world, "apiserver_request_total", &format!("code={code}")).await, 0);
+        assert_eq!(count(&world, attempts, result).await, 1, "{attempts}");
+    }
 }
 
 #[tokio::test]

@@ -328,11 +328,14 @@ impl Machine {
         assert!(counts.peek().is_some(), "{metrics}");
         let refused = |line: &&str| line.contains("code=\"403\"") || line.contains("code=\"401\"");
         // A container runtime may refuse the WebSocket that kubectl tries first; SPDY comes next.
-        counts
-            .filter(refused)
-            .filter(|line| !line.contains("subresource=\"exec\""))
-            .map(str::to_owned)
-            .collect()
+        let let_in = counts.filter(refused).filter(|line| !line.contains("subresource=\"exec\""));
+        // Who was not let in is only among the attempts.
+        let failed = [
+            "authentication_attempts{result=\"failure\"} ",
+            "authorization_attempts_total{result=\"no-opinion\"} ",
+        ]
+        .map(|series| metrics.lines().find(|line| line.starts_with(series)).expect(series));
+        let_in.chain(failed.into_iter().filter(|line| !line.ends_with(" 0"))).map(str::to_owned).collect()
     }
 
     fn api_server(&mut self) {

@@ -34,7 +34,7 @@ const MOST: usize = 16_384;
 #[derive(Clone, Copy)]
 pub struct Terminated;
 
-/// Marks the authorizer's refusal, to tell it from one of admission.
+/// Marks the refusal of a sender, or the authorizer's. Upstream counts requests behind both, so these are only among the attempts.
 #[derive(Clone, Copy)]
 pub struct NotLetIn;
 
@@ -52,13 +52,12 @@ struct Sort<'a> {
     /// Of what is no resource, the path.
     subresource: &'a str,
     long_running: bool,
-    let_in: bool,
 }
 
 /// The series of one sort.
 struct Counters {
     requests: Counter,
-    /// Durations and sizes. What was not let in has none, as upstream, which does not even count it.
+    /// Durations and sizes. What stays open has none.
     served: Option<(Histogram, Histogram)>,
     /// The durations without [waits](super::waits). A dry run has none.
     sli: Option<Histogram>,
@@ -126,6 +125,9 @@ pub fn finish(
     info: &RequestInfo,
     response: Response<Body>,
 ) -> Response<Body> {
+    if response.extensions().get::<NotLetIn>().is_some() {
+        return response;
+    }
     let all = &server.metrics.requests;
     let sort = Sort::of(info, &measured, &response);
     let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
@@ -208,12 +210,12 @@ impl Requests {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let make = || {
             let fewer = sort.labels(&["code", "dry_run"]);
-            let served = (sort.let_in && !sort.long_running).then(|| {
+            let served = (!sort.long_running).then(|| {
                 let durations = self.durations.get_or_create(&sort.labels(&["code"])).clone();
                 (durations, self.sizes.get_or_create(&fewer).clone())
             });
             let sli = (served.is_some() && !sort.dry_run).then(|| self.sli.get_or_create(&fewer).clone());
-            let open = (sort.let_in && sort.long_running).then(|| self.open.get_or_create(&fewer).clone());
+            let open = sort.long_running.then(|| self.open.get_or_create(&fewer).clone());
             let requests = self.requests.get_or_create(&sort.labels(&[])).clone();
             Arc::new(Counters { requests, served, sli, open: open.unwrap_or_default() })
         };
@@ -228,9 +230,7 @@ impl Requests {
 impl<'a> Sort<'a> {
     fn of(info: &'a RequestInfo, measured: &Measured, answer: &Response<Body>) -> Self {
         let (verb, dry_run, code) = (measured.verb, measured.dry_run, answer.status().as_u16());
-        let let_in = code != 401 && answer.extensions().get::<NotLetIn>().is_none();
-        let any =
-            Sort { code, verb, dry_run, long_running: info.is_long_running(), let_in, ..Sort::default() };
+        let any = Sort { code, verb, dry_run, long_running: info.is_long_running(), ..Sort::default() };
         if !info.is_resource_request {
             return Sort { subresource: path(&info.path), ..any };
         }

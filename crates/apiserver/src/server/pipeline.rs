@@ -113,8 +113,12 @@ impl ApiServer {
             remarks.iter().filter_map(Remark::annotation).for_each(|(key, value)| trail.annotate(key, value));
             request = apart(|| trail.received(request, info.has_object())).await?;
         }
+        let is_unknown = sender.is_err();
         let answer = self.serve(sender, info, query, request, output, &arrived).await;
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
+        if is_unknown {
+            response = not_let_in(response);
+        }
         if is_stranger {
             response = to_a_stranger(response);
         }
@@ -173,7 +177,7 @@ impl ApiServer {
             trail.inspect(|trail| trail.annotate("authorization.k8s.io/reason", "internal error"));
             self.metrics.authorized(false);
             let path = field::quote(request.uri().path());
-            return Ok(response::text(500, &format!("Internal Server Error: {path}: {why}")));
+            return Ok(not_let_in(response::text(500, &format!("Internal Server Error: {path}: {why}"))));
         }
         if let Some(trail) = trail {
             let said = if decision.is_allowed() { "allow" } else { "forbid" };
@@ -369,6 +373,10 @@ impl ApiServer {
 fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
     let mut answer = response::status(why, output);
     answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    not_let_in(answer)
+}
+
+fn not_let_in(mut answer: Response<Body>) -> Response<Body> {
     answer.extensions_mut().insert(metrics::NotLetIn);
     answer
 }
