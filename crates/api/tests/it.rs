@@ -10,6 +10,7 @@ use tree::{Value, json};
 
 mod made;
 mod oracle;
+mod random;
 
 /// `None`: there is no reference data here, and this is not CI.
 fn vectors() -> Option<PathBuf> {
