@@ -74,7 +74,7 @@ fn without_type(mut value: Value) -> Value {
 fn every_vector_comes_back_in_every_encoding() {
     let Some(dir) = vectors() else { return };
     let vectors = load(&dir);
-    assert!(vectors.len() > 120, "only {} vectors have a kind in the tables", vectors.len());
+    assert!(vectors.len() >= 131, "only {} vectors have a kind in the tables", vectors.len());
     let schema = api::schema();
     let mut faults = Vec::new();
     for v in &vectors {
