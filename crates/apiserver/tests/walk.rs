@@ -1,7 +1,8 @@
 //! Authorization is closed by default: every resource, subresource and verb, asked by an outsider, by somebody
-//! without a role, as each role of the beginning, and as a node. What each may do stands in `walk.txt`; with
-//! `BLESS=1` the test writes it.
+//! without a role, as each role of the beginning, and as a node. What each may do stands in `walk.txt` and
+//! `walk_roles.txt`; with `BLESS=1` the tests write them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use apiserver::authorization::Attributes;
@@ -14,6 +15,21 @@ use crate::access::cluster;
 use crate::world::World;
 
 const TABLE: &str = include_str!("walk.txt");
+const ROLES: &str = include_str!("walk_roles.txt");
+const PATHS: [&str; 12] = [
+    "/",
+    "/api",
+    "/apis/apps/v1",
+    "/healthz",
+    "/livez/ping",
+    "/metrics",
+    "/openapi/v3",
+    "/openid/v1/jwks",
+    "/readyz",
+    "/version",
+    "/debug/pprof",
+    "/logs",
+];
 /// A letter for each verb; `D` is deletecollection.
 const VERBS: [(&str, char); 8] = [
     ("get", 'g'),
@@ -112,20 +128,7 @@ async fn every_resource_and_verb() {
             table.push('\n');
         }
     }
-    for path in [
-        "/",
-        "/api",
-        "/apis/apps/v1",
-        "/healthz",
-        "/livez/ping",
-        "/metrics",
-        "/openapi/v3",
-        "/openid/v1/jwks",
-        "/readyz",
-        "/version",
-        "/debug/pprof",
-        "/logs",
-    ] {
+    for path in PATHS {
         let _ = write!(table, "{path}:");
         for (name, user) in &identities {
             let asked = Attributes { verb: "get", path, ..Attributes::default() };
@@ -135,14 +138,83 @@ async fn every_resource_and_verb() {
         }
         table.push('\n');
     }
+    compare(&table, TABLE, "walk.txt");
+}
+
+fn compare(table: &str, known: &str, file: &str) {
     if std::env::var_os("BLESS").is_some() {
-        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/walk.txt"), &table).unwrap();
+        std::fs::write(format!("{}/tests/{file}", env!("CARGO_MANIFEST_DIR")), table).unwrap();
         return;
     }
-    for (got, expect) in table.lines().zip(TABLE.lines()) {
+    for (got, expect) in table.lines().zip(known.lines()) {
         assert_eq!(got, expect);
     }
-    assert_eq!(table.lines().count(), TABLE.lines().count());
+    assert_eq!(table.lines().count(), known.lines().count());
+}
+
+/// Every role that a new cluster has is given to a user of its own, who is in no group and so has no other rights.
+#[tokio::test]
+async fn every_role() {
+    let world = cluster(true).await;
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    // By the user's name: the namespace in which the role holds.
+    let mut users = BTreeMap::new();
+    for (kind, plural) in [("ClusterRole", "clusterroles"), ("Role", "roles")] {
+        let roles = world.get(&format!("{rbac}/{plural}")).await.ok();
+        for role in roles["items"].as_array().unwrap() {
+            let name = role["metadata"]["name"].as_str().unwrap();
+            let namespace = role["metadata"]["namespace"].as_str().unwrap_or_default();
+            let (user, path) = match namespace {
+                "" => (name.to_owned(), format!("{rbac}/clusterrolebindings")),
+                _ => (format!("{namespace}/{name}"), format!("{rbac}/namespaces/{namespace}/rolebindings")),
+            };
+            // Some roles have the name of a user who is bound to more.
+            let binding = json!({"metadata": {"name": format!("walk-{name}")},
+                "subjects": [{"kind": "User", "name": format!("walk-{user}"), "apiGroup": "rbac.authorization.k8s.io"}],
+                "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name}});
+            world.post(&path, binding).await.ok();
+            users.insert(user, namespace.to_owned());
+        }
+    }
+    // Roles know no versions.
+    let mut all = BTreeMap::new();
+    for resource in api::resources().iter().filter(|r| r.default_on) {
+        for subresource in [""].into_iter().chain(resource.subresources.iter().map(|sub| &*sub.name)) {
+            all.insert((&*resource.group, &*resource.plural, subresource), resource.namespaced);
+        }
+    }
+    let mut table = String::from(
+        "# For tests/walk.rs: what each role of the beginning allows by itself, of an object without a special name. Letters as in walk.txt.\n",
+    );
+    for (name, namespace) in &users {
+        let user = UserInfo::new(format!("walk-{name}"), &[]);
+        let _ = write!(table, "{name}:");
+        for (&(group, resource, subresource), &namespaced) in &all {
+            let namespace = if namespaced { namespace.as_str() } else { "" };
+            let a = Attributes {
+                is_resource: true,
+                group,
+                resource,
+                subresource,
+                namespace,
+                ..Attributes::default()
+            };
+            let letters = letters(&world, &user, &a);
+            if letters != "-" {
+                let dot = if group.is_empty() { "" } else { "." };
+                let slash = if subresource.is_empty() { "" } else { "/" };
+                let _ = write!(table, " {resource}{dot}{group}{slash}{subresource}={letters}");
+            }
+        }
+        for path in PATHS {
+            let asked = Attributes { verb: "get", path, ..Attributes::default() };
+            if world.server.authorizer.decide(&user, &asked).is_allowed() {
+                let _ = write!(table, " {path}");
+            }
+        }
+        table.push('\n');
+    }
+    compare(&table, ROLES, "walk_roles.txt");
 }
 
 /// The same from outside: whatever the path, a stranger is told that it is forbidden, before anything else.
