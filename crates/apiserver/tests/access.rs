@@ -269,6 +269,31 @@ async fn roles_count_at_once() {
 }
 
 #[tokio::test]
+async fn a_local_review_stays_in_its_namespace() {
+    let world = cluster(true).await;
+    for (user, role) in [("jane", "admin"), ("joe", "view")] {
+        let binding = json!({"metadata": {"name": user},
+            "subjects": [{"kind": "User", "name": user, "apiGroup": "rbac.authorization.k8s.io"}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}});
+        world.post("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", binding).await.ok();
+    }
+    // Who asks, where, about which namespace and resource; the code, and whether joe may.
+    for (user, at, namespace, resource, expect) in [
+        ("jane", "default", "default", "pods", (201, Some(true))),
+        ("jane", "default", "default", "secrets", (201, Some(false))),
+        ("jane", "default", "kube-system", "pods", (422, None)),
+        ("jane", "kube-system", "kube-system", "pods", (403, None)),
+        ("joe", "default", "default", "pods", (403, None)),
+    ] {
+        let path = format!("/apis/authorization.k8s.io/v1/namespaces/{at}/localsubjectaccessreviews");
+        let review = json!({"spec": {"user": "joe",
+            "resourceAttributes": {"namespace": namespace, "verb": "list", "resource": resource}}});
+        let answer = as_user(&world, user, "POST", &path, review).await;
+        assert_eq!((answer.code, answer.json()["status"]["allowed"].as_bool()), expect, "{}", answer.text);
+    }
+}
+
+#[tokio::test]
 async fn nobody_grants_what_they_do_not_have() {
     let world = cluster(true).await;
     let group = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
