@@ -12,7 +12,8 @@
 //!                                                                                                  kinds, storage (writes)
 //! ```
 //!
-//! **Invariants.** No `match` on a kind outside [`registry`]. Nothing answers from a revision that is not durable:
+//! **Invariants.** No `match` on a kind outside [`registry`], but in admission plugins and authorizers.
+//! Nothing answers from a revision that is not durable:
 //! the store shows no other. GET, LIST and watches of plain JSON are put together from bytes; a `Value` is made
 //! only to write, to convert, or to print a table.
 //!
@@ -30,7 +31,6 @@ pub mod authentication;
 pub mod authorization;
 pub mod bootstrap;
 pub mod connection;
-pub mod conversion;
 pub mod custom;
 pub mod discovery;
 pub mod encryption;

@@ -5,7 +5,7 @@ use apimachinery::codec::protobuf::envelope;
 use apimachinery::codec::{json, normal, protobuf};
 use apimachinery::field::ErrorList;
 use apimachinery::schema::Resource;
-use apiserver::conversion;
+use apiserver::registry::conversion;
 use jiff::Timestamp;
 use kinds::pod_security::{Level, Standard, Version};
 use kinds::quota::Object;

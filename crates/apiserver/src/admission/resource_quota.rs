@@ -107,7 +107,12 @@ impl Ledger {
             // What counts is read from `v1`.
             let mut value = value.clone();
             if a.version != "v1" && crate::custom::of(scope.resource).is_none() {
-                crate::conversion::convert(&mut value, a.kind, (a.group, a.version), (a.group, "v1"));
+                crate::registry::conversion::convert(
+                    &mut value,
+                    a.kind,
+                    (a.group, a.version),
+                    (a.group, "v1"),
+                );
                 value["apiVersion"] = apimachinery::gvk::api_version(a.group, "v1").into();
             }
             let object =

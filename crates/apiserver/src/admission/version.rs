@@ -6,8 +6,8 @@ use apimachinery::{codec, gvk::GroupVersionKind, managed_fields, status::Status}
 use tree::Value;
 
 use crate::{
-    conversion, custom,
-    registry::{generic::Scope, scale},
+    custom,
+    registry::{conversion, generic::Scope, scale},
     storage,
 };
 

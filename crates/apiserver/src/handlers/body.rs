@@ -73,7 +73,7 @@ impl Call<'_> {
         }
         let mut value = decode(bytes, format, expected, validation, &self.warnings)?;
         self.trail.iter().for_each(|trail| trail.decoded(&value));
-        crate::conversion::agree(expected.group, expected.kind, &mut value);
+        crate::registry::conversion::agree(expected.group, expected.kind, &mut value);
         kinds::defaults::apply(expected.object, &mut value);
         let may_reset = self.subresource.is_none() && self.resource.storage.is_some();
         if may_reset && value["metadata"].get("managedFields").is_none() && resets_owners(bytes, format) {

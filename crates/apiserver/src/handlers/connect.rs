@@ -167,11 +167,6 @@ fn kubelet_at(call: &Call<'_>, node: &Value) -> Result<(String, u16), Status> {
     location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port)
 }
 
-/// Address and port of a node's kubelet.
-pub(super) fn kubelet_of(call: &Call<'_>, name: &str) -> Result<(String, u16), Status> {
-    kubelet_at(call, &node(call, name)?)
-}
-
 /// The kubelet's complaint as a Status.
 async fn log_failure(call: &Call<'_>, answer: Response<Body>) -> Status {
     let code = answer.status().as_u16();

@@ -4,7 +4,10 @@ use apimachinery::status::Status;
 use tree::Value;
 
 use super::{Call, body::Expected};
-use crate::{conversion, custom::Custom, registry::meta};
+use crate::{
+    custom::Custom,
+    registry::{conversion, meta},
+};
 
 /// What follows from the fields of a changed object. `done`: see [`kinds::defaults::apply_after`].
 pub(super) fn settle(

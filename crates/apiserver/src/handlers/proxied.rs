@@ -6,16 +6,15 @@ use std::io::{Read, Write};
 use apimachinery::{field::quote, status::Status};
 use flate2::Compression;
 use http::{HeaderValue, Method, Request, Response, header};
-use tree::Value;
 
-use super::{Call, connect::kubelet_of};
+use super::Call;
 use crate::{
     connection,
     proxy::{
-        Backend, Route, location, rewrite,
-        target::{self, Address, Target},
+        Route, location, rewrite,
+        target::{self, Target},
     },
-    response,
+    registry, response,
     server::{Body, body},
 };
 
@@ -35,7 +34,8 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let kind = call.resource.kind.to_lowercase();
     let target = Target::parse(id)
         .ok_or_else(|| Status::bad_request(format!("invalid {kind} request {}", quote(id))))?;
-    let (backend, address) = backend(call, &target).await?;
+    let (backend, address) =
+        registry::core::proxy::backend(call.server, call.resource, call.namespace(), id, &target).await?;
 
     let uri = request.uri().clone();
     let (prefix, rest) = path(call);
@@ -60,55 +60,6 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let answer = backend.forward(&route, request).await?;
     let backend = route.authority();
     mend(answer, rewrite::Page { prefix, backend: &backend, host: &host }).await
-}
-
-async fn backend(call: &Call<'_>, target: &Target<'_>) -> Result<(Backend, Address), Status> {
-    let storage = &call.server.storage;
-    let stored = |plural: &str, namespace: &str, name: &str| {
-        let resource = api::resource("", "v1", plural);
-        let resource = resource.ok_or_else(|| Status::internal(format_args!("{plural} are not served")))?;
-        storage.read(resource, namespace, name)?.ok_or_else(|| Status::not_found("", plural, name))
-    };
-    let address = match &*call.resource.plural {
-        "nodes" => {
-            let (host, port) = kubelet_of(call, target.name)?;
-            check_host(&host, port).await?;
-            if target.port.is_empty() || target.port == port.to_string() {
-                return Ok((call.server.kubelets.clone(), Address { tls: true, host, port }));
-            }
-            target.node(&host)?
-        }
-        "services" => {
-            let service = match target.port.parse::<u16>() {
-                Ok(_) => stored("services", call.namespace(), target.name)?,
-                Err(_) => Value::Null,
-            };
-            let port = target.port_name(&service)?;
-            let endpoints = stored("endpoints", call.namespace(), target.name)?;
-            let mut random = [0; 8];
-            call.server.entropy.fill(&mut random);
-            let pod_has = |namespace: &str, name: &str, ip: &str| {
-                let pod = stored("pods", namespace, name).unwrap_or_default();
-                let addresses = pod["status"]["podIPs"].as_array().cloned().unwrap_or_default();
-                // Else the right to write Endpoints in one namespace would lead to the pods of all.
-                namespace == call.namespace() && addresses.iter().any(|address| address["ip"] == ip)
-            };
-            let id = &call.info.name;
-            target.service(id, &port, &endpoints, usize::from_le_bytes(random), pod_has)?
-        }
-        _ => target.pod(&stored("pods", call.namespace(), target.name)?)?,
-    };
-    Ok((Backend::proxy(call.server.settings.egress.cluster.clone(), address.tls)?, address))
-}
-
-/// A node says itself where it is, and must not lead to what only this machine can reach.
-async fn check_host(host: &str, port: u16) -> Result<(), Status> {
-    let found = tokio::net::lookup_host((host, port)).await;
-    let mut found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
-    match found.all(|address| target::is_unicast(&address.ip().to_string())) {
-        true => Ok(()),
-        false => Err(Status::bad_request("address not allowed")),
-    }
 }
 
 fn redirect(location: &str) -> Result<Response<Body>, Status> {

@@ -21,11 +21,11 @@ use etcd::{KeyValue, Watch};
 use tokio::time::Instant;
 use tree::Value;
 
-use super::{hooks, meta, privileged, strategy};
+use super::{conversion, hooks, meta, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
     admission::{image_policy_webhook, namespace_auto_provision},
-    apart, audit, conversion, custom,
+    apart, audit, custom,
     handlers::options::WriteOptions,
     request::{AdmissionAttributes, Operation, Options, UserInfo},
     server::ApiServer,

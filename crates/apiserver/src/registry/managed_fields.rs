@@ -14,8 +14,8 @@ use apimachinery::{
 };
 use tree::Value;
 
-use super::{generic::Scope, meta, scale};
-use crate::{conversion, custom, handlers::options::WriteOptions};
+use super::{conversion, generic::Scope, meta, scale};
+use crate::{custom, handlers::options::WriteOptions};
 
 macro_rules! fields {
     ($name:ident, $($path:expr),*) => {

@@ -1,5 +1,5 @@
-//! Where kinds differ in ways that need storage. Everything else about a kind is in crate `kinds`; everything
-//! that kinds have in common is in [`generic`].
+//! Where kinds differ in ways that need storage, or between versions ([`conversion`]). Everything else about a kind
+//! is in crate `kinds`; everything that kinds have in common is in [`generic`].
 //!
 //! [`hooks`] is the one table. One folder per group, one file per kind.
 
@@ -7,6 +7,7 @@ mod admissionregistration;
 pub mod authentication;
 pub mod authorization;
 pub mod certificates;
+pub mod conversion;
 pub mod core;
 pub mod definition;
 pub mod deletion;

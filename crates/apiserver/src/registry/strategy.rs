@@ -7,9 +7,9 @@ use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status:
 use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
-use super::{generic::Warnings, meta, validate_meta};
+use super::{conversion, generic::Warnings, meta, validate_meta};
 use crate::server::features::Gates;
-use crate::{conversion, custom, storage::Warned};
+use crate::{custom, storage::Warned};
 
 /// The rules of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {

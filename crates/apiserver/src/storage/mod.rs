@@ -34,10 +34,10 @@ use tree::{List, Value};
 
 use self::{encoding::Encodings, keys::prefix_string};
 use crate::{
-    conversion, custom,
+    custom,
     encryption::{self, Encryption},
     metrics::StoreTimes,
-    registry::{meta, strategy},
+    registry::{conversion, meta, strategy},
 };
 
 pub use self::{

@@ -29,10 +29,10 @@ use super::expression::{Composition, Deciding, MatchConditions};
 use super::matching::{self, Criteria, Equivalent, Facts, Match};
 use super::{AdmissionAttributes, View};
 use crate::authorization::{self, Decision, Set};
-use crate::registry::scale;
+use crate::custom;
+use crate::registry::{conversion, scale};
 use crate::request::UserInfo;
 use crate::storage::Storage;
-use crate::{conversion, custom};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 const PLURALS: [&str; 4] = [

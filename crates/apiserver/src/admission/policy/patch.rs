@@ -10,7 +10,7 @@ use cel::{List, Map as CelMap, Value as Cel};
 use tree::{Map, Value};
 
 use super::Target;
-use crate::conversion;
+use crate::registry::conversion;
 
 /// Why a mutation was not made.
 pub(super) enum Failure {

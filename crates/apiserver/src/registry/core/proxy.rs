@@ -1,0 +1,69 @@
+//! Where `nodes/proxy`, `services/proxy` and `pods/proxy` lead.
+
+use apimachinery::{schema::Resource, status::Status};
+use tree::Value;
+
+use crate::{
+    proxy::{
+        Backend, location,
+        target::{self, Address, Target},
+    },
+    server::ApiServer,
+};
+
+/// The way to `target` and its address; `id` is the target as the path has it.
+pub async fn backend(
+    server: &ApiServer,
+    of: &Resource,
+    own_namespace: &str,
+    id: &str,
+    target: &Target<'_>,
+) -> Result<(Backend, Address), Status> {
+    let storage = &server.storage;
+    let stored = |plural: &str, namespace: &str, name: &str| {
+        let resource = api::resource("", "v1", plural);
+        let resource = resource.ok_or_else(|| Status::internal(format_args!("{plural} are not served")))?;
+        storage.read(resource, namespace, name)?.ok_or_else(|| Status::not_found("", plural, name))
+    };
+    let address = match &*of.plural {
+        "nodes" => {
+            let (node, settings) = (stored("nodes", "", target.name)?, &server.settings);
+            let (host, port) =
+                location::of_node(&node, &settings.kubelet_address_types, settings.kubelet_port)?;
+            check_host(&host, port).await?;
+            if target.port.is_empty() || target.port == port.to_string() {
+                return Ok((server.kubelets.clone(), Address { tls: true, host, port }));
+            }
+            target.node(&host)?
+        }
+        "services" => {
+            let service = match target.port.parse::<u16>() {
+                Ok(_) => stored("services", own_namespace, target.name)?,
+                Err(_) => Value::Null,
+            };
+            let port = target.port_name(&service)?;
+            let endpoints = stored("endpoints", own_namespace, target.name)?;
+            let mut random = [0; 8];
+            server.entropy.fill(&mut random);
+            let pod_has = |namespace: &str, name: &str, ip: &str| {
+                let pod = stored("pods", namespace, name).unwrap_or_default();
+                let addresses = pod["status"]["podIPs"].as_array().cloned().unwrap_or_default();
+                // Else the right to write Endpoints in one namespace would lead to the pods of all.
+                namespace == own_namespace && addresses.iter().any(|address| address["ip"] == ip)
+            };
+            target.service(id, &port, &endpoints, usize::from_le_bytes(random), pod_has)?
+        }
+        _ => target.pod(&stored("pods", own_namespace, target.name)?)?,
+    };
+    Ok((Backend::proxy(server.settings.egress.cluster.clone(), address.tls)?, address))
+}
+
+/// A node says itself where it is, and must not lead to what only this machine can reach.
+async fn check_host(host: &str, port: u16) -> Result<(), Status> {
+    let found = tokio::net::lookup_host((host, port)).await;
+    let mut found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;
+    match found.all(|address| target::is_unicast(&address.ip().to_string())) {
+        true => Ok(()),
+        false => Err(Status::bad_request("address not allowed")),
+    }
+}
