@@ -17,20 +17,11 @@ const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.
 /// Packages beyond those of the OpenAPI schemas: webhooks speak the first, aggregated discovery the second.
 const MORE_PACKAGES: [&str; 2] = ["io.k8s.api.admission.v1", "io.k8s.api.apidiscovery.v2"];
 
-/// The contents of the two files.
-struct Tables {
-    types: String,
-    resources: String,
-}
-
-/// Writes `crates/api/tables/{types,resources}.txt`; the working directory is the repository's root.
+/// Writes the tables; the working directory is the repository's root.
 pub fn run() -> Result<()> {
-    let tables = tables(&spec_dir())?;
-    let dir = Path::new("crates/api/tables");
-    std::fs::create_dir_all(dir)?;
-    for (name, text) in [("types.txt", &tables.types), ("resources.txt", &tables.resources)] {
-        std::fs::write(dir.join(name), text).with_context(|| format!("writing {name}"))?;
-        println!("{}: {} lines", dir.join(name).display(), text.lines().count());
+    for (path, text) in tables(&spec_dir())? {
+        std::fs::write(path, &text).with_context(|| format!("writing {path}"))?;
+        println!("{path}: {} lines", text.lines().count());
     }
     Ok(())
 }
@@ -39,14 +30,22 @@ fn spec_dir() -> PathBuf {
     std::env::var_os("CORTEN_SPEC").map_or_else(|| PathBuf::from("../shared/spec/v1.36"), PathBuf::from)
 }
 
-fn tables(spec: &Path) -> Result<Tables> {
+/// Each file's path in the repository, and its contents.
+fn tables(spec: &Path) -> Result<[(&'static str, String); 3]> {
     let read = |name: &str| -> Result<Value> {
         let path = spec.join(name);
         let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
         serde_json::from_slice(&bytes).with_context(|| format!("parsing {}", path.display()))
     };
     let source = Source::new(read("schemas.json")?, read("gofields.json")?, &read("protobuf.json")?)?;
-    Ok(Tables { types: source.types()?, resources: resources::table(&read("discovery.json")?, &source)? })
+    let (served, others) = source.names()?;
+    let mut strings = BTreeSet::new();
+    Ok([
+        ("crates/api/tables/types.txt", source.types(&served, &mut strings)?),
+        ("crates/api/tables/resources.txt", resources::table(&read("discovery.json")?, &source)?),
+        // It goes on where the first ends. The vectors of these types put the codec to the test as well.
+        ("crates/api/tests/unserved.txt", source.types(&others, &mut strings)?),
+    ])
 }
 
 /// The three views of the types, keyed by OpenAPI name.
@@ -97,30 +96,27 @@ impl Source {
         &self.schemas[self.inlined.get(name).map_or(name, String::as_str)]
     }
 
-    /// The types that the table holds, sorted.
-    fn names(&self) -> Result<Vec<&str>> {
+    /// The types that the program has, and the others of `k8s.io/api`, such as `apps/v1beta1`; each sorted.
+    fn names(&self) -> Result<(Vec<&str>, Vec<&str>)> {
         let schemas = self.schemas.as_object().context("schemas.json is an object")?;
         let mut packages: BTreeSet<&str> = schemas.keys().map(|name| package(name)).collect();
         packages.extend(MORE_PACKAGES);
-        Ok(self
-            .messages
-            .keys()
-            .map(String::as_str)
-            .filter(|name| packages.contains(package(name)) && !is_special(name))
-            .collect())
+        let served = |name: &&str| packages.contains(package(name));
+        let names = self.messages.keys().map(String::as_str).filter(|name| !is_special(name));
+        Ok(names.filter(|name| served(name) || name.starts_with("io.k8s.api.")).partition(served))
     }
 
-    fn types(&self) -> Result<String> {
-        let names = self.names()?;
+    /// The table of these types, with the named strings that are not among those `written` before.
+    fn types(&self, names: &[&str], written: &mut BTreeSet<String>) -> Result<String> {
         let mut used = BTreeSet::new();
         let mut body = String::new();
-        for name in &names {
+        for name in names {
             self.write_type(name, &mut body, &mut used).with_context(|| format!("type {name}"))?;
         }
         let mut out = String::from(
             "# Made by `cargo xtask derive`. The layout is described in crates/api/src/tables/types.rs.\n",
         );
-        for name in used {
+        for name in used.into_iter().filter(|name| written.insert(name.clone())) {
             let values = self.strings.get(&name).map(|v| v.join(",")).unwrap_or_default();
             writeln!(out, "string {name} {values}")?;
         }
@@ -359,10 +355,9 @@ mod tests {
             eprintln!("skipped: no reference data at {}", spec.display());
             return;
         }
-        let tables = tables(&spec).unwrap();
-        for (name, text) in [("types.txt", tables.types), ("resources.txt", tables.resources)] {
-            let committed = std::fs::read_to_string(root.join("crates/api/tables").join(name)).unwrap();
-            assert!(committed == text, "crates/api/tables/{name} is stale: run `cargo xtask derive`");
+        for (path, text) in tables(&spec).unwrap() {
+            let committed = std::fs::read_to_string(root.join(path)).unwrap();
+            assert!(committed == text, "{path} is stale: run `cargo xtask derive`");
         }
     }
 }

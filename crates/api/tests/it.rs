@@ -11,6 +11,8 @@ use tree::{Value, json};
 mod made;
 mod oracle;
 mod random;
+#[path = "../src/tables/types.rs"]
+mod types;
 
 /// `None`: there is no reference data here, and this is not CI.
 fn vectors() -> Option<PathBuf> {
@@ -40,6 +42,11 @@ struct Vector {
 
 /// Every vector whose kind is in the tables.
 fn load(dir: &Path) -> Vec<Vector> {
+    load_as(dir, |(group, version, kind)| api::object_type(group, version, kind))
+}
+
+/// Every vector for whose group, version and kind there is a type.
+fn load_as(dir: &Path, type_of: impl Fn((&str, &str, &str)) -> Option<TypeId>) -> Vec<Vector> {
     let mut names: Vec<String> = std::fs::read_dir(dir)
         .unwrap()
         .filter_map(|entry| entry.unwrap().file_name().into_string().ok())
@@ -52,7 +59,7 @@ fn load(dir: &Path) -> Vec<Vector> {
         let (json, pb) = (read(&format!("{name}.json")).unwrap(), read(&format!("{name}.pb")).unwrap());
         let meta = envelope::unwrap(&pb).unwrap();
         let (group, version) = gvk::split(meta.api_version).unwrap();
-        let ty = api::object_type(group, version, meta.kind)?;
+        let ty = type_of((group, version, meta.kind))?;
         Some(Vector { name, ty, json, pb })
     };
     names.into_iter().filter_map(vector).collect()
@@ -73,9 +80,17 @@ fn without_type(mut value: Value) -> Value {
 #[test]
 fn every_vector_comes_back_in_every_encoding() {
     let Some(dir) = vectors() else { return };
-    let vectors = load(&dir);
-    assert!(vectors.len() >= 131, "only {} vectors have a kind in the tables", vectors.len());
-    let schema = api::schema();
+    assert_eq!(load(&dir).len(), 131, "vectors whose kind the program has");
+    let (schema, kinds) =
+        types::parse(concat!(include_str!("../tables/types.txt"), include_str!("unserved.txt"))).unwrap();
+    let vectors = load_as(&dir, |named| {
+        // An event of a watch is the one that does not say what it is.
+        let named = if named.2.is_empty() { ("", "v1", "WatchEvent") } else { named };
+        let found = kinds.iter().find(|(kind, _)| *kind == named);
+        Some(found.unwrap_or_else(|| panic!("no type for {named:?}")).1)
+    });
+    assert_eq!(vectors.len(), 184);
+    let schema = &schema;
     let mut faults = Vec::new();
     for v in &vectors {
         if let Err(fault) = std::panic::catch_unwind(|| round(schema, v)).unwrap_or(Err("panicked".into())) {

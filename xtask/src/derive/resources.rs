@@ -56,7 +56,7 @@ pub(super) fn group_of(package: &str) -> String {
     let short = base.rsplit('.').next().unwrap_or_default();
     match short {
         "core" | "meta" => String::new(),
-        "apps" | "autoscaling" | "batch" | "policy" => short.into(),
+        "apps" | "autoscaling" | "batch" | "extensions" | "policy" => short.into(),
         "rbac" => "rbac.authorization.k8s.io".into(),
         "flowcontrol" => "flowcontrol.apiserver.k8s.io".into(),
         "apiserverinternal" => "internal.apiserver.k8s.io".into(),
