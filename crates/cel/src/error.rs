@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::library::authz::Check;
+use crate::work::{self, MADE};
 
 /// Cheap to copy: an error is a value to `||`, `&&` and the quantifiers until something else decides.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -20,6 +21,8 @@ pub enum Error {
 
 impl Error {
     pub fn new(text: impl AsRef<str>) -> Error {
+        // It can quote data, and `||` goes on after it.
+        work::count(text.as_ref().len() / MADE);
         Error::Evaluation(text.as_ref().into())
     }
 

@@ -12,13 +12,8 @@ use crate::error::Error;
 use crate::library::{self, regex};
 use crate::plan::{Fold, Function, Node, NodeId, Operator, Program, empty_map, set_key};
 use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
+use crate::work::{self, Allowance, MADE, Meter, READ};
 use crate::{ops, re2};
-
-/// Work that has no price, or much too low a one, is counted beside the cost, in steps: a node is one. So many are allowed for each
-/// unit of the limit. Upstream ends such evaluations by the clock.
-const STEPS_PER_COST: u64 = 20;
-/// So many never show in the cost. More do, if they are out of proportion: many expressions share one budget.
-const FREE_STEPS: u64 = 1_000_000;
 
 /// What an evaluation gave, and what it cost.
 #[derive(Debug)]
@@ -31,12 +26,24 @@ impl Program {
     /// Evaluates with the values of the environment's variables in their order; a variable without a value fails the
     /// expression that needs it. Costs beyond the limit end the evaluation with [`Error::CostExceeded`].
     pub fn evaluate<'a>(&'a self, variables: &'a [Option<Value<'a>>], limit: u64) -> Outcome<'a> {
+        self.evaluate_with(variables, limit, &Allowance::default())
+    }
+
+    /// The same for one of several evaluations that share a budget.
+    pub fn evaluate_with<'a>(
+        &'a self,
+        variables: &'a [Option<Value<'a>>],
+        limit: u64,
+        allowance: &Allowance,
+    ) -> Outcome<'a> {
         let mut places = Vec::new();
         places.resize_with(self.places, || Place::Ready(Ok(Value::Null)));
-        let mut run = Run { program: self, variables, places, cost: 0, steps: 0, limit };
+        let meter = Meter::start(limit, allowance);
+        let mut run = Run { program: self, variables, places, cost: 0, limit };
         let value = run.eval(self.root);
-        let unpriced = run.steps.saturating_sub(FREE_STEPS) / STEPS_PER_COST;
-        Outcome { value, cost: run.cost.max(unpriced.min(limit)) }
+        // Some functions take any failure for a no: what they said after the last step that was allowed means nothing.
+        let value = work::spend(0).and(value);
+        Outcome { value, cost: meter.settle(run.cost) }
     }
 }
 
@@ -53,7 +60,6 @@ struct Run<'a> {
     variables: &'a [Option<Value<'a>>],
     places: Vec<Place<'a>>,
     cost: u64,
-    steps: u64,
     limit: u64,
 }
 
@@ -93,15 +99,9 @@ impl<'a> Run<'a> {
         if self.cost > self.limit { Err(Error::CostExceeded) } else { Ok(()) }
     }
 
-    fn work(&mut self, steps: u64) -> Result<()> {
-        self.steps = self.steps.saturating_add(steps);
-        let most = self.limit.saturating_mul(STEPS_PER_COST).saturating_add(FREE_STEPS);
-        if self.steps > most { Err(Error::CostExceeded) } else { Ok(()) }
-    }
-
     // The arms are functions of their own so that this one, which recurses, needs little stack.
     fn eval(&mut self, id: NodeId) -> Result<Value<'a>> {
-        self.steps = self.steps.saturating_add(1);
+        work::spend(1)?;
         match self.node(id) {
             Node::Constant(value) => Ok(value.clone()),
             Node::Variable { .. } | Node::Local(_) => {
@@ -321,18 +321,22 @@ impl<'a> Run<'a> {
         if !matches!(rule, Rule::Output | Rule::Joined) {
             self.charge(rule.cost(values, None))?;
         }
+        // Operators count for themselves: they need not read all of both sides.
+        if !matches!(function, Function::Operator(_)) {
+            work::spend(values.iter().map(Value::bulk).sum::<usize>() / READ)?;
+        }
         let result = match function {
             Function::Operator(operator) => operate(*operator, values),
             Function::Library { run, overload } => run(values, overload),
             Function::Pattern { name, pattern } => regex::apply(name, pattern, values),
             Function::Compiling(run) => {
                 let pattern = values.get(1).and_then(Value::as_str).unwrap_or_default();
-                self.work(re2::check(pattern).unwrap_or(pattern.len() as u64).saturating_mul(4))?;
+                work::spend(re2::check(pattern).unwrap_or(pattern.len() as u64).saturating_mul(4) as usize)?;
                 run(values, "")
             }
         };
-        if let Ok(Value::String(text)) = &result {
-            self.work(text.len() as u64 / 16)?;
+        if let Ok(made @ (Value::String(_) | Value::Bytes(_))) = &result {
+            work::spend(made.bulk() / MADE)?;
         }
         if matches!(rule, Rule::Output | Rule::Joined) {
             self.charge(rule.cost(values, result.as_ref().ok()))?;
@@ -420,7 +424,7 @@ impl<'a> Run<'a> {
             }
             Value::Map(map) => {
                 let keys = map.keys();
-                self.work(keys.len() as u64)?;
+                work::spend(keys.len())?;
                 for key in keys {
                     if let Some(second) = fold.second {
                         let value = map.find(&key).map(|it| it.unwrap_or(Value::Null));
@@ -449,7 +453,7 @@ impl<'a> Run<'a> {
 
     /// One item; whether to go on. Errors of the step are the accumulator's value.
     fn turn(&mut self, fold: &'a Fold) -> Result<bool> {
-        self.work(1)?;
+        work::spend(1)?;
         match self.eval(fold.condition) {
             Ok(Value::Bool(false)) => return Ok(false),
             Err(error) if error.is_final() => return Err(error),

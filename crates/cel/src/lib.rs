@@ -51,6 +51,7 @@ mod unify;
 mod validators;
 mod value;
 mod view;
+mod work;
 
 pub use decl_type::{DeclType, Field, Kind, ListType, Object, Schema};
 pub use environment::Environment;
@@ -63,6 +64,7 @@ pub use plan::Program;
 pub use time::Time;
 pub use types::Type;
 pub use value::{Constructed, List, Lookup, Map, Result, Text, Value};
+pub use work::Allowance;
 
 /// An expression that is well formed.
 pub struct Compiled {

@@ -9,7 +9,8 @@ use tree::Value as Json;
 use crate::decl_type::{DeclType, Kind, ListType};
 use crate::error::Error;
 use crate::numbers;
-use crate::value::{LONGEST, List, Map, Result, Text, Value};
+use crate::value::{LONGEST, List, Map, Result, Text, Value, pass, take};
+use crate::work::{self, MADE, READ};
 
 /// Comparisons within one: lists can hold the same list many times over, so that a short expression can make values
 /// that take for ever to compare.
@@ -22,8 +23,19 @@ pub fn equal(one: &Value<'_>, other: &Value<'_>) -> Result<bool> {
     equal_within(one, other, &mut left)
 }
 
+/// Steps for the text that is read when two values are compared.
+fn reading(one: &Value<'_>, other: &Value<'_>) -> usize {
+    match (one, other) {
+        (Value::String(_), Value::String(_)) | (Value::Bytes(_), Value::Bytes(_)) => {
+            one.bulk().min(other.bulk()) / READ
+        }
+        (Value::String(_) | Value::Bytes(_), _) | (_, Value::String(_) | Value::Bytes(_)) => 0,
+        _ => (one.bulk() + other.bulk()) / READ,
+    }
+}
+
 fn equal_within(one: &Value<'_>, other: &Value<'_>, left: &mut u32) -> Result<bool> {
-    *left = left.checked_sub(1).ok_or(Error::CostExceeded)?;
+    take(left, 1 + reading(one, other))?;
     Ok(match (one, other) {
         (Value::Null, Value::Null) => true,
         (Value::Null, _) | (_, Value::Null) => false,
@@ -149,6 +161,7 @@ fn map_key(item: &Value<'_>, keys: &[String]) -> Result<String> {
     };
     let mut text = String::new();
     for key in keys {
+        work::spend(1 + key.len() / MADE)?;
         let name = crate::escaping::escape(key);
         if let Some(value) = map.field(name.as_deref().unwrap_or(key))? {
             text.push_str(&serde_json::to_string(&value.to_json()?).unwrap_or_default());
@@ -185,6 +198,8 @@ fn maps_equal(one: &Map<'_>, other: &Map<'_>, left: &mut u32) -> Result<bool> {
     {
         let unknown = object.iter().filter(|(name, _)| !known.properties.contains_key(name.as_str()));
         for (name, value) in unknown {
+            take(left, name.as_str().len() / READ)?;
+            pass(value, left)?;
             if others.get(name).is_some_and(|it: &Json| it != value) {
                 return Ok(false);
             }
@@ -196,6 +211,7 @@ fn maps_equal(one: &Map<'_>, other: &Map<'_>, left: &mut u32) -> Result<bool> {
 /// # Errors
 /// Values that have no order between them.
 pub fn compare(one: &Value<'_>, other: &Value<'_>) -> Result<Ordering> {
+    work::count(reading(one, other));
     Ok(match (one, other) {
         (Value::Bool(one), Value::Bool(other)) => one.cmp(other),
         (Value::String(one), Value::String(other)) => (**one).cmp(&**other),

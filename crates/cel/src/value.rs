@@ -14,6 +14,7 @@ use crate::decl_type::{DeclType, Kind};
 use crate::error::Error;
 use crate::library::{authz, format::NamedFormat, ip, semver, url};
 use crate::time::Time;
+use crate::work::{self, MADE, MEASURED, READ};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -150,6 +151,7 @@ impl<'a> Value<'a> {
     }
 
     pub fn list(items: Vec<Value<'a>>) -> Value<'a> {
+        work::count(items.len());
         Value::List(List::Owned { items: Arc::new(items), declared: None })
     }
 
@@ -210,7 +212,22 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Bytes that a function may go through which is given this value. Items and entries are counted as they are looked at.
+    pub(crate) fn bulk(&self) -> usize {
+        match self {
+            Value::String(text) => text.len(),
+            Value::Bytes(bytes) => bytes.len(),
+            Value::Type(name) => name.len(),
+            Value::Url(it) => it.bulk(),
+            Value::Semver(it) => it.bulk(),
+            Value::Authz(it) => it.bulk(),
+            Value::Constructed(it) => it.name.len() + it.fields.keys().map(|name| name.len()).sum::<usize>(),
+            _ => 0,
+        }
+    }
+
     pub fn key(&self) -> Key<'a> {
+        work::count(self.bulk() / READ);
         match self {
             Value::Bool(it) => Key::Bool(*it),
             Value::Int(it) => Key::Number((*it).into()),
@@ -254,7 +271,10 @@ impl<'a> Value<'a> {
     /// How large the value is to the cost rules: characters, bytes, items or entries; 1 for the rest.
     pub fn size(&self) -> u64 {
         match self {
-            Value::String(text) => text.chars().count() as u64,
+            Value::String(text) => {
+                work::count(text.len() / MEASURED);
+                text.chars().count() as u64
+            }
             Value::Bytes(bytes) => bytes.len() as u64,
             Value::List(list) => list.len() as u64,
             Value::Map(map) => map.len() as u64,
@@ -288,6 +308,12 @@ impl<'a> Value<'a> {
 
     /// The value for messages, as `%v` would print it.
     pub fn show(&self) -> String {
+        let shown = self.written();
+        work::count(shown.len() / MADE);
+        shown
+    }
+
+    fn written(&self) -> String {
         match self {
             Value::Null => "null".to_owned(),
             Value::Bool(it) => it.to_string(),
@@ -369,7 +395,7 @@ impl<'a> Value<'a> {
     }
 
     fn json_within(&self, left: &mut u32) -> Result<Json> {
-        *left = left.checked_sub(1).ok_or(Error::CostExceeded)?;
+        take(left, 1 + self.bulk() / MADE)?;
         Ok(match self {
             Value::Null => Json::Null,
             Value::Bool(it) => Json::Bool(*it),
@@ -383,11 +409,17 @@ impl<'a> Value<'a> {
             Value::Duration(_) | Value::Timestamp(_) => {
                 Json::String(crate::library::convert::to_string(self)?.to_string().into())
             }
-            Value::List(List::Json { items, .. }) => Json::Array(items.to_vec().into()),
+            Value::List(List::Json { items, .. }) => {
+                items.iter().try_for_each(|item| pass(item, left))?;
+                Json::Array(items.to_vec().into())
+            }
             Value::List(list) => {
                 Json::Array(list.iter().map(|it| it?.json_within(left)).collect::<Result<_>>()?)
             }
-            Value::Map(Map::Json { object, .. }) => Json::Object((*object).clone()),
+            Value::Map(Map::Json { object, .. }) => {
+                pass_fields(object, left)?;
+                Json::Object((*object).clone())
+            }
             Value::Map(map) => {
                 let mut object = tree::Map::new();
                 for key in map.keys() {
@@ -398,6 +430,7 @@ impl<'a> Value<'a> {
                             key.type_name()
                         )));
                     };
+                    take(left, name.len() / MADE)?;
                     if let Some(value) = map.find(&key)? {
                         object.insert(name.to_string().into(), value.json_within(left)?);
                     }
@@ -410,12 +443,40 @@ impl<'a> Value<'a> {
                 Json::Object(fields.collect::<Result<_>>()?)
             }
             Value::Optional(Some(inner)) => inner.json_within(left)?,
-            Value::Preserved(json) => (*json).clone(),
+            Value::Preserved(json) => {
+                pass(json, left)?;
+                (*json).clone()
+            }
             other => {
                 return Err(Error::new(format!("unsupported conversion from {} to JSON", other.type_name())));
             }
         })
     }
+}
+
+/// Takes parts of those that are left to one operation, and counts them as steps.
+pub(crate) fn take(left: &mut u32, parts: usize) -> Result<()> {
+    let rest = u32::try_from(parts).ok().and_then(|parts| left.checked_sub(parts));
+    *left = rest.ok_or(Error::CostExceeded)?;
+    work::spend(parts)
+}
+
+/// Takes the parts of data that is written or compared as a whole.
+pub(crate) fn pass(json: &Json, left: &mut u32) -> Result<()> {
+    take(left, 1 + json.as_str().map_or(0, str::len) / READ)?;
+    match json {
+        Json::Array(items) => items.iter().try_for_each(|item| pass(item, left)),
+        Json::Object(object) => pass_fields(object, left),
+        _ => Ok(()),
+    }
+}
+
+fn pass_fields(object: &tree::Map, left: &mut u32) -> Result<()> {
+    for (name, value) in object {
+        take(left, name.as_str().len() / READ)?;
+        pass(value, left)?;
+    }
+    Ok(())
 }
 
 impl<'a> List<'a> {
@@ -440,6 +501,7 @@ impl<'a> List<'a> {
 
     /// The item at an index that exists.
     pub fn at(&self, index: usize) -> Result<Value<'a>> {
+        work::spend(1)?;
         match self {
             List::Json { items, declared } => match items.get(index) {
                 None => Err(Error::new(format!("index out of bounds: {index}"))),
@@ -492,12 +554,18 @@ impl<'a> List<'a> {
     }
 }
 
+fn names(lookup: &dyn Lookup) -> Vec<&str> {
+    let names = lookup.names();
+    work::count(names.len() / 4);
+    names
+}
+
 impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
             Map::Json { object, .. } => object.len(),
             Map::Owned(entries) => entries.len(),
-            Map::Lazy(lookup) => lookup.names().len(),
+            Map::Lazy(lookup) => names(*lookup).len(),
         }
     }
 
@@ -507,6 +575,8 @@ impl<'a> Map<'a> {
 
     /// The keys, in order.
     pub fn keys(&self) -> Vec<Value<'a>> {
+        // Listing one is much less than a node.
+        work::count(self.len() / 4);
         match self {
             Map::Json { object, declared: None } => {
                 object.keys().map(|key| Value::String(Text::Borrowed(key))).collect()
@@ -522,6 +592,7 @@ impl<'a> Map<'a> {
     /// # Errors
     /// Data that does not fit its declaration; a key that is no string where only strings are.
     pub fn find(&self, key: &Value<'_>) -> Result<Option<Value<'a>>> {
+        work::spend(1)?;
         match (self, key) {
             (Map::Owned(entries), _) => Ok(entries.get(&key.key()).map(|(_, value)| value.clone())),
             (_, Value::String(name)) => self.field(name),
@@ -536,13 +607,14 @@ impl<'a> Map<'a> {
     /// As [`Map::find`].
     pub fn contains(&self, key: &Value<'_>) -> Result<bool> {
         match (self, key) {
-            (Map::Lazy(lookup), Value::String(name)) => Ok(lookup.names().contains(&&**name)),
+            (Map::Lazy(lookup), Value::String(name)) => Ok(names(*lookup).contains(&&**name)),
             _ => self.find(key).map(|found| found.is_some()),
         }
     }
 
     /// The value of a key that is a string; identifiers of declared objects are unescaped.
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>> {
+        work::spend(name.len() / READ)?;
         match self {
             Map::Json { object, declared: None } => Ok(object.get(name).map(Value::json)),
             Map::Json { object, declared: Some(declared) } => crate::view::field(object, declared, name),

@@ -11,6 +11,7 @@ use crate::escaping::{escape, is_reserved, unescape};
 use crate::time::Time;
 use crate::types::Type;
 use crate::value::{List, Map, Result, Text, Value};
+use crate::work::{self, MADE};
 
 pub(crate) fn declared<'a>(json: &'a Json, declared: &'a DeclType) -> Result<Value<'a>> {
     if json.is_null() {
@@ -59,6 +60,10 @@ fn plain<'a>(json: &'a Json, kind: &Type) -> Result<Value<'a>> {
         Type::Double => Value::Double(json.as_f64().ok_or_else(|| unfit("float"))?),
         Type::String | Type::Bytes | Type::Duration | Type::Timestamp => {
             let text = json.as_str().ok_or_else(|| unfit("string"))?;
+            // It is decoded whenever it is looked at.
+            if *kind != Type::String {
+                work::spend(text.len() / MADE)?;
+            }
             match kind {
                 Type::Bytes => bytes(text)?,
                 Type::Duration => duration(text)?,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use cel::authz::{self, Asker, Attributes, Authorizer, Check, Decision, Resource};
-use cel::{DeclType, Environment, Error, Lookup, Result, Type, Value};
+use cel::{Allowance, DeclType, Environment, Error, Lookup, Result, Type, Value};
 use tree::json;
 
 fn evaluate(source: &str, limit: u64) -> std::result::Result<String, String> {
@@ -82,6 +82,58 @@ fn short_expressions_that_grow() {
     for pattern in ["{".repeat(3_000_000), r"(?i)[a\S]".repeat(7000)] {
         assert!(cel::re2::compile(&pattern).is_err_and(|why| why.contains("too large")));
     }
+}
+
+/// `a` and `b`, equal lists of one long list, and a long `text`.
+fn bulky() -> (Environment, [tree::Value; 3]) {
+    let environment = Environment::new().with("a", Type::Dyn).with("b", Type::Dyn).with("text", Type::Dyn);
+    let nested = || {
+        let long: tree::Value = (0..10_000).map(|_| json!(0)).collect();
+        std::iter::once(long).collect::<tree::Value>()
+    };
+    (environment, [nested(), nested(), "a".repeat(1 << 20).into()])
+}
+
+/// Each of these costs next to nothing, however much it goes through.
+#[test]
+fn work_without_a_price_is_counted() {
+    let (environment, data) = bulky();
+    let variables = data.each_ref().map(|it| Some(Value::json(it)));
+    for body in [
+        "a == b",
+        "!(a != b)",
+        "a[0] in b",
+        "{'k': a} == {'k': b}",
+        "sets.contains(a, b)",
+        "sets.intersects(a, b)",
+        "[a, b].distinct().size() == 1",
+        "a.flatten().size() > 0",
+        "{a: 1}.size() == 1",
+        "[text] == [text]",
+        "[text, text].sort().size() == 2",
+        "size(text) > 0",
+        "!(text in ['a', 'b'])",
+        "{'k': true}[text] || true",
+    ] {
+        for (times, expect) in [(3, Ok(Some(true))), (300, Err(Error::CostExceeded))] {
+            let source = format!("lists.range({times}).all(i, {body})");
+            let program = cel::compile(&source, &environment).unwrap().program(&environment).unwrap();
+            let said = program.evaluate(&variables, 50_000).value.map(|it| it.as_bool());
+            assert_eq!(said, expect, "{source}");
+        }
+    }
+}
+
+#[test]
+fn free_steps_are_shared() {
+    let (environment, data) = bulky();
+    let variables = data.each_ref().map(|it| Some(Value::json(it)));
+    let program = cel::compile("a == b", &environment).unwrap().program(&environment).unwrap();
+    let allowance = Allowance::default();
+    let costs: Vec<u64> =
+        (0..50).map(|_| program.evaluate_with(&variables, 1_000_000, &allowance).cost).collect();
+    assert_eq!(costs[..10], [3; 10]);
+    assert!(costs[49] > 1000, "{costs:?}");
 }
 
 #[test]

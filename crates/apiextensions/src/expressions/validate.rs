@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use apimachinery::field::{Error, ErrorType, Path};
 use cel::cost::PER_CALL_LIMIT;
-use cel::{DeclType, Error as Failure, Program, Value as Data};
+use cel::{Allowance, DeclType, Error as Failure, Program, Value as Data};
 use tree::Value;
 
 use super::correlate::{Pair, Ratchet};
@@ -32,7 +32,7 @@ pub(super) fn run(
     let at = At { node, schema, declared: None, value, old, ratchet, path };
     let (budget, findings) = results;
     // Why it ended is among the findings.
-    let _ = Walk { budget, findings }.visit(at);
+    let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
 }
 
 /// The same, with everything told.
@@ -46,12 +46,13 @@ pub(super) fn run_strictly(
 ) {
     let at = At { node, schema, declared: None, value, old, ratchet: Ratchet::default(), path };
     let (budget, findings) = results;
-    let _ = Walk { budget, findings }.visit(at);
+    let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
 }
 
 struct Walk<'w> {
     budget: &'w mut i64,
     findings: &'w mut Findings,
+    allowance: Allowance,
 }
 
 /// A place in an object.
@@ -185,7 +186,7 @@ impl Walk<'_> {
     ) -> Result<bool, Stop> {
         // A rule that costs more than is left is as good as one that costs too much, and is told of as such.
         let limit = PER_CALL_LIMIT.min((*self.budget).max(0) as u64);
-        let outcome = program.evaluate(variables, limit);
+        let outcome = program.evaluate_with(variables, limit, &self.allowance);
         let Some(left) = i64::try_from(outcome.cost).ok().and_then(|cost| left(*self.budget, cost)) else {
             return self.stop(at, OUT_OF_BUDGET.to_owned());
         };
@@ -232,7 +233,7 @@ impl Walk<'_> {
         let path = if prepared.field_path.is_empty() { at.path } else { &of_field };
         let mut told = None;
         if let Some(program) = &prepared.message {
-            match message(program, &rule.message_expression, variables, self.budget) {
+            match message(program, &rule.message_expression, variables, self.budget, &self.allowance) {
                 Ok(message) => told = message,
                 Err(why) => {
                     let error = Error::invalid(path, kind(at.schema), why);
@@ -302,9 +303,10 @@ fn message(
     source: &str,
     variables: &[Option<Data<'_>>],
     budget: &mut i64,
+    allowance: &Allowance,
 ) -> Result<Option<String>, String> {
     let limit = PER_CALL_LIMIT.min((*budget).max(0) as u64);
-    let outcome = program.evaluate(variables, limit);
+    let outcome = program.evaluate_with(variables, limit, allowance);
     let Some(left) = i64::try_from(outcome.cost).ok().and_then(|cost| left(*budget, cost)) else {
         let why = "messageExpression evaluation failed due to running out of cost budget, no further validation rules \
                    will be run";

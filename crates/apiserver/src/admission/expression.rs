@@ -5,13 +5,14 @@
 //! Nothing is copied for an evaluation: objects are viewed where they are, and the request is described only if an
 //! expression looks at it.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::gvk::{GroupVersionKind, GroupVersionResource};
 use cel::authz::{self, Asker, Attributes, Check};
-use cel::{Lookup, Map, Program, Text, Value as Cel};
+use cel::{Allowance, Lookup, Map, Program, Text, Value as Cel};
 use kinds::admissionregistration::expression as language;
 pub use kinds::admissionregistration::expression::{Declared, MATCH_CONDITIONS_BUDGET, POLICY_BUDGET};
 use kinds::admissionregistration::expression::{Typed, Variables, Wanted};
@@ -51,6 +52,8 @@ impl Expression {
 #[derive(Default)]
 pub struct Composition {
     variables: Vec<(String, Expression)>,
+    /// By name. Of two with one name the later one counts, as upstream has it.
+    places: BTreeMap<String, usize>,
     types: Variables,
     params: bool,
 }
@@ -67,6 +70,7 @@ impl Composition {
                 Wanted::Anything,
             );
             this.types.add(text("name"), kind.as_ref());
+            this.places.insert(text("name").to_owned(), this.variables.len());
             this.variables.push((text("name").to_owned(), expression));
         }
         this
@@ -255,7 +259,7 @@ impl<'a, 'e: 'a> Session<'a, 'e> {
             Ok(program) => program,
             Err(why) => return Ok(Err(format!("compilation error: {why}"))),
         };
-        let outcome = program.evaluate(self.values, cel::cost::PER_CALL_LIMIT);
+        let outcome = program.evaluate_with(self.values, cel::cost::PER_CALL_LIMIT, &self.lazy.allowance);
         for cost in [self.lazy.spent.swap(0, Ordering::Relaxed), outcome.cost] {
             *budget = budget.checked_sub(cost).ok_or(OUT_OF_BUDGET)?;
         }
@@ -274,6 +278,8 @@ pub fn look<'e, T>(
     let variables = composition.map_or(&[][..], |all| &all.variables);
     let lazy = Lazy {
         variables,
+        places: composition.map(|all| &all.places),
+        allowance: Allowance::default(),
         found: variables.iter().map(|_| OnceLock::new()).collect(),
         values: OnceLock::new(),
         spent: AtomicU64::new(0),
@@ -311,6 +317,8 @@ pub fn look<'e, T>(
 /// Variables, each worked out when it is first looked at, once.
 struct Lazy<'a> {
     variables: &'a [(String, Expression)],
+    places: Option<&'a BTreeMap<String, usize>>,
+    allowance: Allowance,
     found: Vec<OnceLock<cel::Result<Cel<'a>>>>,
     values: OnceLock<&'a [Option<Cel<'a>>]>,
     /// By variables, since it was last charged.
@@ -326,11 +334,14 @@ struct Handle<'a>(&'a Lazy<'a>);
 
 impl<'a> Lazy<'a> {
     fn get(&'a self, name: &str) -> Option<cel::Result<Cel<'a>>> {
-        // Of two with one name the later one counts, as upstream has it.
-        let at = self.variables.iter().rposition(|(it, _)| it == name)?;
+        let at = *self.places?.get(name)?;
         let (_, expression) = self.variables.get(at)?;
         let begun = || self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         let found = self.found.get(at)?;
+        // They are charged when the expression is done, and that can name thousands.
+        if self.spent.load(Ordering::Relaxed) > POLICY_BUDGET {
+            return Some(Err(cel::Error::CostExceeded));
+        }
         // Through `dyn(variables)` one can name itself.
         if found.get().is_none()
             && Some(begun()).is_some_and(|all| all.len() >= LONGEST_CHAIN || all.contains(&at))
@@ -350,7 +361,7 @@ impl<'a> Lazy<'a> {
             };
             let values = self.values.get().copied().unwrap_or_default();
             begun().push(at);
-            let outcome = program.evaluate(values, cel::cost::PER_CALL_LIMIT);
+            let outcome = program.evaluate_with(values, cel::cost::PER_CALL_LIMIT, &self.allowance);
             begun().pop();
             self.spent.fetch_add(outcome.cost, Ordering::Relaxed);
             outcome.value.map_err(|why| {

@@ -62,8 +62,8 @@ pub trait Authorizer: Sync {
 #[derive(Clone)]
 pub enum Subject<'a> {
     Authorizer { authorizer: &'a dyn Authorizer, asker: Asker },
-    Path { authorizer: &'a dyn Authorizer, asker: Asker, path: String },
-    Group { authorizer: &'a dyn Authorizer, asker: Asker, group: String },
+    Path { authorizer: &'a dyn Authorizer, asker: Asker, path: Arc<str> },
+    Group { authorizer: &'a dyn Authorizer, asker: Asker, group: Arc<str> },
     Resource { authorizer: &'a dyn Authorizer, asker: Asker, resource: Arc<Resource> },
     Decision(Arc<Decision>),
 }
@@ -75,6 +75,18 @@ impl fmt::Debug for Subject<'_> {
 }
 
 impl Subject<'_> {
+    /// Bytes that the next function copies.
+    pub(crate) fn bulk(&self) -> usize {
+        match self {
+            Subject::Path { path: text, .. } | Subject::Group { group: text, .. } => text.len(),
+            Subject::Resource { resource: it, .. } => {
+                let names = [&it.group, &it.resource, &it.subresource, &it.namespace, &it.name];
+                names.into_iter().chain([&it.field_selector, &it.label_selector]).map(String::len).sum()
+            }
+            Subject::Authorizer { .. } | Subject::Decision(_) => 0,
+        }
+    }
+
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Subject::Authorizer { .. } => "kubernetes.authorization.Authorizer",
@@ -132,14 +144,14 @@ fn path<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     if path.trim().is_empty() {
         return Err(Error::new("path must not be empty"));
     }
-    Ok(Value::Authz(Subject::Path { authorizer: *authorizer, asker: asker.clone(), path: path.to_owned() }))
+    Ok(Value::Authz(Subject::Path { authorizer: *authorizer, asker: asker.clone(), path: path.into() }))
 }
 
 fn group<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let Some(Value::Authz(Subject::Authorizer { authorizer, asker })) = args.first() else {
         return Err(Error::no_such_overload());
     };
-    let group = string(args, 1)?.to_owned();
+    let group: Arc<str> = string(args, 1)?.into();
     Ok(Value::Authz(Subject::Group { authorizer: *authorizer, asker: asker.clone(), group }))
 }
 
@@ -166,7 +178,8 @@ fn resource<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     if resource.trim().is_empty() {
         return Err(Error::new("resource must not be empty"));
     }
-    let resource = Resource { group: group.clone(), resource: resource.to_owned(), ..Resource::default() };
+    let resource =
+        Resource { group: group.to_string(), resource: resource.to_owned(), ..Resource::default() };
     let (asker, resource) = (asker.clone(), Arc::new(resource));
     Ok(Value::Authz(Subject::Resource { authorizer: *authorizer, asker, resource }))
 }
@@ -185,7 +198,7 @@ fn check<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let verb = string(args, 1)?.to_owned();
     let (authorizer, asker, attributes) = match args.first() {
         Some(Value::Authz(Subject::Path { authorizer, asker, path })) => {
-            (authorizer, asker.clone(), Attributes::Path(path.clone()))
+            (authorizer, asker.clone(), Attributes::Path(path.to_string()))
         }
         Some(Value::Authz(Subject::Resource { authorizer, asker, resource })) => {
             (authorizer, asker.clone(), Attributes::Resource(resource.as_ref().clone()))

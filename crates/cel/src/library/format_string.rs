@@ -9,6 +9,7 @@ use crate::library::url::quoted;
 use crate::numbers;
 use crate::types::Type;
 use crate::value::{List, Map, Result, Value};
+use crate::work::{self, MADE};
 
 /// Digits after the point where none are asked for.
 const PRECISION: usize = 6;
@@ -127,6 +128,7 @@ pub(super) fn format<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
 
 /// A part of a text that has `length` bytes so far.
 fn counted(part: String, length: &mut usize) -> Result<String> {
+    work::spend(part.len() / MADE)?;
     *length += part.len();
     if *length > LONGEST { Err(Error::CostExceeded) } else { Ok(part) }
 }
@@ -265,7 +267,7 @@ fn in_map(map: &Map<'_>) -> Result<String> {
             )));
         }
         if let Some(value) = map.find(&key)? {
-            pairs.push((inner(&key)?, counted(inner(&value)?, &mut length)?));
+            pairs.push((counted(inner(&key)?, &mut length)?, counted(inner(&value)?, &mut length)?));
         }
     }
     pairs.sort();

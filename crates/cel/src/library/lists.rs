@@ -7,6 +7,7 @@ use crate::library::{Implementation, int};
 use crate::numbers::is_nan;
 use crate::ops;
 use crate::value::{LONGEST, List, Result, Value};
+use crate::work::{self, READ};
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
     Some(match name {
@@ -139,6 +140,7 @@ fn flatten<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
         if !items.iter().any(|it| matches!(it, Value::List(_))) {
             break;
         }
+        work::spend(items.len())?;
         let mut flat = Vec::with_capacity(items.len());
         for item in items {
             match item {
@@ -168,6 +170,9 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
     if keys.len() > 1 && keys.iter().any(|key| key.type_name() != first.type_name()) {
         return Err(Error::new("list elements must have the same type"));
     }
+    // Beforehand, since sorting cannot be ended.
+    let round: usize = keys.iter().map(|key| 1 + key.bulk() / READ).sum();
+    work::spend(round.saturating_mul(keys.len().ilog2() as usize))?;
     let mut order: Vec<usize> = (0..keys.len()).collect();
     // Sorting needs an order of all: what is not a number comes last.
     order.sort_by(|one, other| {

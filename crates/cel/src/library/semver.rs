@@ -47,6 +47,16 @@ impl fmt::Display for Version {
 }
 
 impl Version {
+    /// Bytes that it holds, about.
+    pub(crate) fn bulk(&self) -> usize {
+        let length = |part: &Pre| match part {
+            Pre::Number(_) => 0,
+            Pre::Text(text) => text.len(),
+        };
+        let lengths = self.pre.iter().map(length).chain(self.build.iter().map(String::len));
+        lengths.map(|length| length + size_of::<String>()).sum()
+    }
+
     /// The order of precedence, to which the build says nothing.
     pub fn order(&self, other: &Version) -> Ordering {
         let pre = || match (self.pre.is_empty(), other.pre.is_empty()) {

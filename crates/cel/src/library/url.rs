@@ -209,6 +209,12 @@ fn escape(path: &str) -> String {
 }
 
 impl Url {
+    /// Bytes of its text, about.
+    pub(crate) fn bulk(&self) -> usize {
+        let parts = [&self.scheme, &self.opaque, &self.host, &self.path, &self.raw_path, &self.fragment];
+        parts.into_iter().chain(&self.user).chain(&self.query).map(String::len).sum()
+    }
+
     pub fn hostname(&self) -> String {
         let host = self.without_port();
         host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host).to_owned()
