@@ -157,6 +157,43 @@ async fn validations() {
     }
 }
 
+/// Each variable is within the limits of an expression. Together they were too much for the stack.
+#[tokio::test]
+async fn variables_that_wrap_one_another() {
+    let w = World::new().await;
+    let chain = |count: usize, before: &str, behind: &str| -> Value {
+        let source = |n: usize| match n {
+            0 => "true".to_owned(),
+            _ => format!("{before}variables.v{}{behind}", n - 1),
+        };
+        (0..count).map(|n| json!({"name": format!("v{n}"), "expression": source(n)})).collect()
+    };
+    let wrapping = |count: usize| chain(count, "dyn([[[[[[[[[[", "]]]]]]]]]])");
+    // In their order, so that none waits for another.
+    let all =
+        |count: usize| (1..count).map(|n| format!("variables.v{n} != 1")).collect::<Vec<_>>().join(" && ");
+    // The tall part is done before the variable is named: this test's own stack is small.
+    let tall = format!("true{} && ", " == true".repeat(50));
+    for (variables, source, expect) in [
+        (wrapping(20), all(20), None),
+        (wrapping(30), all(30), Some("nested too deeply")),
+        (chain(20, "!", ""), "!variables.v19".to_owned(), None),
+        (chain(20, &tall, ""), "variables.v19".to_owned(), Some("too long a chain")),
+        (
+            json!([{"name": "v", "expression": "[dyn(variables)]"}]),
+            "variables.v == variables.v".to_owned(),
+            Some("the variables as a whole"),
+        ),
+    ] {
+        let spec = json!({"variables": variables, "validations": [{"expression": source}]});
+        policy(&w, "validating", "p", spec, json!({})).await;
+        let answer = w.post(&format!("{MAPS}?dryRun=All"), map("m", json!({"a": "b"}))).await;
+        assert_eq!(answer.code, if expect.is_some() { 422 } else { 201 }, "{}", answer.text);
+        assert!(answer.text.contains(expect.unwrap_or_default()), "{}", answer.text);
+        gone(&w, "validating", "p").await;
+    }
+}
+
 /// What the binding and the policy say about refusals and failures.
 #[tokio::test]
 async fn actions_and_failures() {

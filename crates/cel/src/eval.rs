@@ -13,7 +13,7 @@ use crate::library::{self, regex};
 use crate::plan::{Fold, Function, Node, NodeId, Operator, Program, empty_map, set_key};
 use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
 use crate::work::{self, Allowance, MADE, Meter, READ};
-use crate::{ops, re2};
+use crate::{nesting, ops, re2};
 
 /// What an evaluation gave, and what it cost.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Program {
         places.resize_with(self.places, || Place::Ready(Ok(Value::Null)));
         let meter = Meter::start(limit, allowance);
         let mut run = Run { program: self, variables, places, cost: 0, limit };
-        let value = run.eval(self.root);
+        let value = run.eval(self.root).and_then(|value| nesting::check_result(&value).map(|()| value));
         // Some functions take any failure for a no: what they said after the last step that was allowed means nothing.
         let value = work::spend(0).and(value);
         Outcome { value, cost: meter.settle(run.cost) }

@@ -1,15 +1,80 @@
 //! How deep the values of an expression can get. The parser limits the expression's own depth; but what one macro has wrapped
 //! the next can wrap again, and comparing or dropping a value takes stack for each level.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::ast::{Ast, Expr, Id};
+use crate::error::Error;
+use crate::value::{List, Map, Result, Value};
+use crate::work;
 
 /// Levels that an expression may add to the data that it is given.
 const DEEPEST: usize = 1000;
+/// Levels that a result may have above data: it can be a variable's, which the next expression wraps again.
+const DEEPEST_RESULT: usize = 256;
 
 pub(crate) fn is_too_deep(ast: &Ast) -> bool {
+    added(ast) > DEEPEST
+}
+
+/// Levels that an expression adds at most, in any of its parts.
+pub(crate) fn added(ast: &Ast) -> usize {
     let mut walk = Walk { ast, scopes: Vec::new(), found: vec![None; ast.nodes.len()] };
     walk.depth(ast.root);
-    walk.found.into_iter().flatten().any(|depth| depth > DEEPEST)
+    walk.found.into_iter().flatten().max().unwrap_or(0)
+}
+
+/// # Errors
+/// A value that is too deep to be handed on.
+pub(crate) fn check_result(value: &Value<'_>) -> Result<()> {
+    levels(value, 0, &mut BTreeMap::new()).map(|_| ())
+}
+
+/// `known` are those of parts by their address: a value can hold the same one many times over.
+fn levels(value: &Value<'_>, above: usize, known: &mut BTreeMap<usize, usize>) -> Result<usize> {
+    let address = match value {
+        Value::List(List::Owned { items, .. }) => Arc::as_ptr(items).addr(),
+        Value::List(List::Joined { parts, .. }) => Arc::as_ptr(parts).addr(),
+        Value::Map(Map::Owned(entries)) => Arc::as_ptr(entries).addr(),
+        Value::Optional(Some(inner)) => Arc::as_ptr(inner).addr(),
+        Value::Constructed(it) => Arc::as_ptr(it).addr(),
+        // A variable that held them all would hold itself, and have no bottom.
+        Value::Map(Map::Lazy(lookup)) if lookup.evaluates() => {
+            return Err(Error::new("the variables as a whole cannot be part of a result"));
+        }
+        _ => return Ok(0),
+    };
+    let found = known.get(&address).copied();
+    if above + found.unwrap_or(1) > DEEPEST_RESULT {
+        return Err(Error::new("the result is nested too deeply"));
+    }
+    if let Some(found) = found {
+        return Ok(found);
+    }
+    let mut below: usize = 0;
+    let mut visit = |part: &Value<'_>| -> Result<()> {
+        work::spend(1)?;
+        below = below.max(levels(part, above + 1, known)?);
+        Ok(())
+    };
+    match value {
+        Value::List(List::Owned { items, .. }) => items.iter().try_for_each(visit)?,
+        Value::List(List::Joined { parts, .. }) => {
+            visit(&Value::List(parts.0.clone()))?;
+            visit(&Value::List(parts.1.clone()))?;
+        }
+        Value::Map(Map::Owned(entries)) => {
+            entries.values().flat_map(|(key, value)| [key, value]).try_for_each(visit)?;
+        }
+        Value::Optional(Some(inner)) => visit(inner.as_ref())?,
+        Value::Constructed(it) => it.fields.values().try_for_each(visit)?,
+        _ => {}
+    }
+    if above > 0 {
+        known.insert(address, below + 1);
+    }
+    Ok(below + 1)
 }
 
 struct Walk<'a> {

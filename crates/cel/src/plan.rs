@@ -10,6 +10,7 @@ use crate::cost::Rule;
 use crate::environment::Environment;
 use crate::library::{self, Implementation};
 use crate::macros::ACCUMULATOR;
+use crate::nesting;
 use crate::re2::{self, Pattern};
 use crate::value::{Key, Map, Text, Value};
 
@@ -133,6 +134,14 @@ pub struct Program {
     pub(crate) nodes: Vec<Node>,
     pub(crate) root: NodeId,
     pub(crate) places: usize,
+    height: usize,
+}
+
+impl Program {
+    /// Levels that can be on the stack when it asks a [`crate::Lookup`] for a value: of its nodes, and of values that it goes through.
+    pub fn height(&self) -> usize {
+        self.height
+    }
 }
 
 /// Plans a checked expression.
@@ -150,7 +159,8 @@ pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Progr
         weight: 0,
     };
     let root = planner.plan(checked.ast.root)?;
-    Ok(Program { nodes: planner.nodes, root, places: planner.places })
+    let height = checked.ast.depth() + nesting::added(&checked.ast);
+    Ok(Program { nodes: planner.nodes, root, places: planner.places, height })
 }
 
 struct Planner<'c> {

@@ -54,6 +54,10 @@ pub trait Lookup: Sync {
     fn get(&self, name: &str) -> Option<Result<Value<'_>>>;
     /// The fields that there are.
     fn names(&self) -> Vec<&str>;
+    /// Whether its values are the results of expressions that can name it.
+    fn evaluates(&self) -> bool {
+        false
+    }
 }
 
 /// An object that an expression constructed: `Object{…}`, `JSONPatch{…}`.

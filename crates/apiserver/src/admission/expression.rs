@@ -329,10 +329,19 @@ struct Lazy<'a> {
 
 /// Variables of which each waits for the next, on the stack.
 const LONGEST_CHAIN: usize = 64;
+/// Levels of their expressions, taken together.
+const TALLEST_CHAIN: usize = 1024;
 
 struct Handle<'a>(&'a Lazy<'a>);
 
 impl<'a> Lazy<'a> {
+    /// Whether there is stack for a variable on top of those that have begun.
+    fn has_room(&self, begun: &[usize], next: usize) -> bool {
+        let height = |at: usize| self.variables[at].1.program.as_ref().map_or(0, Program::height);
+        let below: usize = begun.iter().map(|at| height(*at)).sum();
+        begun.is_empty() || begun.len() < LONGEST_CHAIN && below + height(next) <= TALLEST_CHAIN
+    }
+
     fn get(&'a self, name: &str) -> Option<cel::Result<Cel<'a>>> {
         let at = *self.places?.get(name)?;
         let (_, expression) = self.variables.get(at)?;
@@ -344,7 +353,7 @@ impl<'a> Lazy<'a> {
         }
         // Through `dyn(variables)` one can name itself.
         if found.get().is_none()
-            && Some(begun()).is_some_and(|all| all.len() >= LONGEST_CHAIN || all.contains(&at))
+            && Some(begun()).is_some_and(|all| !self.has_room(&all, at) || all.contains(&at))
         {
             return Some(Err(cel::Error::new(format!(
                 "composited variable {name:?} needs itself, or too long a chain of others"
@@ -379,6 +388,10 @@ impl Lookup for Handle<'_> {
 
     fn names(&self) -> Vec<&str> {
         self.0.variables.iter().map(|(name, _)| name.as_str()).collect()
+    }
+
+    fn evaluates(&self) -> bool {
+        true
     }
 }
 
