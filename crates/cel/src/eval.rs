@@ -11,9 +11,10 @@ use crate::cost::{LIST, MAP, OBJECT, Rule};
 use crate::error::Error;
 use crate::library::{self, regex};
 use crate::plan::{Fold, Function, Node, NodeId, Operator, Program, empty_map, set_key};
+use crate::re2::Patterns;
 use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
 use crate::work::{self, Allowance, MADE, Meter, READ};
-use crate::{nesting, ops, re2};
+use crate::{nesting, ops};
 
 /// What an evaluation gave, and what it cost.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl Program {
         let mut places = Vec::new();
         places.resize_with(self.places, || Place::Ready(Ok(Value::Null)));
         let meter = Meter::start(limit, allowance);
-        let mut run = Run { program: self, variables, places, cost: 0, limit };
+        let mut run = Run { program: self, variables, patterns: &allowance.patterns, places, cost: 0, limit };
         let value = run.eval(self.root).and_then(|value| nesting::check_result(&value).map(|()| value));
         // Some functions take any failure for a no: what they said after the last step that was allowed means nothing.
         let value = work::spend(0).and(value);
@@ -55,9 +56,10 @@ enum Place<'a> {
     Ready(Result<Value<'a>>),
 }
 
-struct Run<'a> {
+struct Run<'a, 'p> {
     program: &'a Program,
     variables: &'a [Option<Value<'a>>],
+    patterns: &'p Patterns,
     places: Vec<Place<'a>>,
     cost: u64,
     limit: u64,
@@ -89,7 +91,7 @@ impl<'a> Reached<'a> {
     }
 }
 
-impl<'a> Run<'a> {
+impl<'a> Run<'a, '_> {
     fn node(&self, id: NodeId) -> &'a Node {
         &self.program.nodes[id as usize]
     }
@@ -328,12 +330,7 @@ impl<'a> Run<'a> {
         let result = match function {
             Function::Operator(operator) => operate(*operator, values),
             Function::Library { run, overload } => run(values, overload),
-            Function::Pattern { name, pattern } => regex::apply(name, pattern, values),
-            Function::Compiling(run) => {
-                let pattern = values.get(1).and_then(Value::as_str).unwrap_or_default();
-                work::spend(re2::check(pattern).unwrap_or(pattern.len() as u64).saturating_mul(4) as usize)?;
-                run(values, "")
-            }
+            Function::Pattern(name) => regex::apply(name, self.patterns, values),
         };
         if let Ok(made @ (Value::String(_) | Value::Bytes(_))) = &result {
             work::spend(made.bulk() / MADE)?;

@@ -10,13 +10,12 @@ use crate::cost::Rule;
 use crate::environment::Environment;
 use crate::library::{self, Implementation};
 use crate::macros::ACCUMULATOR;
-use crate::nesting;
-use crate::re2::{self, Pattern};
 use crate::value::{Key, Map, Text, Value};
+use crate::{nesting, re2};
 
 pub(crate) type NodeId = u32;
 
-/// Of all constant patterns, which the program keeps compiled: see [`re2::check`].
+/// Of all constant patterns, which one evaluation may have to compile: see [`re2::check`].
 const HEAVIEST: u64 = 1_000_000;
 /// Nearly all that are heavier compile to too much. Who writes one is told at once, not at each evaluation.
 const HEAVIEST_ONE: u64 = 600_000;
@@ -47,12 +46,8 @@ pub(crate) enum Function {
         run: Implementation,
         overload: &'static str,
     },
-    Pattern {
-        name: Arc<str>,
-        pattern: Box<Pattern>,
-    },
-    /// One whose pattern is not known before.
-    Compiling(Implementation),
+    /// One of those that take a pattern, by its name.
+    Pattern(Arc<str>),
 }
 
 pub(crate) enum Node {
@@ -318,6 +313,16 @@ impl Planner<'_> {
         let rule = Rule::of(name, overload);
         let function = match operator(name) {
             Some(operator) => Function::Operator(operator),
+            None if library::regex::takes_pattern(name) => {
+                if let Some(pattern) = args.get(1).and_then(|it| self.constant(*it)).and_then(Value::as_str) {
+                    let weight = re2::check(pattern)?;
+                    self.weight = self.weight.saturating_add(weight);
+                    if weight > HEAVIEST_ONE || self.weight > HEAVIEST {
+                        return Err("the regular expressions are too large".to_owned());
+                    }
+                }
+                Function::Pattern(name.clone())
+            }
             None => {
                 let run = library::implementation(name).ok_or_else(|| format!("no such overload: {name}"))?;
                 if args.len() == 1
@@ -328,19 +333,7 @@ impl Planner<'_> {
                         run(std::slice::from_ref(argument), overload).map_err(|error| error.to_string())?;
                     return Ok(self.push(Node::Constant(value)));
                 }
-                match args.get(1).and_then(|it| self.constant(*it)).and_then(Value::as_str) {
-                    Some(pattern) if library::regex::takes_pattern(name) => {
-                        let pattern = Box::new(Pattern::new(pattern));
-                        let weight = re2::check(pattern.text())?;
-                        self.weight = self.weight.saturating_add(weight);
-                        if weight > HEAVIEST_ONE || self.weight > HEAVIEST {
-                            return Err("the regular expressions are too large".to_owned());
-                        }
-                        Function::Pattern { name: name.clone(), pattern }
-                    }
-                    None if library::regex::takes_pattern(name) => Function::Compiling(run),
-                    _ => Function::Library { run, overload },
-                }
+                Function::Library { run, overload }
             }
         };
         Ok(self.push(Node::Call { function, args, rule }))

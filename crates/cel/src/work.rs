@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::Error;
+use crate::re2::Patterns;
 use crate::value::Result;
 
 /// So many are allowed for each unit of the limit.
@@ -27,6 +28,8 @@ pub(crate) const MEASURED: usize = 256;
 pub struct Allowance {
     /// Of the free steps.
     used: AtomicU64,
+    /// Each is paid for once.
+    pub(crate) patterns: Patterns,
 }
 
 #[derive(Clone, Copy)]

@@ -58,6 +58,7 @@ fn short_expressions_that_grow() {
         (format!("[1]{}", format!(".map(x, dyn({wrapped}))").repeat(60)), "nested too deeply"),
         (r"''.matches(r'\pL{200}') || ".repeat(400) + "true", "regular expressions are too large"),
         (r"[r'(\pL{1000}){1000}'].all(p, ''.matches(p))".to_owned(), "cost limit"),
+        (format!("'{}'.findAll('b{{999}}|a').size()", "a".repeat(20_000)), "cost limit"),
         (r"''.matches(r'^\pL{1,1000}$')".to_owned(), "regular expressions are too large"),
         (
             r"'a'.matches(r'^[^\p{Cc}\p{Zl}\p{Zp}]{0,1000}$') && 'a'.matches(r'^[\pL\pZ\pN_]{0,256}$')"
@@ -112,6 +113,7 @@ fn work_without_a_price_is_counted() {
         "[text] == [text]",
         "[text, text].sort().size() == 2",
         "size(text) > 0",
+        "!matches(text, 'b')",
         "!(text in ['a', 'b'])",
         "{'k': true}[text] || true",
     ] {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tree::{List, Map, Value};
 
-use super::{Additional, Kind, Limits, Pattern, Rule, Structural};
+use super::{Additional, Kind, Limits, Rule, Structural};
 use apimachinery::schema::ListType;
 
 /// Something of JSON Schema that structural schemas do without.
@@ -153,7 +153,7 @@ impl Compiler {
             exclusive_minimum: flag(fields, "exclusiveMinimum"),
             max_length: whole("maxLength"),
             min_length: whole("minLength"),
-            pattern: Some(text(fields, "pattern")).filter(|text| !text.is_empty()).map(Pattern::new),
+            pattern: Some(text(fields, "pattern")).filter(|text| !text.is_empty()).map(Box::from),
             max_items: whole("maxItems"),
             min_items: whole("minItems"),
             unique_items: flag(fields, "uniqueItems"),

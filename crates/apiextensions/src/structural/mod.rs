@@ -13,7 +13,6 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use cel::re2::Pattern;
 use tree::Value;
 
 use apimachinery::schema::ListType;
@@ -195,7 +194,7 @@ pub struct Limits {
     pub exclusive_minimum: bool,
     pub max_length: Option<i64>,
     pub min_length: Option<i64>,
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<Box<str>>,
     pub max_items: Option<i64>,
     pub min_items: Option<i64>,
     pub unique_items: bool,
@@ -238,7 +237,7 @@ impl Hash for Structural {
         let sizes = [limits.max_length, limits.min_length, limits.max_items, limits.min_items];
         (sizes, limits.max_properties, limits.min_properties).hash(state);
         (limits.exclusive_maximum, limits.exclusive_minimum, limits.unique_items).hash(state);
-        (&limits.format, limits.pattern.as_ref().map(Pattern::text)).hash(state);
+        (&limits.format, limits.pattern.as_deref()).hash(state);
         (&limits.one_of_values, &limits.required).hash(state);
         (&limits.all_of, &limits.any_of, &limits.one_of, &limits.not).hash(state);
     }

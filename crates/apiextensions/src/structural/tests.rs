@@ -30,6 +30,19 @@ fn one(schema: Value) -> Value {
     json!({"type": "object", "properties": {"f": schema}})
 }
 
+/// These are too heavy even to be tried, so that the test takes no time; and what fails is good under `not`.
+#[test]
+fn too_many_large_patterns() {
+    let faults = |count: usize| {
+        let not = |n: usize| json!({"not": {"pattern": format!("((a{{1000}}){{1000}}){{1000}}{n}")}});
+        let all: Value = (0..count).map(not).collect();
+        let schema = built(&json!({"type": "string", "allOf": all}));
+        told(&validate::validate(&Value::from("a"), &schema, None, &Path::NIL)).concat()
+    };
+    assert_eq!(faults(20), "");
+    assert!(faults(100).contains("too many large patterns"));
+}
+
 #[test]
 fn faults_under_all_of_share_the_text_they_are_about() {
     let schema = built(&json!({"type": "string", "allOf": [{"minLength": 2000}, {"pattern": "^b"}]}));

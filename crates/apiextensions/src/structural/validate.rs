@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use cel::re2::Patterns;
 use tree::{Number, Value};
 
 use super::formats;
@@ -18,11 +19,16 @@ pub fn validate(
     old: Option<&Value>,
     base: &field::Path<'_>,
 ) -> ErrorList {
-    let root = At { parent: None, step: Step::Root };
-    let outcome = match old {
+    let patterns = Patterns::default();
+    let root = At { parent: None, step: Step::Root, patterns: &patterns };
+    let mut outcome = match old {
         Some(old) => ratchet(value, schema, old, &root),
         None => check(value, schema, None, &root),
     };
+    // Here, where no `not` and no ratcheting makes it good.
+    if patterns.is_spent() {
+        outcome.add(Fault::whole("it would have to be checked with too many large patterns".to_owned()));
+    }
     outcome.faults.into_iter().map(|fault| fault.into_error(base)).collect()
 }
 
@@ -38,6 +44,8 @@ pub fn validate_update(object: &Value, schema: &Structural, old: &Value) -> Erro
 struct At<'a> {
     parent: Option<&'a At<'a>>,
     step: Step<'a>,
+    /// Those of the whole value.
+    patterns: &'a Patterns,
 }
 
 #[derive(Clone, Copy)]
@@ -49,11 +57,11 @@ enum Step<'a> {
 
 impl<'a> At<'a> {
     fn name(&'a self, name: &'a str) -> At<'a> {
-        At { parent: Some(self), step: Step::Name(name) }
+        At { parent: Some(self), step: Step::Name(name), patterns: self.patterns }
     }
 
     fn index(&'a self, index: usize) -> At<'a> {
-        At { parent: Some(self), step: Step::Index(index) }
+        At { parent: Some(self), step: Step::Index(index), patterns: self.patterns }
     }
 
     fn is_root(&self) -> bool {
@@ -72,7 +80,7 @@ struct Whole<'a>(&'a At<'a>);
 
 impl fmt::Display for Whole<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let At { parent, step } = self.0;
+        let At { parent, step, .. } = self.0;
         if let Some(parent) = parent {
             Whole(parent).fmt(f)?;
         }
@@ -366,10 +374,11 @@ fn string(text: &tree::Text, limits: &Limits, at: &At<'_>, outcome: &mut Outcome
         return;
     }
     let Some(pattern) = &limits.pattern else { return };
-    let told = match pattern.regex() {
+    let Some((compiled, _)) = at.patterns.get(pattern) else { return };
+    let told = match compiled.regex() {
         Ok(regex) if regex.is_match(text) => return,
-        Ok(_) => pattern.text().to_owned(),
-        Err(why) => format!("{}, but pattern is invalid: {why}", pattern.text()),
+        Ok(_) => pattern.to_string(),
+        Err(why) => format!("{pattern}, but pattern is invalid: {why}"),
     };
     let detail = format!("{at} in body should match '{told}'");
     outcome.add(Fault::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));

@@ -21,13 +21,12 @@ use crate::value::{Result, Value};
 /// What a function does with its arguments; a member's target is the first.
 pub type Implementation = for<'a> fn(&[Value<'a>], &str) -> Result<Value<'a>>;
 
-/// The function of a name that is neither an operator nor evaluated lazily.
+/// The function of a name that is neither an operator nor evaluated lazily, and takes no pattern.
 pub fn implementation(name: &str) -> Option<Implementation> {
     let found = convert::implementation(name)
         .or_else(|| text::implementation(name))
         .or_else(|| lists::implementation(name))
         .or_else(|| dates::implementation(name))
-        .or_else(|| regex::implementation(name))
         .or_else(|| optional::implementation(name))
         .or_else(|| authz::implementation(name));
     found.or_else(|| kubernetes(name))

@@ -3,51 +3,46 @@
 use regex::Regex;
 
 use crate::error::Error;
-use crate::library::{Implementation, int, string};
-use crate::re2::{Pattern, compile};
+use crate::library::{int, string};
+use crate::re2::Patterns;
 use crate::value::{Result, Value};
+use crate::work::{self, READ};
 
-pub(super) fn implementation(name: &str) -> Option<Implementation> {
-    Some(match name {
-        "matches" => |args, _| {
-            let pattern = compile(string(args, 1)?).map_err(Error::new)?;
-            Ok(Value::Bool(pattern.is_match(string(args, 0)?)))
-        },
-        "find" => |args, _| {
-            let pattern =
-                compile(string(args, 1)?).map_err(|it| Error::new(format!("Illegal regex: {it}")))?;
-            find(&pattern, args)
-        },
-        "findAll" => |args, _| {
-            let pattern =
-                compile(string(args, 1)?).map_err(|it| Error::new(format!("Illegal regex: {it}")))?;
-            find_all(&pattern, args)
-        },
-        _ => return None,
-    })
-}
+/// Steps for each unit of a pattern's weight, when it is first used.
+const COMPILING: u64 = 4;
+/// Bytes times places for a step, in what is left of a text after a match. Nearly no pattern reads that again and again.
+const REREAD: usize = 1024;
 
-/// Whether the second argument is a pattern, so that a constant is compiled once.
+/// Whether the second argument is a pattern.
 pub(crate) fn takes_pattern(function: &str) -> bool {
     matches!(function, "matches" | "find" | "findAll")
 }
 
-/// The same functions with their pattern compiled.
-pub(crate) fn apply<'a>(function: &str, pattern: &Pattern, args: &[Value<'a>]) -> Result<Value<'a>> {
-    let pattern = pattern.regex().map_err(Error::new)?;
+pub(crate) fn apply<'a>(function: &str, patterns: &Patterns, args: &[Value<'a>]) -> Result<Value<'a>> {
+    let (pattern, is_new) = patterns.get(string(args, 1)?).ok_or(Error::CostExceeded)?;
+    if is_new {
+        work::spend(pattern.weight().saturating_mul(COMPILING) as usize)?;
+    }
+    let before = if function == "matches" { "" } else { "Illegal regex: " };
+    let regex = pattern.regex().map_err(|why| Error::new(format!("{before}{why}")))?;
+    let text = string(args, 0)?;
+    // The price goes by the length of the pattern, in which `{1000}` is short.
+    work::spend(text.len().saturating_mul(pattern.width()) / READ)?;
     match function {
-        "matches" => Ok(Value::Bool(pattern.is_match(string(args, 0)?))),
-        "find" => find(pattern, args),
-        _ => find_all(pattern, args),
+        "matches" => Ok(Value::Bool(regex.is_match(text))),
+        "find" => Ok(Value::string(regex.find(text).map_or("", |it| it.as_str()))),
+        _ => find_all(regex, pattern.width(), args),
     }
 }
 
-fn find<'a>(pattern: &Regex, args: &[Value<'a>]) -> Result<Value<'a>> {
-    Ok(Value::string(pattern.find(string(args, 0)?).map_or("", |it| it.as_str())))
-}
-
-fn find_all<'a>(pattern: &Regex, args: &[Value<'a>]) -> Result<Value<'a>> {
+fn find_all<'a>(regex: &Regex, width: usize, args: &[Value<'a>]) -> Result<Value<'a>> {
     let most = if args.len() > 2 { usize::try_from(int(args, 2)?).unwrap_or(usize::MAX) } else { usize::MAX };
-    let found = pattern.find_iter(string(args, 0)?).take(most).map(|it| it.as_str().to_owned());
-    Ok(Value::strings(found))
+    let text = string(args, 0)?;
+    let mut found = Vec::new();
+    for it in regex.find_iter(text).take(most) {
+        // A search may have gone to the end, for a better match that was not there.
+        work::spend(1 + (text.len() - it.end()).saturating_mul(width) / REREAD)?;
+        found.push(Value::string(it.as_str()));
+    }
+    Ok(Value::list(found))
 }

@@ -4,62 +4,63 @@
 //! or `&&` within a class is itself, `\Q…\E` quotes, `\z` ends and `\C` is refused. Repetition is limited to a
 //! thousand, as in RE2, and what compiles to more than sixteen megabytes is refused.
 
+mod kept;
 mod weight;
 
-use std::sync::OnceLock;
-
 use regex::{Regex, RegexBuilder};
+
+pub use kept::{Pattern, Patterns};
 
 /// Most repetitions of one thing: `a{1000}`.
 const MOST_REPETITIONS: u32 = 1000;
 /// Bytes that one compiled expression may take.
 const MOST_BYTES: usize = 16 << 20;
+/// Bytes that a search may keep of the states that it has been in: so many, and so many for each unit of weight. With the right text
+/// the shortest expression fills all that it is given.
+const STATES: usize = 64 << 10;
+const STATES_PER_WEIGHT: usize = 128;
 /// Bytes of an expression's text.
 const LONGEST: usize = 64 << 10;
 /// What is heavier would compile to too much, and is not even tried: see [`check`].
 const HEAVIEST: u64 = 4_000_000;
 
-/// An expression that is compiled when it is first used: of thousands in a schema most never are.
-#[derive(Clone, Debug)]
-pub struct Pattern {
-    text: Box<str>,
-    compiled: OnceLock<Result<Regex, String>>,
+/// A well-formed expression, in the `regex` crate's syntax.
+struct Read {
+    translated: String,
+    measure: weight::Measure,
 }
 
-impl Pattern {
-    pub fn new(text: &str) -> Pattern {
-        Pattern { text: text.into(), compiled: OnceLock::new() }
-    }
-
-    pub fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// # Errors
-    /// As those of [`compile`].
-    pub fn regex(&self) -> Result<&Regex, &str> {
-        self.compiled.get_or_init(|| compile(&self.text)).as_ref().map_err(String::as_str)
+impl Read {
+    /// The same with groups that capture nothing: a search takes memory by their number times that of the states.
+    fn without_groups(&self) -> String {
+        let (mut out, mut from) = (String::new(), 0);
+        for opening in &self.measure.groups {
+            out.push_str(&self.translated[from..opening.start]);
+            out.push_str("(?:");
+            from = opening.end;
+        }
+        out.push_str(&self.translated[from..]);
+        out
     }
 }
 
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Pattern) -> bool {
-        self.text == other.text
-    }
-}
-
-/// Compiles an expression.
+/// Compiles an expression that is kept for good. Those of clients go through [`Patterns`].
 ///
 /// # Errors
 /// A text such as Go's: ``error parsing regexp: missing closing ): `a(b` ``.
 pub fn compile(expression: &str) -> Result<Regex, String> {
+    let read = read(expression)?;
+    build(expression, &read.translated, read.measure.weight)
+}
+
+fn build(expression: &str, translated: &str, weight: u64) -> Result<Regex, String> {
     let too_large = || format!("expression is too large: `{expression}`");
-    let (translated, weight) = read(expression)?;
     if weight > HEAVIEST {
         return Err(too_large());
     }
-    let mut builder = RegexBuilder::new(&translated);
-    builder.size_limit(MOST_BYTES).dfa_size_limit(MOST_BYTES).nest_limit(weight::DEEPEST);
+    let states = (STATES + weight as usize * STATES_PER_WEIGHT).min(MOST_BYTES);
+    let mut builder = RegexBuilder::new(translated);
+    builder.size_limit(MOST_BYTES).dfa_size_limit(states).nest_limit(weight::DEEPEST);
     builder.build().map_err(|why| match why {
         regex::Error::CompiledTooBig(_) => too_large(),
         why => reason(&why.to_string(), expression),
@@ -128,18 +129,18 @@ fn class_end(bytes: &[u8], at: usize) -> usize {
 /// # Errors
 /// As those of [`compile`].
 pub fn check(expression: &str) -> Result<u64, String> {
-    read(expression).map(|(_, weight)| weight)
+    read(expression).map(|read| read.measure.weight)
 }
 
-fn read(expression: &str) -> Result<(String, u64), String> {
+fn read(expression: &str) -> Result<Read, String> {
     if expression.len() > LONGEST {
         return Err(format!("error parsing regexp: expression too large: more than {LONGEST} bytes"));
     }
     let translated = translate(expression)?;
-    let weight = weight::of(&translated).map_err(|why| reason(&why, expression))?;
+    let measure = weight::of(&translated).map_err(|why| reason(&why, expression))?;
     match nested_repetition(expression) {
         Some(part) => Err(fault("invalid nested repetition operator", part)),
-        None => Ok((translated, weight)),
+        None => Ok(Read { translated, measure }),
     }
 }
 

@@ -1,6 +1,7 @@
 //! What compiling an expression would take, told from its syntax. The weights are rough: they keep the hostile apart from the usual.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, RepetitionKind, RepetitionRange};
 use regex_syntax::hir::{Class, HirKind};
@@ -14,8 +15,16 @@ const RAGGED: u64 = 900;
 /// Ignoring case looks at each character of a class: so many weigh one.
 const FOLDED: u64 = 100;
 
-/// The weight of an expression in the `regex` crate's syntax, or that crate's words for what is wrong with it.
-pub(super) fn of(expression: &str) -> Result<u64, String> {
+pub(super) struct Measure {
+    pub weight: u64,
+    /// Characters and classes, with all repetitions written out.
+    pub width: usize,
+    /// What opens each group that captures, in their order.
+    pub groups: Vec<Range<usize>>,
+}
+
+/// The measure of an expression in the `regex` crate's syntax, or that crate's words for what is wrong with it.
+pub(super) fn of(expression: &str) -> Result<Measure, String> {
     let mut parser = ast::parse::ParserBuilder::new().nest_limit(DEEPEST).build();
     let tree = parser.parse(expression).map_err(|why| why.to_string())?;
     let mut found = Found { expression, ..Found::default() };
@@ -24,7 +33,28 @@ pub(super) fn of(expression: &str) -> Result<u64, String> {
         return Err(why);
     }
     let folded = if found.ignores_case { found.characters / FOLDED } else { 0 };
-    Ok(repeated.saturating_add(folded + found.ranges / WIDE))
+    let weight = repeated.saturating_add(folded + found.ranges / WIDE);
+    Ok(Measure { weight, width: width(&tree), groups: found.groups })
+}
+
+fn width(tree: &Ast) -> usize {
+    let all = |parts: &[Ast]| parts.iter().map(width).fold(0, usize::saturating_add);
+    match tree {
+        Ast::Concat(it) => all(&it.asts),
+        Ast::Alternation(it) => all(&it.asts),
+        Ast::Group(it) => width(&it.ast),
+        Ast::Repetition(it) => width(&it.ast).saturating_mul(times(it) as usize),
+        _ => 1,
+    }
+}
+
+/// How often what is repeated is written out.
+fn times(repetition: &ast::Repetition) -> u32 {
+    use RepetitionRange::{AtLeast, Bounded, Exactly};
+    match repetition.op.kind {
+        RepetitionKind::Range(Exactly(times) | AtLeast(times) | Bounded(_, times)) => times.max(1),
+        _ => 1,
+    }
 }
 
 #[derive(Default)]
@@ -37,6 +67,7 @@ struct Found<'a> {
     ignores_case: bool,
     /// In all classes.
     characters: u64,
+    groups: Vec<Range<usize>>,
 }
 
 impl Found<'_> {
@@ -46,17 +77,13 @@ impl Found<'_> {
             Ast::Concat(it) => all(&it.asts),
             Ast::Alternation(it) => all(&it.asts),
             Ast::Flags(it) => self.flags(Some(&it.flags)),
-            Ast::Group(it) => self.flags(it.flags()).saturating_add(self.weigh(&it.ast)),
-            Ast::Repetition(it) => {
-                use RepetitionRange::{AtLeast, Bounded, Exactly};
-                let times = match it.op.kind {
-                    RepetitionKind::Range(Exactly(times) | AtLeast(times) | Bounded(_, times)) => {
-                        times.max(1)
-                    }
-                    _ => 1,
-                };
-                self.weigh(&it.ast).saturating_mul(times.into())
+            Ast::Group(it) => {
+                if it.is_capturing() {
+                    self.groups.push(it.span.start.offset..it.ast.span().start.offset);
+                }
+                self.flags(it.flags()).saturating_add(self.weigh(&it.ast))
             }
+            Ast::Repetition(it) => self.weigh(&it.ast).saturating_mul(times(it).into()),
             Ast::Dot(_) => WIDE,
             Ast::ClassUnicode(it) => self.unicode(it),
             // Classes that overlap become one.

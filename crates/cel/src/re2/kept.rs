@@ -1,0 +1,171 @@
+//! Compiled expressions that clients have written. A few bytes can compile to megabytes, so no schema or program holds its own: the
+//! process keeps the latest, and who checks an object holds those that it has used until it is done.
+//!
+//! What is kept decides only how long things take. What is counted and refused goes by one object alone.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock};
+
+use regex::Regex;
+
+use super::{LONGEST, Read, build, read};
+
+/// The load that the process keeps, and that one object holds.
+const KEPT: u64 = 4_000_000;
+/// The load that may be compiled for one object. What it cannot hold counts each time.
+const COMPILED: u64 = 32_000_000;
+/// The load of the least expression, for the room that it searches in.
+const LEAST: u64 = 1000;
+/// What is heavier is rarely compiled at all, and then no larger.
+const LARGEST: u64 = 600_000;
+
+static LATEST: LazyLock<RwLock<Store>> = LazyLock::new(RwLock::default);
+
+/// An expression that is compiled when it is first used.
+pub struct Pattern {
+    text: Arc<str>,
+    read: Result<Read, String>,
+    compiled: OnceLock<Result<Regex, String>>,
+}
+
+impl Pattern {
+    fn new(text: &str) -> Pattern {
+        Pattern { text: text.into(), read: read(text), compiled: OnceLock::new() }
+    }
+
+    /// It has no groups to be asked for.
+    ///
+    /// # Errors
+    /// As those of [`super::compile`].
+    pub fn regex(&self) -> Result<&Regex, &str> {
+        let read = self.read.as_ref().map_err(String::as_str)?;
+        let compile = || build(&self.text, &read.without_groups(), read.measure.weight);
+        self.compiled.get_or_init(compile).as_ref().map_err(String::as_str)
+    }
+
+    /// What reading and compiling it takes: see [`super::check`].
+    pub(crate) fn weight(&self) -> u64 {
+        self.read.as_ref().map_or(0, |it| it.measure.weight).saturating_add(self.text.len() as u64)
+    }
+
+    /// At how many places of it a search can be at once.
+    pub(crate) fn width(&self) -> usize {
+        self.read.as_ref().map_or(0, |it| it.measure.width)
+    }
+
+    /// What it takes of memory, as a weight.
+    fn load(&self) -> u64 {
+        LEAST + self.weight().min(LARGEST)
+    }
+}
+
+#[derive(Default)]
+struct Store {
+    by_text: BTreeMap<Arc<str>, Arc<Pattern>>,
+    /// The oldest first.
+    order: VecDeque<Arc<Pattern>>,
+    load: u64,
+}
+
+impl Store {
+    fn put(&mut self, pattern: &Arc<Pattern>) {
+        if pattern.text.len() > LONGEST || self.by_text.contains_key(&*pattern.text) {
+            return;
+        }
+        self.by_text.insert(pattern.text.clone(), pattern.clone());
+        self.order.push_back(pattern.clone());
+        self.load += pattern.load();
+        while self.load > KEPT
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.by_text.remove(&*oldest.text);
+            self.load -= oldest.load();
+        }
+    }
+}
+
+fn latest(text: &str) -> Arc<Pattern> {
+    let known = LATEST.read().unwrap_or_else(PoisonError::into_inner).by_text.get(text).cloned();
+    known.unwrap_or_else(|| {
+        let pattern = Arc::new(Pattern::new(text));
+        LATEST.write().unwrap_or_else(PoisonError::into_inner).put(&pattern);
+        pattern
+    })
+}
+
+/// The expressions that one object is checked with.
+#[derive(Default)]
+pub struct Patterns(Mutex<Used>);
+
+#[derive(Default)]
+struct Used {
+    held: Store,
+    /// The load of all that may have had to be compiled.
+    compiled: u64,
+}
+
+impl Patterns {
+    /// An expression, and whether it is new to this object; none if that has needed too many.
+    pub fn get(&self, text: &str) -> Option<(Arc<Pattern>, bool)> {
+        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pattern) = used.held.by_text.get(text) {
+            return Some((pattern.clone(), false));
+        }
+        if used.compiled > COMPILED {
+            return None;
+        }
+        let pattern = latest(text);
+        used.compiled += pattern.load();
+        // The first ones stay: items of a list ask for all in turn, and the oldest is the next.
+        if used.held.load + pattern.load() <= KEPT {
+            used.held.put(&pattern);
+        }
+        (used.compiled <= COMPILED).then_some((pattern, true))
+    }
+
+    /// Whether one was refused.
+    pub fn is_spent(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).compiled > COMPILED
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn heavy(number: usize) -> String {
+        format!(r"\pL{{400}}{number}")
+    }
+
+    #[test]
+    fn heavy_patterns_are_let_go() {
+        let first = {
+            let (pattern, _) = Patterns::default().get(&heavy(1000)).unwrap();
+            Arc::downgrade(&pattern)
+        };
+        for number in 1001..1100 {
+            assert!(Patterns::default().get(&heavy(number)).is_some());
+        }
+        assert!(first.upgrade().is_none());
+    }
+
+    #[test]
+    fn one_object_has_only_so_many_compiled() {
+        let patterns = Patterns::default();
+        let is_new = |number: usize| patterns.get(&heavy(number)).map(|(_, new)| new);
+        assert_eq!([is_new(0), is_new(0)], [Some(true), Some(false)]);
+        assert!((1..50).all(|number| is_new(number) == Some(true)));
+        assert_eq!([is_new(0), is_new(49)], [Some(false), Some(true)]);
+        assert!(!patterns.is_spent());
+        assert!((50..200).any(|number| is_new(number).is_none()));
+        assert!(patterns.is_spent());
+    }
+
+    #[test]
+    fn groups_capture_nothing() {
+        let pattern = Pattern::new(r"^(a|(?P<n>b+))()(?i:(c))[(]\($");
+        let regex = pattern.regex().unwrap();
+        assert_eq!(regex.captures_len(), 1);
+        assert!(regex.is_match("bbC((") && !regex.is_match("abc(("));
+    }
+}
