@@ -19,12 +19,16 @@ pub fn validate(
     old: Option<&Value>,
     base: &field::Path<'_>,
 ) -> ErrorList {
+    faults(base, |root| match old {
+        Some(old) => ratchet(value, schema, old, root),
+        None => check(value, schema, None, root),
+    })
+}
+
+/// What `judge` finds from the root of a value on, which stands at `base`.
+fn faults(base: &field::Path<'_>, judge: impl FnOnce(&At<'_>) -> Outcome) -> ErrorList {
     let patterns = Patterns::default();
-    let root = At { parent: None, step: Step::Root, patterns: &patterns };
-    let mut outcome = match old {
-        Some(old) => ratchet(value, schema, old, &root),
-        None => check(value, schema, None, &root),
-    };
+    let mut outcome = judge(&At { parent: None, step: Step::Root, patterns: &patterns });
     // Here, where no `not` and no ratcheting makes it good.
     if patterns.is_spent() {
         outcome.add(Fault::whole("it would have to be checked with too many large patterns".to_owned()));
@@ -35,8 +39,7 @@ pub fn validate(
 /// [`validate`] of a whole object in place of an `old` one. Its parts may be let pass, but never the object itself: upstream
 /// takes for unchanged only what the schema describes, and none describes metadata.
 pub fn validate_update(object: &Value, schema: &Structural, old: &Value) -> ErrorList {
-    let outcome = check(object, schema, Some(old), &At { parent: None, step: Step::Root });
-    outcome.faults.into_iter().map(|fault| fault.into_error(&field::Path::NIL)).collect()
+    faults(&field::Path::NIL, |root| check(object, schema, Some(old), root))
 }
 
 /// Where in the value a node is, in the validator's own notation: `spec.a[0].b`, empty at the root.
