@@ -135,12 +135,13 @@ impl Authenticator {
         self.decide(self.offered(peer, headers, lookup, now), path, now)
     }
 
-    /// Whether it is a token that the cluster has signed and that is not good here: what it names may be on its way from another server.
-    pub(crate) fn may_be_early(&self, offered: &Offered) -> bool {
+    /// Whether it is a new token of the cluster that is not good here: what it names may be on its way from another server.
+    /// Old ones and those for others are in strangers' hands, who must not fill the store's queue, where writes wait too.
+    pub(crate) fn may_be_early(&self, offered: &Offered, now: Timestamp) -> bool {
         let (Offered::Token(token, faults), Some(verifier)) = (offered, &self.config.service_accounts) else {
             return false;
         };
-        !faults.is_empty() && jwt::verify::<serde::de::IgnoredAny>(token, &verifier.keys()).is_ok()
+        !faults.is_empty() && verifier.is_recent(token, now)
     }
 
     /// The second half of [`Self::identify`]: others are asked about a token that is not good here.

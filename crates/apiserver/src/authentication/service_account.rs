@@ -18,6 +18,8 @@ pub const WARN_ONLY_SECONDS: i64 = 60 * 60 + 7;
 pub const EXTENDED_SECONDS: i64 = 365 * 24 * 60 * 60;
 /// How far clocks may be apart.
 const LEEWAY: SignedDuration = SignedDuration::from_secs(60);
+/// For so long after a token is issued, what it names may still be on its way from another server.
+const RECENT: SignedDuration = SignedDuration::from_mins(5);
 
 /// Every claim of a token, with upstream's names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -245,6 +247,13 @@ impl Verifier {
 
     pub fn keys(&self) -> Vec<Arc<jwt::VerifyingKey>> {
         self.keys.load().as_ref().clone()
+    }
+
+    /// Whether the cluster has issued a token lately, and for the API server.
+    pub(super) fn is_recent(&self, token: &str, now: Timestamp) -> bool {
+        let Ok(claims) = jwt::verify::<Claims>(token, &self.keys.load()) else { return false };
+        let is_ours = self.audiences.is_empty() || claims.aud.iter().any(|it| self.audiences.contains(it));
+        is_ours && claims.iat.is_some_and(|issued| now - RECENT < issued.time())
     }
 
     /// `None` if the token does not claim to be from one of our issuers.

@@ -178,6 +178,27 @@ fn service_account_tokens() {
 }
 
 #[test]
+fn only_a_new_token_for_this_server_waits_for_the_store() {
+    let pem = key();
+    let a = authenticator(jwt::VerifyingKey::from_pem(pem.as_bytes()).unwrap(), true);
+    let issuer = Issuer::new(ISSUER, jwt::SigningKey::from_pem(pem.as_bytes()).unwrap());
+    let foreign = Issuer::new(ISSUER, jwt::SigningKey::from_pem(key().as_bytes()).unwrap());
+    let unknown = || Request { service_account: bound("new", "x"), ..request() };
+    let ago = |minutes: i64| Request { now: now() - SignedDuration::from_mins(minutes), ..unknown() };
+    for (case, token, waits) in [
+        ("new", issuer.issue(ago(1)), true),
+        ("good", issuer.issue(request()), false),
+        ("of an account that is gone", issuer.issue(ago(30)), false),
+        ("expired", issuer.issue(ago(120)), false),
+        ("another audience", issuer.issue(Request { audiences: vec!["vault".into()], ..unknown() }), false),
+        ("another key", foreign.issue(unknown()), false),
+    ] {
+        let offered = a.offered(&Peer::Plain, &bearer(&token.unwrap()), &objects, now());
+        assert_eq!(a.may_be_early(&offered, now()), waits, "{case}");
+    }
+}
+
+#[test]
 fn tampered_tokens() {
     let pem = key();
     let a = authenticator(jwt::VerifyingKey::from_pem(pem.as_bytes()).unwrap(), true);

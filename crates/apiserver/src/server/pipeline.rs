@@ -253,7 +253,7 @@ impl ApiServer {
         let store = self.storage.store();
         let seen = store.revision();
         let mut offered = self.authenticator.offered(peer, headers, &self.lookup(), now);
-        if self.authenticator.may_be_early(&offered) {
+        if self.authenticator.may_be_early(&offered, now) {
             // If the store does not answer, what is known here counts.
             let _ = apart(|| timeout(CATCHING_UP, store.linearizable())).await;
             if store.revision() != seen {
