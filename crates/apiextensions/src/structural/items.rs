@@ -83,3 +83,31 @@ impl<'a> Items<'a> {
         })
     }
 }
+
+/// Whether a value is what it was. Items of lists with keys are compared by key. What no schema is known of counts as
+/// changed: so upstream's `CorrelatedObject` has it.
+pub(crate) fn unchanged(new: &Value, old: &Value, schema: Option<&Structural>) -> bool {
+    match (new, old) {
+        (Value::Array(new), Value::Array(old)) => {
+            let is_keyed = schema.is_some_and(|schema| schema.list_type == Some(ListType::Map));
+            match schema.filter(|_| is_keyed) {
+                _ if new.len() != old.len() => false,
+                None => new == old,
+                Some(schema) => {
+                    let (before, items) = (Items::new(schema, Some(old)), schema.items.as_deref());
+                    new.iter().all(|item| {
+                        items.is_some() && before.get(item).is_some_and(|old| unchanged(item, old, items))
+                    })
+                }
+            }
+        }
+        (Value::Object(new), Value::Object(old)) => {
+            new.len() == old.len()
+                && new.iter().all(|(name, new)| {
+                    let schema = schema.and_then(|schema| schema.field(name));
+                    schema.is_some() && old.get(name).is_some_and(|old| unchanged(new, old, schema))
+                })
+        }
+        (new, old) => new == old,
+    }
+}

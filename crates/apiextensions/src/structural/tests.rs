@@ -465,6 +465,11 @@ fn ratcheting() {
     let why = "f: Too long: may not be more than 2 bytes";
     check(&short, json!("long"), json!("long"), &[]);
     check(&short, json!("long"), json!("longer"), &[why]);
+    let mut few = map.clone();
+    few["maxItems"] = json!(1);
+    let too_many = "f: Too many: 2: must have at most 1 item";
+    check(&few, json!([{"k": "a"}, {"k": "b"}]), json!([{"k": "b"}, {"k": "a"}]), &[]);
+    check(&few, json!([{"k": "a"}, {"k": "b"}]), json!([{"k": "c"}, {"k": "a"}]), &[too_many]);
     let object = json!({"type": "object", "properties": {"a": short, "b": short}});
     check(
         &object,

@@ -7,7 +7,7 @@ use cel::re2::Patterns;
 use tree::{Number, Value};
 
 use super::formats;
-use super::items::Items;
+use super::items::{Items, unchanged};
 use super::{Additional, Kind, Limits, MOST_FAULTS, Structural};
 use apimachinery::field::{self, Error, ErrorList, ErrorType};
 
@@ -160,7 +160,8 @@ impl Outcome {
 /// A value that can be told to be the same thing as an old one.
 fn ratchet(value: &Value, schema: &Structural, old: &Value, at: &At<'_>) -> Outcome {
     let mut outcome = check(value, schema, Some(old), at);
-    if !outcome.is_valid() && value == old {
+    // Below `allOf` and its like a schema knows only some fields, and to it all others have changed.
+    if !outcome.is_valid() && (value == old || unchanged(value, old, Some(schema))) {
         outcome.faults.clear();
     }
     outcome
