@@ -8,7 +8,7 @@ use api::core::v1::{Container, Pod};
 use super::labels;
 use super::observed::{Observed, State};
 use super::resize::Update;
-use super::spec;
+use super::{restart_all, spec};
 
 /// What the probes say of a container, by container id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,9 +65,10 @@ impl Plan {
     }
 
     /// Whether what is killed may be left to the next plan. That one knows only the exit code, and would take a
-    /// container that is not always restarted for one that has ended by itself.
+    /// container for one that has ended by itself: for good, or so that all are restarted.
     pub fn starts_can_wait(&self, pod: &Pod) -> bool {
-        let always = |name: &str| spec::container(pod, name).is_none_or(|c| policy(pod, &c) == "Always");
+        let comes_back = |c: Container| policy(pod, &c) == "Always" && !restart_all::has_rule(&c);
+        let always = |name: &str| spec::container(pod, name).is_none_or(comes_back);
         self.kill.iter().all(|kill| kill.why == Why::Unknown || always(&kill.name))
     }
 }
@@ -433,6 +434,19 @@ mod tests {
             let pod = pod(policy, &[], &["a"]);
             assert_eq!(plan(&pod, &observed, &Healths::new()).starts_can_wait(&pod), expect, "{policy}");
         }
+    }
+
+    #[test]
+    fn what_is_killed_for_a_restart_does_not_restart_all() {
+        let mut pod = pod("Always", &["+s"], &["a"]);
+        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("s!"), seen("a")] };
+        let plan = plan(&pod, &observed, &Healths::new());
+        assert!(plan.starts_can_wait(&pod));
+        let failed = tree::json!({"operator": "NotIn", "values": [0]});
+        let rules = tree::json!([{"action": "RestartAllContainers", "exitCodes": failed}]);
+        let sidecar = &mut pod.spec.get_or_insert_default().init_containers.get_or_insert_default()[0];
+        sidecar.restart_policy_rules = Some(tree::from_value(rules).expect("rules"));
+        assert!(!plan.starts_can_wait(&pod));
     }
 
     #[test]

@@ -20,6 +20,11 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     spec::init_containers(pod).iter().chain(&spec::spec(pod).containers)
 }
 
+/// Whether some end of this container restarts all.
+pub fn has_rule(container: &Container) -> bool {
+    container.restart_policy_rules.iter().flatten().any(|rule| rule.action == ACTION)
+}
+
 fn is_cause(container: &Container, seen: &Seen) -> bool {
     seen.state == State::Exited && spec::restart_action(container, seen.exit_code) == Some(ACTION)
 }
@@ -41,10 +46,7 @@ pub fn to_remove<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Seen> {
 
 /// The condition, for a pod that has such a rule.
 pub fn condition(pod: &Pod, observed: &Observed, old: &PodStatus, phase: &str) -> Option<PodCondition> {
-    if !containers(pod)
-        .flat_map(|c| c.restart_policy_rules.iter().flatten())
-        .any(|rule| rule.action == ACTION)
-    {
+    if !containers(pod).any(has_rule) {
         return None;
     }
     let begun = is_under_way(old);
