@@ -1,6 +1,6 @@
 //! The conditions that the kubelet writes into a pod's status.
 
-use api::core::v1::{ContainerStatus, Pod, PodCondition};
+use api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 
 use super::observed::Observed;
 use super::{plan, spec};
@@ -20,6 +20,7 @@ pub const OWNED: [&str; 8] = [
 /// All of the kubelet's conditions, without transition times. `others` are the conditions of readiness gates.
 pub fn conditions(
     pod: &Pod,
+    old: &PodStatus,
     observed: &Observed,
     statuses: &[ContainerStatus],
     phase: &str,
@@ -30,7 +31,7 @@ pub fn conditions(
     let ready = ready(pod, &containers_ready, others);
     let mut all = vec![
         condition("PodReadyToStartContainers", sandbox_ready, "", String::new()),
-        initialized(pod, statuses, phase),
+        initialized(pod, old, statuses, phase),
         ready,
         containers_ready,
         condition("PodScheduled", true, "", String::new()),
@@ -118,7 +119,7 @@ fn ready(pod: &Pod, containers_ready: &PodCondition, others: &[PodCondition]) ->
     }
 }
 
-fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> PodCondition {
+fn initialized(pod: &Pod, old: &PodStatus, statuses: &[ContainerStatus], phase: &str) -> PodCondition {
     let (mut unknown, mut incomplete) = (Vec::new(), Vec::new());
     for container in spec::init_containers(pod) {
         match find(statuses, &container.name) {
@@ -134,7 +135,9 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> PodCondi
     if phase == "Succeeded" && unknown.is_empty() {
         return condition("Initialized", true, "PodCompleted", String::new());
     }
-    if any_started(pod, statuses) {
+    // Init containers that begin anew do not take it back.
+    let was = old.conditions.iter().flatten().any(|c| c.type_ == "Initialized" && c.status == "True");
+    if was || any_started(pod, statuses) {
         return condition("Initialized", true, "", String::new());
     }
     let mut messages = Vec::new();

@@ -138,7 +138,7 @@ pub fn status(input: &Input) -> PodStatus {
     let kept: Vec<PodCondition> =
         spec::status(pod).conditions.iter().flatten().filter(foreign).cloned().collect();
     let mut all_conditions = kept.clone();
-    all_conditions.extend(conditions::conditions(pod, input.observed, &all, &phase, &kept));
+    all_conditions.extend(conditions::conditions(pod, old, input.observed, &all, &phase, &kept));
     all_conditions.extend(restart_all::condition(pod, input.observed, old, &phase));
     if !input.terminal {
         all_conditions.extend(input.resizing.conditions());

@@ -122,6 +122,18 @@ fn conditions_follow_the_containers() {
 }
 
 #[test]
+fn a_pod_that_was_initialized_stays_so() {
+    let mut pod = pod("Always", &["s"], &["a"]);
+    let sidecar = &mut pod.spec.get_or_insert_default().init_containers.get_or_insert_default()[0];
+    sidecar.restart_policy = Some("Always".into());
+    let mut old = PodStatus::default();
+    for (sidecar, expect) in [("s:1", false), ("s", true), ("s:1", true)] {
+        old = make(&pod, &old, &observed(&[sidecar]), &Reasons::new(), false);
+        assert_eq!(conditions(&old).contains("Initialized=True"), expect, "{sidecar}");
+    }
+}
+
+#[test]
 fn a_failed_start_is_shown_as_waiting() {
     let pod = pod("Always", &[], &["a"]);
     let reasons = Reasons::from([("a".into(), ("CrashLoopBackOff".into(), "back-off 10s".into()))]);
