@@ -552,6 +552,18 @@ fn with_foreign(old: &PodStatus, new: &PodStatus) -> PodStatus {
     }
 }
 
+/// A patch merges objects: what `new` lacks of `old` has to be taken away by name.
+fn take_away(old: &tree::Value, new: &mut tree::Value) {
+    let (Some(old), Some(new)) = (old.as_object(), new.as_object_mut()) else { return };
+    for (key, was) in old {
+        if let Some(is) = new.get_mut(key) {
+            take_away(was, is);
+        } else {
+            new.insert(key.clone(), tree::Value::Null);
+        }
+    }
+}
+
 /// The strategic merge patch that brings the API's status from `old` to `new`; `None` when they agree. The uid
 /// makes it fail for another pod of the same name.
 pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value> {
@@ -569,7 +581,11 @@ pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value>
             "conditions" => "type",
             "podIPs" | "hostIPs" => "ip",
             _ => {
-                changes.insert(key.clone(), value.clone());
+                let mut change = value.clone();
+                if let Some(before) = old.get(key) {
+                    take_away(before, &mut change);
+                }
+                changes.insert(key.clone(), change);
                 continue;
             }
         };
@@ -579,12 +595,8 @@ pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value>
         let same = |a: &Value, b: &Value| a.get(merge_key) == b.get(merge_key);
         let mut list: tree::List = after.iter().filter(|a| !before.contains(a)).cloned().collect();
         for change in &mut list {
-            // What the new one lacks has to be taken away by name.
-            let gone = before.iter().find(|b| same(b, change)).and_then(Value::as_object).cloned();
-            if let (Some(gone), Some(change)) = (gone, change.as_object_mut()) {
-                for field in gone.keys().filter(|f| !change.contains_key(*f)).cloned().collect::<Vec<_>>() {
-                    change.insert(field, Value::Null);
-                }
+            if let Some(was) = before.iter().find(|b| same(b, change)) {
+                take_away(was, change);
             }
         }
         for b in before.iter().filter(|b| !after.iter().any(|a| same(a, b))) {

@@ -213,6 +213,18 @@ fn what_others_have_written_meanwhile_stays() {
 }
 
 #[test]
+fn a_patch_takes_away_resources_that_are_gone() {
+    use tree::json;
+    let of = |resources: tree::Value| -> PodStatus {
+        tree::from_value(json!({"resources": resources})).expect("a status")
+    };
+    let old = of(json!({"requests": {"cpu": "1", "ephemeral-storage": "1Gi"}, "limits": {"cpu": "1"}}));
+    let patch = patch("u", &old, &of(json!({"requests": {"cpu": "1"}}))).expect("a patch");
+    let expect = json!({"requests": {"cpu": "1", "ephemeral-storage": null}, "limits": null});
+    assert_eq!(patch["status"]["resources"], expect);
+}
+
+#[test]
 fn a_pod_that_has_ended_keeps_its_address() {
     let pod = pod("OnFailure", &[], &["a"]);
     let running = make(&pod, &PodStatus::default(), &observed(&["a"]), &Reasons::new(), false);
