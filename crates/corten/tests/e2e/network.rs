@@ -97,6 +97,33 @@ fn network() {
     let health = "curl -sS -f --max-time 10 -k https://kubernetes.default/readyz";
     eventually("the API server answers in a pod", || c.sh("guest", "client", health).is("ok"));
 
+    step("through the API server to a pod, a Service and a node");
+    let through = |path: &str| match c.admin_curl(&format!("/api/v1/{path}"), &[]) {
+        (200, body) => Ok(body.trim().to_owned()),
+        (code, body) => Err(format!("{path}: {code} {body}")),
+    };
+    for pod in &everyone {
+        assert_eq!(&through(&format!("namespaces/shop/pods/{pod}/proxy/")).unwrap(), pod);
+    }
+    let to_first = format!("namespaces/shop/pods/{first}:8080/proxy");
+    c.sh("shop", first, r#"echo '<a href="/env">' > /www/link.html"#).ok();
+    assert_eq!(
+        through(&format!("{to_first}/link.html")).unwrap(),
+        format!(r#"<a href="/api/v1/{to_first}/env">"#)
+    );
+    let node_name = field(&format!("pod/{first}"), "{.spec.nodeName}");
+    for target in [
+        "namespaces/shop/services/web:http".to_owned(),
+        "namespaces/shop/services/web:80".to_owned(),
+        format!("nodes/{node_name}:{node_port}"),
+    ] {
+        // A Service is followed by its Endpoints, which nothing here has waited for.
+        let who = eventually(&target, || through(&format!("{target}/proxy/")));
+        assert!(everyone.contains(&who), "{target}: {who}");
+    }
+    let of_kubelet = through(&format!("nodes/{node_name}/proxy/pods")).unwrap();
+    assert!(of_kubelet.contains(first.as_str()), "{of_kubelet}");
+
     step("a headless Service's name is its pods' addresses");
     let addresses = c.words("shop", "pods -l app=web", "{.items[*].status.podIP}");
     eventually("nslookup finds all pods", || {
