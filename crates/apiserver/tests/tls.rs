@@ -189,6 +189,99 @@ async fn strangers_keep_no_connection() {
     let _ = timeout(Duration::from_secs(3600), silent.read_u8()).await.unwrap();
 }
 
+/// HTTP/2 by hand: hyper's client neither pings when asked to nor shows a GOAWAY.
+struct Frames(TlsStream<TcpStream>);
+
+impl Frames {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    const ACK: u8 = 1;
+    /// The end of the headers and of the request.
+    const WHOLE: u8 = 5;
+
+    /// A connection that has ended is noticed by who reads.
+    async fn say(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
+        let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream];
+        let _ = self.0.write_all(&[&head[..], payload].concat()).await;
+        let _ = self.0.flush().await;
+    }
+
+    /// Kind and payload of the next frame; `None` at the end. The server's pings and settings are only answered.
+    async fn hear(&mut self) -> Option<(u8, Vec<u8>)> {
+        loop {
+            let mut head = [0; 9];
+            let read = timeout(Duration::from_secs(20), self.0.read_exact(&mut head)).await;
+            read.expect("a frame or the end").ok()?;
+            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            self.0.read_exact(&mut payload).await.ok()?;
+            match (head[3], head[4]) {
+                (Self::PING, 0) => self.say(Self::PING, Self::ACK, 0, &payload).await,
+                (Self::SETTINGS, 0) => self.say(Self::SETTINGS, Self::ACK, 0, &[]).await,
+                (kind, _) => return Some((kind, payload)),
+            }
+        }
+    }
+
+    /// The payload of a GOAWAY, if one comes within so many virtual seconds. Time goes in steps with a ping between them:
+    /// left to itself it would outrun the socket, and the server would give up on its own pings.
+    async fn goaway_within(&mut self, seconds: u64) -> Option<Vec<u8>> {
+        for _ in 0..seconds / 5 {
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(5)).await;
+            tokio::time::resume();
+            self.say(Self::PING, 0, 0, &[0; 8]).await;
+            loop {
+                match self.hear().await.expect("no end without a GOAWAY") {
+                    (Self::GOAWAY, payload) => return Some(payload),
+                    (Self::PING, _) => break,
+                    _ => {}
+                }
+            }
+        }
+        None
+    }
+}
+
+#[tokio::test]
+async fn a_connection_without_streams_is_told_to_go() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let mut stream = connect(&authority, address, "h2").await;
+    stream.get_ref().0.set_nodelay(true).unwrap();
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let mut frames = Frames(stream);
+    frames.say(Frames::SETTINGS, 0, 0, &[]).await;
+    let mut watch: Vec<u8> = Vec::new();
+    for (name, value) in [
+        (":method", "GET"),
+        (":scheme", "https"),
+        (":authority", "127.0.0.1"),
+        (":path", "/api/v1/namespaces?watch=true"),
+        ("authorization", "Bearer root-token"),
+    ] {
+        // HPACK: both as they are, each after its length.
+        watch.push(0);
+        for text in [name, value] {
+            watch.push(u8::try_from(text.len()).unwrap());
+            watch.extend_from_slice(text.as_bytes());
+        }
+    }
+    frames.say(Frames::HEADERS, Frames::WHOLE, 1, &watch).await;
+    while frames.hear().await.unwrap().0 != Frames::HEADERS {}
+    assert_eq!(frames.goaway_within(200).await, None, "a watch is open, however quiet");
+
+    // CANCEL.
+    frames.say(Frames::RESET, 0, 1, &[0, 0, 0, 8]).await;
+    assert_eq!(frames.goaway_within(60).await, None, "the client may have more to ask");
+    // In order: what is under way would still be answered, and there is no error.
+    assert_eq!(frames.goaway_within(200).await, Some(vec![0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]));
+    while frames.hear().await.is_some() {}
+}
+
 #[tokio::test]
 async fn logs_of_a_kubelet_that_nobody_vouches_for() {
     let mut config = access::config(false);
