@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use apiserver::authentication::{self, jwt, service_account, token_file};
+use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
 use apiserver::request::UserInfo;
 use apiserver::server::{Config, Peer, body};
 use http::Request;
 use http_body_util::BodyExt;
 use tree::{Value, json};
 
+use crate::tls::Authority;
 use crate::world::{Answer, World};
 
 pub const KEY: &str = include_str!("../src/authentication/testdata/ec-sec1.pem");
@@ -321,6 +322,92 @@ async fn nobody_grants_what_they_do_not_have() {
     assert_eq!(as_user(&world, "jane", "POST", &bindings, bind("cluster-admin", "joe")).await.code, 403);
     assert_eq!(as_user(&world, "jane", "POST", &bindings, bind("none", "joe")).await.fault().0, 404);
     as_user(&world, "jane", "POST", &bindings, bind("view", "joe")).await.ok();
+}
+
+#[tokio::test]
+async fn bind_and_escalate_count_for_the_role_that_they_name() {
+    let (world, rbac) = (cluster(true).await, "/apis/rbac.authorization.k8s.io/v1");
+    let rule = |verb: &str, resource: &str, names: &[&str]| {
+        json!({"apiGroups": ["rbac.authorization.k8s.io"], "resources": [resource], "verbs": [verb],
+            "resourceNames": names})
+    };
+    let rules = json!([
+        rule("create", "clusterrolebindings", &[]),
+        rule("update", "clusterroles", &[]),
+        rule("bind", "clusterroles", &["named"]),
+        rule("escalate", "clusterroles", &["named"])
+    ]);
+    crate::bypasses::let_jane(&world, rules).await;
+    for (name, expect) in [("other", (403, 403)), ("named", (200, 201))] {
+        let role = |resource: &str| json!({"metadata": {"name": name}, "rules": [{"apiGroups": [""], "resources": [resource], "verbs": ["get"]}]});
+        world.post(&format!("{rbac}/clusterroles"), role("pods")).await.ok();
+        let changed =
+            as_user(&world, "jane", "PUT", &format!("{rbac}/clusterroles/{name}"), role("secrets")).await;
+        let binding = json!({"metadata": {"name": name}, "subjects": [{"kind": "User", "name": "joe"}],
+            "roleRef": {"kind": "ClusterRole", "name": name}});
+        let bound = as_user(&world, "jane", "POST", &format!("{rbac}/clusterrolebindings"), binding).await;
+        assert_eq!((changed.code, bound.code), expect, "{} {}", changed.text, bound.text);
+    }
+}
+
+#[tokio::test]
+async fn tokens_outlive_their_signing_key_as_long_as_it_is_trusted() {
+    const NEW: &str = include_str!("../src/authentication/testdata/rsa-pkcs8.pem");
+    let token = async |world: &World| {
+        let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+        let made = world.post(path, json!({"spec": {}})).await.ok();
+        made["status"]["token"].as_str().unwrap().to_owned()
+    };
+    let mut world = cluster(true).await;
+    let old = token(&world).await;
+    for (trusted, expect) in [(vec![KEY, NEW], 200), (vec![NEW], 401)] {
+        let keys =
+            trusted.iter().flat_map(|pem| jwt::VerifyingKey::from_pem(pem.as_bytes()).unwrap()).collect();
+        let verifier = service_account::Verifier::new(vec![ISSUER.into()], vec![ISSUER.into()], keys, true);
+        let issuer = service_account::Issuer::new(ISSUER, jwt::SigningKey::from_pem(NEW.as_bytes()).unwrap());
+        let mut next = config(true);
+        next.authentication.service_accounts = Some(Arc::new(verifier));
+        next.issuer = Some(Arc::new(issuer));
+        world.server = world.another(next);
+        let new = token(&world).await;
+        assert_eq!(get(&world, "/version", &new).await.code, 200);
+        assert_eq!(get(&world, "/version", &old).await.code, expect);
+        let published = world.get("/openid/v1/jwks").await.ok();
+        assert_eq!(published["keys"].as_array().unwrap().len(), trusted.len());
+    }
+}
+
+#[tokio::test]
+async fn only_the_proxy_in_front_says_who_asks() {
+    let (front, clients) = (Authority::new(), Authority::new());
+    let mut config = config(false);
+    let names = request_header::Names {
+        username: vec!["X-Remote-User".into()],
+        group: vec!["X-Remote-Group".into()],
+        ..request_header::Names::default()
+    };
+    let proxies = request_header::Verifier::new(names, vec!["proxy".into()], front.pem().as_bytes());
+    config.authentication.request_header = Some(proxies.unwrap());
+    config.authentication.x509 = Some(Arc::new(x509::Verifier::new(clients.pem().as_bytes()).unwrap()));
+    let world = World::with(config);
+    // Who has a client's certificate is that client, and has no rights.
+    for (authority, name, expect) in
+        [(&front, "proxy", 200), (&front, "other", 401), (&clients, "proxy", 403)]
+    {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+        let leaf = params.signed_by(&rcgen::KeyPair::generate().unwrap(), &authority.issuer).unwrap();
+        let peer = Peer::Tls {
+            address: "127.0.0.1:1".parse().unwrap(),
+            certificates: vec![leaf.der().to_vec()].into(),
+        };
+        let request = Request::get("/api/v1/secrets")
+            .header("x-remote-user", "jane")
+            .header("x-remote-group", "system:masters");
+        let answer = world.server.handle(peer, request.body(body("")).unwrap()).await;
+        assert_eq!(answer.status().as_u16(), expect, "{name}");
+    }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use tree::{Value, json};
 
-use crate::access::{cluster, config};
+use crate::access::{cluster, config, get};
 use crate::world::World;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
@@ -107,6 +107,28 @@ async fn what_is_taken_away_comes_back() {
     let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
     world.patch("merge", endpoints, json!({"subsets": null})).await.ok();
     until(&world, endpoints, |e| e["subsets"][0]["addresses"][0]["ip"] == "192.0.2.7").await;
+}
+
+#[tokio::test]
+async fn a_start_repairs_the_policy_but_for_what_somebody_has_taken_over() {
+    let mut world = cluster(true).await;
+    let (role, taken) =
+        (format!("{RBAC}/clusterroles/system:discovery"), format!("{RBAC}/clusterroles/system:heapster"));
+    let own = json!({"nonResourceURLs": ["/own"], "verbs": ["get"]});
+    world.patch("merge", &role, json!({"rules": [own]})).await.ok();
+    let binding = format!("{RBAC}/clusterrolebindings/system:discovery");
+    world.patch("merge", &binding, json!({"subjects": null})).await.ok();
+    let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "false"});
+    world
+        .patch("merge", &taken, json!({"metadata": {"annotations": annotations}, "rules": [own]}))
+        .await
+        .ok();
+    assert_eq!(get(&world, "/api", "jane-token").await.code, 403);
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    assert_eq!(get(&world, "/api", "jane-token").await.code, 200);
+    assert_eq!(world.get(&role).await.ok()["rules"][0], own);
+    assert_eq!(world.get(&taken).await.ok()["rules"], json!([own]));
 }
 
 #[tokio::test]
