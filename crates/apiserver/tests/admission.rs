@@ -307,3 +307,86 @@ async fn a_limit_range_does_not_see_the_huge_pages_of_a_whole_pod() {
     pod["spec"]["resources"] = json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "50Mi"}});
     assert!(w.post(PODS, pod).await.fault().2.contains("No limit is specified"));
 }
+
+/// The quota comes last: it is charged for what the others have added.
+#[tokio::test]
+async fn a_pod_gets_what_its_account_and_its_classes_say() {
+    let w = World::new().await;
+    let priority = json!({"metadata": {"name": "usual"}, "value": 7, "globalDefault": true});
+    w.post("/apis/scheduling.k8s.io/v1/priorityclasses", priority).await.ok();
+    let runtime =
+        json!({"metadata": {"name": "r"}, "handler": "h", "overhead": {"podFixed": {"cpu": "50m"}}});
+    w.post("/apis/node.k8s.io/v1/runtimeclasses", runtime).await.ok();
+    let limits = json!([{"type": "Container", "defaultRequest": {"cpu": "100m"}}]);
+    let range = json!({"metadata": {"name": "r"}, "spec": {"limits": limits}});
+    w.post("/api/v1/namespaces/default/limitranges", range).await.ok();
+    quota(&w, "q", json!({"hard": {"requests.cpu": "1"}})).await;
+    let plain = json!({"metadata": {"name": "p"},
+        "spec": {"runtimeClassName": "r", "containers": [{"name": "c", "image": "i"}]}});
+    for field in ["serviceAccountName", "priorityClassName", "runtimeClassName"] {
+        let mut wrong = plain.clone();
+        wrong["spec"][field] = json!("missing");
+        let (code, _, message) = w.post(PODS, wrong).await.fault();
+        assert!(code == 403 && message.contains("missing"), "{field}: {code} {message}");
+    }
+    let made = w.post(PODS, plain).await.ok();
+    let spec = &made["spec"];
+    assert_eq!((&spec["priorityClassName"], &spec["priority"]), (&json!("usual"), &json!(7)));
+    let mount = &spec["containers"][0]["volumeMounts"][0];
+    assert_eq!(mount["mountPath"], "/var/run/secrets/kubernetes.io/serviceaccount");
+    assert_eq!(mount["name"], spec["volumes"][0]["name"]);
+    let tolerates = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+    let both =
+        json!([tolerates("node.kubernetes.io/not-ready"), tolerates("node.kubernetes.io/unreachable")]);
+    assert_eq!(spec["tolerations"], both);
+    assert_eq!(used(&w, "q").await, json!({"requests.cpu": "150m"}));
+}
+
+#[tokio::test]
+async fn claims_ingresses_and_nodes_get_what_they_leave_out() {
+    let w = World::new().await;
+    let default = |key: &str| {
+        let mut metadata = json!({"name": "usual", "annotations": {}});
+        metadata["annotations"][key] = json!("true");
+        metadata
+    };
+    let class =
+        json!({"metadata": default("storageclass.kubernetes.io/is-default-class"), "provisioner": "a.b/c"});
+    w.post("/apis/storage.k8s.io/v1/storageclasses", class).await.ok();
+    let claim = json!({"metadata": {"name": "c"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let claim = w.post("/api/v1/namespaces/default/persistentvolumeclaims", claim).await.ok();
+    assert_eq!(claim["spec"]["storageClassName"], "usual");
+    assert_eq!(claim["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
+
+    let class = json!({"metadata": default("ingressclass.kubernetes.io/is-default-class"), "spec": {"controller": "a.b/c"}});
+    w.post("/apis/networking.k8s.io/v1/ingressclasses", class).await.ok();
+    let ingress = json!({"metadata": {"name": "i"}, "spec": {"defaultBackend": {"service": {"name": "s", "port": {"number": 80}}}}});
+    let ingress = w.post("/apis/networking.k8s.io/v1/namespaces/default/ingresses", ingress).await.ok();
+    assert_eq!(ingress["spec"]["ingressClassName"], "usual");
+
+    let node = w.post("/api/v1/nodes", json!({"metadata": {"name": "n"}})).await.ok();
+    assert_eq!(
+        node["spec"]["taints"],
+        json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}])
+    );
+}
+
+#[tokio::test]
+async fn each_level_of_pod_security_lets_less_in() {
+    let w = World::new().await;
+    let (mut host, plain, mut hardened) = (pod("p", "1"), pod("p", "1"), pod("p", "1"));
+    host["spec"]["hostNetwork"] = json!(true);
+    hardened["spec"]["containers"][0]["securityContext"] = json!({"runAsNonRoot": true, "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"}});
+    for (level, expect) in
+        [("privileged", [201, 201, 201]), ("baseline", [403, 201, 201]), ("restricted", [403, 403, 201])]
+    {
+        let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
+        w.patch("merge", "/api/v1/namespaces/default", labels).await.ok();
+        for (object, code) in [&host, &plain, &hardened].into_iter().zip(expect) {
+            let answer = w.post(&format!("{PODS}?dryRun=All"), object.clone()).await;
+            assert_eq!(answer.code, code, "{level}: {}", answer.text);
+        }
+    }
+}

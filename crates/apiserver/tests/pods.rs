@@ -296,3 +296,24 @@ async fn privileged_containers() {
     let message = w.put(&format!("{deployments}/d"), hosted).await.fault().2;
     assert!(message.contains("spec.template.spec: Forbidden: hostProcess containers are"), "{message}");
 }
+
+#[tokio::test]
+async fn a_container_is_resized_by_the_subresource_alone_and_within_its_node() {
+    let w = World::new().await;
+    let room = json!({"cpu": "2", "memory": "1Gi"});
+    let node = json!({"metadata": {"name": "n1"}, "status": {"capacity": room, "allocatable": room}});
+    w.post("/api/v1/nodes", node).await.ok();
+    let mut object = pod("p");
+    object["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
+    w.post(PODS, object).await.ok();
+    bind(&w, "p", "n1").await.ok();
+    for (way, cpu, code, expect) in
+        [("", "2", 422, "1"), ("/resize", "3", 403, "1"), ("/resize", "2", 200, "2")]
+    {
+        let patch = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}});
+        let answer = w.patch("strategic-merge", &format!("{PODS}/p{way}"), patch).await;
+        assert_eq!(answer.code, code, "{way} {cpu}: {}", answer.text);
+        let now = w.get(&format!("{PODS}/p")).await.ok();
+        assert_eq!(now["spec"]["containers"][0]["resources"]["requests"]["cpu"], expect, "{way} {cpu}");
+    }
+}
