@@ -272,3 +272,53 @@ async fn a_patch_without_a_version_never_conflicts() {
         answer.ok();
     }
 }
+
+#[tokio::test]
+async fn what_is_immutable_stays() {
+    let (w, deployments) = (World::new().await, "/apis/apps/v1/namespaces/default/deployments");
+    w.post(deployments, deployment("d")).await.ok();
+    w.post(MAPS, json!({"metadata": {"name": "a"}, "immutable": true, "data": {"k": "v"}})).await.ok();
+    let before = w.store.revision();
+    let labels = json!({"app": "other"});
+    let selector =
+        json!({"spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
+    for (path, patch, field, reason) in [
+        (format!("{deployments}/d"), selector, "spec.selector", "FieldValueInvalid"),
+        (format!("{MAPS}/a"), json!({"data": {"k": "w"}}), "data", "FieldValueForbidden"),
+    ] {
+        let answer = w.patch("merge", &path, patch).await;
+        let status = answer.json();
+        let cause = &status["details"]["causes"][0];
+        assert!(answer.code == 422 && cause["field"] == field && cause["reason"] == reason, "{status}");
+    }
+    assert_eq!(w.store.revision(), before);
+}
+
+/// As `kubectl apply` sends them; none is taken for an unknown field.
+#[tokio::test]
+async fn directives_of_a_strategic_patch() {
+    let (w, deployments) = (World::new().await, "/apis/apps/v1/namespaces/default/deployments");
+    let mut object = deployment("d");
+    object["metadata"] = json!({"name": "d", "labels": {"old": "1"}, "finalizers": ["a.b/one", "a.b/two"]});
+    object["spec"]["template"]["spec"]["containers"] =
+        json!([{"name": "a", "image": "i"}, {"name": "b", "image": "i"}, {"name": "c", "image": "i"}]);
+    w.post(deployments, object).await.ok();
+    let patch = json!({
+        "metadata": {"labels": {"$patch": "replace", "new": "1"}, "$deleteFromPrimitiveList/finalizers": ["a.b/one"]},
+        "spec": {
+            "strategy": {"$retainKeys": ["type"], "type": "Recreate"},
+            "template": {"spec": {
+                "$setElementOrder/containers": [{"name": "c"}, {"name": "a"}],
+                "containers": [{"name": "b", "$patch": "delete"}],
+            }},
+        },
+    });
+    let now =
+        w.patch("strategic-merge", &format!("{deployments}/d?fieldValidation=Strict"), patch).await.ok();
+    assert_eq!(now["metadata"]["labels"], json!({"new": "1"}));
+    assert_eq!(now["metadata"]["finalizers"], json!(["a.b/two"]));
+    assert_eq!(now["spec"]["strategy"], json!({"type": "Recreate"}));
+    let containers = now["spec"]["template"]["spec"]["containers"].as_array().unwrap();
+    let names: Vec<&str> = containers.iter().map(|c| c["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["c", "a"]);
+}

@@ -43,6 +43,23 @@ async fn discovery_in_protobuf() {
 }
 
 #[tokio::test]
+async fn aggregated_discovery_is_sent_again_only_when_it_has_changed() {
+    let world = World::new().await;
+    let accept = ("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+    let first = world.send("GET", "/apis", &[accept], Vec::new()).await;
+    assert_eq!(first.ok()["kind"], "APIGroupDiscoveryList");
+    let known = [accept, ("if-none-match", first.headers["etag"].to_str().unwrap())];
+    let again = world.send("GET", "/apis", &known, Vec::new()).await;
+    assert_eq!((again.code, again.text.as_str()), (304, ""));
+
+    let mut more = config(true);
+    more.served = Served::parse("resource.k8s.io/v1beta1", &more.gates).unwrap();
+    let changed = World::with(more).send("GET", "/apis", &known, Vec::new()).await;
+    assert_eq!(changed.code, 200);
+    assert_ne!(changed.headers["etag"], first.headers["etag"]);
+}
+
+#[tokio::test]
 async fn features_that_change_rules() {
     for on in [false, true] {
         let mut config = config(true);

@@ -53,3 +53,22 @@ async fn a_token_of_an_account_that_another_has_just_made() {
     tokio::spawn(async { mirror.run().await.unwrap() });
     assert_eq!(behind.handle(Peer::Plain, request).await.status(), 200);
 }
+
+#[tokio::test]
+async fn who_names_no_version_reads_what_another_has_just_written() {
+    if World::is_elsewhere() {
+        return;
+    }
+    let w = cluster(true).await;
+    let (store, mirror) = mirror_of(&w).await;
+    let behind = w.another_on(store, config(true));
+    let maps = "/api/v1/namespaces/default/configmaps";
+    w.post(maps, json!({"metadata": {"name": "new"}})).await.ok();
+    let get = |query: &str| {
+        let request = Request::get(format!("{maps}/new{query}")).header("authorization", "Bearer root-token");
+        request.body(body("")).unwrap()
+    };
+    assert_eq!(behind.handle(Peer::Plain, get("?resourceVersion=0")).await.status(), 404);
+    tokio::spawn(async { mirror.run().await.unwrap() });
+    assert_eq!(behind.handle(Peer::Plain, get("")).await.status(), 200);
+}

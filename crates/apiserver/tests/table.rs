@@ -120,3 +120,20 @@ async fn an_error_is_not_in_the_form_of_a_clause_that_asks_for_rows() {
     let answer = world.send("GET", "/api/v1/namespaces/none", &accept, Vec::new()).await;
     assert_eq!((answer.code, answer.headers["content-type"].to_str().unwrap()), (404, "application/json"));
 }
+
+#[tokio::test]
+async fn the_form_with_the_greater_weight_is_given() {
+    let w = World::new().await;
+    for (accept, expect) in [
+        ("application/json;q=0.1, application/yaml;q=0.9", "application/yaml"),
+        ("application/yaml;q=0.5, application/json", "application/json"),
+        ("text/html, application/yaml;q=0.1", "application/yaml"),
+    ] {
+        let answer = w.send("GET", MAPS, &[("accept", accept)], Vec::new()).await;
+        assert_eq!(
+            (answer.code, answer.headers["content-type"].to_str().unwrap()),
+            (200, expect),
+            "{accept}"
+        );
+    }
+}

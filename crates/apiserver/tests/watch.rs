@@ -401,3 +401,27 @@ async fn a_slow_watcher_harms_nobody() {
     assert_eq!(last["object"]["code"], 410);
     assert_eq!(late.next().await, None);
 }
+
+#[tokio::test]
+async fn thousands_of_watchers_get_the_same_bytes() {
+    let w = World::new().await;
+    let path = format!("{MAPS}?watch=true&resourceVersion={}", w.store.revision());
+    let mut bodies = Vec::new();
+    for _ in 0..2000 {
+        bodies.push(w.raw("GET", &path, &[], Vec::new()).await.into_body());
+    }
+    let made = w.post(MAPS, config_map("a", &[])).await.ok();
+    let mut lines = std::collections::BTreeSet::new();
+    for mut body in bodies {
+        let mut line: Vec<u8> = Vec::new();
+        while !line.ends_with(b"\n") {
+            let frame = tokio::time::timeout(std::time::Duration::from_secs(120), body.frame());
+            let data = frame.await.expect("an event").unwrap().unwrap().into_data().unwrap();
+            line.extend_from_slice(&data);
+        }
+        lines.insert(line);
+    }
+    assert_eq!(lines.len(), 1);
+    let event: Value = serde_json::from_slice(lines.first().unwrap()).unwrap();
+    assert_eq!(event, json!({"type": "ADDED", "object": made}));
+}
