@@ -24,6 +24,8 @@ use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
 const DIAL: Duration = Duration::from_secs(30);
+/// For the head of an answer. An API server gives up after one minute; who waits for much longer waits for nothing.
+const ANSWER: Duration = Duration::from_secs(120);
 /// How often files of tokens and certificates are looked at.
 const LOOK: Duration = Duration::from_secs(10);
 /// Servers allow a connection 100 to 250 streams, and watches hold theirs: past this many another is opened.
@@ -122,7 +124,8 @@ impl Inner {
         let mut retried = false;
         loop {
             let connection = self.connection().await?;
-            match self.exchange(connection, &request).await {
+            let answer = tokio::time::timeout(ANSWER, self.exchange(connection, &request)).await;
+            match answer.map_err(|_| TransportError::exchange("no answer within 120 s"))? {
                 // The connection was found closed before the request left: nothing was done yet.
                 Err(error) if !retried && (error.is_canceled() || error.is_closed()) => retried = true,
                 Err(error) => return Err(TransportError::exchange(error)),
@@ -176,7 +179,7 @@ impl Inner {
         None
     }
 
-    async fn connection(&self) -> Result<Connection, TransportError> {
+    async fn connection(self: &Arc<Self>) -> Result<Connection, TransportError> {
         if let Some(ready) = self.ready() {
             return Ok(ready);
         }
@@ -195,7 +198,7 @@ impl Inner {
         }
     }
 
-    async fn dial(&self) -> Result<Connection, super::BoxError> {
+    async fn dial(self: &Arc<Self>) -> Result<Connection, super::BoxError> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         let tls = self.state().tls.clone();
@@ -222,7 +225,13 @@ impl Inner {
             .initial_connection_window_size(4 << 20)
             .handshake(TokioIo::new(stream))
             .await?;
-        tokio::spawn(connection);
+        let this = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let _ = connection.await;
+            if let Some(this) = this.upgrade() {
+                this.state().shared.retain(|c| !c.sender.is_closed());
+            }
+        });
         let shared = Shared { sender, streams: Arc::new(AtomicUsize::new(1)) };
         self.state().shared.push(shared.clone());
         Ok(Connection::Shared(shared))
@@ -237,7 +246,11 @@ impl Inner {
         match connection {
             Connection::Shared(mut shared) => {
                 let stream = Stream(shared.streams.clone());
-                let response = shared.sender.send_request(request).await?;
+                let answer = shared.sender.send_request(request);
+                // A request that is queued just as its connection ends is given up only when the last sender has gone
+                // (hyperium/hyper#4122). So none is held here, and the one that is kept goes with the connection.
+                drop(shared);
+                let response = answer.await?;
                 Ok(response.map(|body| Held { body, end: End::Stream(stream) }.boxed_unsync()))
             }
             Connection::Own(mut sender) => {

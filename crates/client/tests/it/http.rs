@@ -140,6 +140,19 @@ async fn http2_over_tls_with_a_client_certificate_shares_one_connection() {
 }
 
 #[tokio::test]
+async fn a_server_that_never_answers_is_given_up() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client =
+        client(Access { server: format!("http://{}", listener.local_addr().unwrap()), ..Access::default() });
+    let asked = tokio::spawn(async move { client.get_path::<Value>("/x").await });
+    let (stream, _) = listener.accept().await.unwrap();
+    stream.readable().await.unwrap();
+    tokio::time::pause();
+    let error = format!("{:?}", asked.await.unwrap().unwrap_err());
+    assert!(error.contains("no answer within 120 s"), "{error}");
+}
+
+#[tokio::test]
 async fn http1_with_a_token_reuses_connections() {
     let authority = Authority::new();
     for tls in [None, Some(server_config(&authority, &["http/1.1"]))] {

@@ -162,15 +162,19 @@ impl Channel {
         loop {
             let mut live = self.inner.connection().await;
             address(&mut request, &live)?;
-            match live.sender.try_send_request(request).await {
+            let (answer, number) = (live.sender.try_send_request(request), live.number);
+            // A request that is queued just as its connection ends is given up only when the last sender has gone
+            // (hyperium/hyper#4122). So none is held here, and the one that is kept goes with the connection.
+            drop(live);
+            match answer.await {
                 Ok(response) => {
-                    self.look_at(&response, live.number);
+                    self.look_at(&response, number);
                     return Ok(response);
                 }
                 // The connection was found closed before the request left.
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => {
-                        self.inner.forget(live.number);
+                        self.inner.forget(number);
                         request = unsent;
                     }
                     None => return Err(Status::unavailable(chain(&error.into_error()))),
@@ -234,7 +238,7 @@ impl Inner {
         self.state.lock().live.clone().filter(|live| !live.sender.is_closed())
     }
 
-    async fn connection(&self) -> Live {
+    async fn connection(self: &Arc<Self>) -> Live {
         if let Some(live) = self.live() {
             return live;
         }
@@ -269,7 +273,7 @@ impl Inner {
     }
 
     async fn dial(
-        &self,
+        self: &Arc<Self>,
         endpoint: &Endpoint,
     ) -> Result<(http2::SendRequest<Body>, Scheme, Authority), BoxError> {
         let stream: Box<dyn Stream> = match &endpoint.address {
@@ -291,7 +295,10 @@ impl Inner {
         Ok((self.handshake(Box::new(stream)).await?, Scheme::HTTPS, authority))
     }
 
-    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<http2::SendRequest<Body>, BoxError> {
+    async fn handshake(
+        self: &Arc<Self>,
+        stream: Box<dyn Stream>,
+    ) -> Result<http2::SendRequest<Body>, BoxError> {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(self.config.keep_alive.max(MIN_KEEP_ALIVE))
@@ -300,9 +307,13 @@ impl Inner {
             .initial_connection_window_size(WINDOW)
             .handshake(TokioIo::new(stream))
             .await?;
+        let this = Arc::downgrade(self);
         tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(error = chain(&error), "a connection to etcd has ended");
+            }
+            if let Some(this) = this.upgrade() {
+                this.state.lock().live.take_if(|live| live.sender.is_closed());
             }
         });
         Ok(sender)

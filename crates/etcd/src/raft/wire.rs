@@ -137,13 +137,13 @@ impl Wire {
     }
 
     async fn send_messages(&self, to: u64, messages: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), Lost> {
-        let mut connection = self.connect(to).await?;
+        let connection = self.connect(to).await?;
         let (body, pieces) = mpsc::channel::<Bytes>(16);
         let pieces = futures::stream::unfold(pieces, |mut pieces| async move {
             let piece = pieces.recv().await?;
             Some((Ok::<_, Infallible>(Frame::data(piece)), pieces))
         });
-        let answer = connection.send_request(self.request(MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
+        let answer = only(connection, self.request(MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
         tokio::pin!(answer);
         let mut waiting: Vec<Vec<u8>> = Vec::new();
         loop {
@@ -166,7 +166,7 @@ impl Wire {
     }
 
     async fn send_snapshot(&self, to: u64, message: Vec<u8>, transfer: Transfer) -> Result<(), Lost> {
-        let mut connection = self.connect(to).await?;
+        let connection = self.connect(to).await?;
         let mut first = BytesMut::new();
         put(&mut first, &message);
         let pieces = transfer.map_while(|piece| match piece {
@@ -183,8 +183,7 @@ impl Wire {
         });
         let pieces = std::iter::once(first.freeze()).chain(pieces);
         let body = futures::stream::iter(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece))));
-        let answer =
-            connection.send_request(self.request(SNAPSHOT, StreamBody::new(body).boxed_unsync())?).await?;
+        let answer = only(connection, self.request(SNAPSHOT, StreamBody::new(body).boxed_unsync())?).await?;
         if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string().into()) }
     }
 
@@ -442,11 +441,20 @@ where
     Ok(sender)
 }
 
+/// Sends the one request of a connection. Were the sender held, a request that is queued just as the connection ends would never be
+/// given up (hyperium/hyper#4122).
+fn only<B: hyper::body::Body + 'static>(
+    mut connection: SendRequest<B>,
+    request: Request<B>,
+) -> impl Future<Output = hyper::Result<http::Response<hyper::body::Incoming>>> {
+    connection.send_request(request)
+}
+
 /// What a new member is told by one that is there: the cluster's id, and the id that goes with these peer URLs.
 pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Result<(u64, u64), Lost> {
-    let mut connection: SendRequest<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
+    let connection: SendRequest<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
     let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
-    let response = timeout(CONNECT, connection.send_request(request)).await??;
+    let response = timeout(CONNECT, only(connection, request)).await??;
     let cluster = response.headers().get(CLUSTER).ok_or("it does not name its cluster")?.to_str()?;
     let cluster = u64::from_str_radix(cluster, 16)?;
     let body =
@@ -462,11 +470,11 @@ pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Re
 
 /// Asks the member at `url` for [`Store::member_replace`]; gives the new id.
 pub async fn replace(url: &str, tls: Option<&ClientTls>, cluster: u64, member: u64) -> Result<u64, Lost> {
-    let mut connection: SendRequest<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
+    let connection: SendRequest<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
     let request = Request::post(format!("http://member{REPLACE}"))
         .header(CLUSTER, format!("{cluster:x}"))
         .header(FROM, format!("{member:x}"));
-    let (head, body) = connection.send_request(request.body(Empty::new())?).await?.into_parts();
+    let (head, body) = only(connection, request.body(Empty::new())?).await?.into_parts();
     let body = http_body_util::Limited::new(body, 1 << 10).collect().await?.to_bytes();
     let said = String::from_utf8_lossy(&body);
     if head.status.is_success() { Ok(u64::from_str_radix(&said, 16)?) } else { Err(said.into()) }
