@@ -364,27 +364,30 @@ fn element(table: &mut Table, set: &str, key: String, verdict: String) {
 /// used, and those to Services that had nothing to lead to until now. Hints do not count: an endpoint that is
 /// no longer preferred still answers.
 pub fn stale_flows(old: &[ServicePort], new: &[ServicePort]) -> BTreeSet<Flows> {
+    let (old, new) = (udp_ports(old), udp_ports(new));
     // One that drains serves the policy Local for longer than the policy Cluster.
     let policies: [fn(&ServicePort) -> Policy; 3] = [|_| Policy::Cluster, |p| p.internal, |p| p.external];
-    policies.into_iter().flat_map(|policy| stale_under(policy, old, new)).collect()
+    policies.into_iter().flat_map(|policy| stale_under(policy, &old, &new)).collect()
 }
 
-fn stale_under(
+/// By cluster IP, port, namespace and name.
+type UdpPorts<'a> = BTreeMap<(IpAddr, u16, &'a str, &'a str), &'a ServicePort>;
+
+fn udp_ports(ports: &[ServicePort]) -> UdpPorts<'_> {
+    let udp = ports.iter().filter(|p| p.protocol == Protocol::Udp);
+    udp.map(|p| ((p.cluster_ip, p.port, p.namespace.as_str(), p.service.as_str()), p)).collect()
+}
+
+fn stale_under<'a>(
     policy: fn(&ServicePort) -> Policy,
-    old: &[ServicePort],
-    new: &[ServicePort],
+    old: &UdpPorts<'a>,
+    new: &UdpPorts<'a>,
 ) -> BTreeSet<Flows> {
-    type Key<'a> = (IpAddr, u16, &'a str, &'a str);
-    fn index(ports: &[ServicePort]) -> BTreeMap<Key<'_>, &ServicePort> {
-        let udp = ports.iter().filter(|p| p.protocol == Protocol::Udp);
-        udp.map(|p| ((p.cluster_ip, p.port, p.namespace.as_str(), p.service.as_str()), p)).collect()
-    }
-    let (old, new) = (index(old), index(new));
     let addresses = |port: &ServicePort| -> BTreeSet<(IpAddr, u16)> {
         port.usable(policy(port)).iter().map(|e| (e.address, e.port)).collect()
     };
     let mut flows = BTreeSet::new();
-    for (key, port) in &old {
+    for (key, port) in old {
         let now = new.get(key).map(|p| addresses(p)).unwrap_or_default();
         for (address, _) in addresses(port).difference(&now) {
             for number in [port.port, port.node_port].into_iter().filter(|n| *n != 0) {
@@ -396,7 +399,7 @@ fn stale_under(
             }
         }
     }
-    for (key, port) in &new {
+    for (key, port) in new {
         if !addresses(port).is_empty() && old.get(key).is_none_or(|p| addresses(p).is_empty()) {
             let destinations =
                 std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
