@@ -14,8 +14,6 @@ use crate::context::{matches_set, name, namespace, uid};
 use crate::observed::Pod;
 use crate::pods;
 
-/// The label of headless Services' endpoints.
-pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The annotation that says when what led to the last change happened.
 pub(crate) const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 

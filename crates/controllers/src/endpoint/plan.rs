@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
+use kinds::core::service::HEADLESS;
 
 use crate::context::name;
 use crate::observed::Pod;
@@ -27,9 +28,9 @@ pub(super) fn plan(
     let mut subsets = subsets(service, pods);
     let truncated = truncate(&mut subsets);
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(service_pods::HEADLESS);
+    labels.remove(HEADLESS);
     if !service_pods::has_cluster_ip(service) {
-        labels.insert(service_pods::HEADLESS.into(), String::new());
+        labels.insert(HEADLESS.into(), String::new());
     }
     labels.insert(MANAGED_BY.into(), "endpoint-controller".into());
     let mut wanted = current.cloned().unwrap_or_else(|| Endpoints {

@@ -7,6 +7,7 @@ use api::core::v1::{Node, Service};
 use api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
+use kinds::core::service::HEADLESS;
 
 use super::hints::Slices;
 use crate::context::{name, uid};
@@ -226,7 +227,7 @@ impl Group<'_> {
     }
 }
 
-const RESERVED: [&str; 3] = [SERVICE_NAME, MANAGED_BY, service_pods::HEADLESS];
+const RESERVED: [&str; 3] = [SERVICE_NAME, MANAGED_BY, HEADLESS];
 
 /// The labels are the Service's. Those that only slices have do not change by themselves.
 fn has_labels(slice: &EndpointSlice, labels: &BTreeMap<String, String>) -> bool {
@@ -245,9 +246,9 @@ fn has_labels(slice: &EndpointSlice, labels: &BTreeMap<String, String>) -> bool 
 /// The Service's labels and those that tell whose and what the slice is.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
-    labels.remove(service_pods::HEADLESS);
+    labels.remove(HEADLESS);
     if !service_pods::has_cluster_ip(service) {
-        labels.insert(service_pods::HEADLESS.into(), String::new());
+        labels.insert(HEADLESS.into(), String::new());
     }
     labels.insert(SERVICE_NAME.into(), name(service).into());
     labels.insert(MANAGED_BY.into(), MANAGER.into());

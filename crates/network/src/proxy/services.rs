@@ -2,6 +2,7 @@
 
 use api::core::v1::{Service, ServicePort as ApiPort, ServiceSpec};
 use api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
+use kinds::core::service::HEADLESS;
 use linux::netlink::Prefix;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +10,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Services with this label are some other proxy's (KEP-2447 and the well-known labels page).
-const LABEL_HEADLESS: &str = "service.kubernetes.io/headless";
 const LABEL_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 
@@ -126,7 +126,7 @@ pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &
         let labels = slice.metadata.labels.as_ref();
         if let (Some(namespace), Some(name)) =
             (slice.metadata.namespace.as_deref(), labels.and_then(|l| l.get(LABEL_SERVICE_NAME)))
-            && labels.is_none_or(|l| !l.contains_key(LABEL_PROXY_NAME) && !l.contains_key(LABEL_HEADLESS))
+            && labels.is_none_or(|l| !l.contains_key(LABEL_PROXY_NAME) && !l.contains_key(HEADLESS))
         {
             by_service.entry((namespace, name)).or_default().push(slice);
         }

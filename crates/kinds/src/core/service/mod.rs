@@ -15,6 +15,9 @@ use crate::check::{
 use crate::strategy::{GENERIC, Strategy, label as label_name};
 use crate::{ip, meta};
 
+/// The label of headless Services' Endpoints and EndpointSlices, which proxies leave alone.
+pub const HEADLESS: &str = "service.kubernetes.io/headless";
+
 pub const STRATEGY: Strategy = Strategy {
     name: label_name,
     allow_create_on_update: true,
