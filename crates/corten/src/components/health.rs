@@ -1,5 +1,6 @@
 //! The pages that a component serves about itself: health for everybody, metrics for those who may.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -23,6 +25,7 @@ use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::guard::{Delegation, Guard};
 use super::read;
@@ -33,6 +36,8 @@ use crate::wiring::World;
 
 /// A client that has not finished its handshake or its request's head by then is dropped.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Of one port. The oldest gives way: if new ones waited, a few silent clients could make a health check fail.
+const MOST_CONNECTIONS: usize = 128;
 
 /// One answer.
 pub struct Page {
@@ -175,33 +180,34 @@ async fn listen(
 ) -> Result<()> {
     let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
     let (shutdown, guard) = (shutdown.clone(), guard.map(Arc::new));
-    tokio::spawn(async move {
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
-            match accepted {
-                Ok((stream, _)) => {
-                    let (tls, guard, pages) = (tls.clone(), guard.clone(), pages.clone());
-                    let ended = shutdown.clone();
-                    tokio::spawn(async move {
-                        tokio::select! {
-                            biased;
-                            () = ended.cancelled() => {}
-                            () = connection(stream, tls, guard, pages) => {}
-                        }
-                    });
+    tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, pages)).await });
+    Ok(())
+}
+
+/// Never ends; to drop it closes the port and its connections.
+async fn serve(
+    listener: TcpListener,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    guard: Option<Arc<Guard>>,
+    pages: Pages,
+) {
+    let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                open.retain(|task| !task.is_finished());
+                if open.len() >= MOST_CONNECTIONS {
+                    open.pop_front();
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "accepting a connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
+                let task = tokio::spawn(connection(stream, tls.clone(), guard.clone(), pages.clone()));
+                open.push_back(AbortOnDropHandle::new(task));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "accepting a connection");
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
-    });
-    Ok(())
+    }
 }
 
 async fn connection(
@@ -219,21 +225,25 @@ async fn connection(
             }
         })
     };
+    let Some(config) = tls else {
+        // One request, so that one deadline does for a client that is slow to ask and one that is slow to read.
+        let served = http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(stream), service(Arc::new([])));
+        if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, served).await {
+            tracing::debug!("a connection to the health pages: {error}");
+        }
+        return;
+    };
+    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await
+    else {
+        return;
+    };
+    let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain = sent.iter().map(|certificate| certificate.to_vec()).collect();
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-    let ended = match tls {
-        None => server.serve_connection(TokioIo::new(stream), service(Arc::new([]))).await,
-        Some(config) => {
-            match tokio::time::timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await {
-                Ok(Ok(stream)) => {
-                    let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
-                    let chain = sent.iter().map(|certificate| certificate.to_vec()).collect();
-                    server.serve_connection(TokioIo::new(stream), service(chain)).await
-                }
-                _ => return,
-            }
-        }
-    };
+    let ended = server.serve_connection(TokioIo::new(stream), service(chain)).await;
     if let Err(error) = ended {
         tracing::debug!("a connection to the health pages: {error}");
     }
@@ -246,7 +256,8 @@ async fn answer<B>(
     guard: Option<Arc<Guard>>,
     pages: &Pages,
 ) -> Page {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+    // Ports for everybody take any method, as upstream's: some load balancers ask with OPTIONS.
+    if guard.is_some() && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Page::error(StatusCode::METHOD_NOT_ALLOWED);
     }
     let path = request.uri().path();
@@ -257,4 +268,46 @@ async fn answer<B>(
         return Page::error(status);
     }
     pages(path).unwrap_or_else(|| Page::error(StatusCode::NOT_FOUND))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// The whole answer to a request such as `GET /`.
+    pub async fn ask(mut stream: TcpStream, request: &str) -> std::io::Result<String> {
+        stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        Ok(answer)
+    }
+
+    fn ok() -> Pages {
+        Arc::new(|_: &str| Some(Page::text("ok")))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_says_nothing_is_dropped() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        tokio::time::timeout(PATIENCE * 100, connection(stream, None, None, ok())).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_oldest_connection_gives_way() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(serve(listener, None, None, ok()));
+        let mut silent = Vec::new();
+        for _ in 0..MOST_CONNECTIONS {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
+        let answer = ask(TcpStream::connect(address).await.unwrap(), "OPTIONS /").await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        assert_eq!(ask(silent.remove(0), "GET /").await.unwrap_or_default(), "");
+        assert!(ask(silent.remove(0), "GET /").await.unwrap().ends_with("ok"));
+    }
 }
