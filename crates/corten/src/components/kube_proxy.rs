@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -11,9 +10,9 @@ use client::SharedInformers;
 use linux::netlink::Prefix;
 use network::proxy::{Config, NodePortAddresses, Proxy};
 
-use super::health::{self, Page};
 use super::kube_proxy_configuration::load;
-use super::{Common, client_of, execute, node_name};
+use super::kube_proxy_pages as pages;
+use super::{Common, client_of, execute, health, node_name};
 
 #[derive(Args)]
 pub struct Flags {
@@ -91,24 +90,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let client = client_of(&kubeconfig, "kube-proxy")?;
         let informers = SharedInformers::new(client, world.entropy.clone());
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
-        let (health, metrics) = (proxy.handle(), proxy.handle());
-        let clock = world.clock.clone();
-        let healthz = move |path: &str| {
-            let healthy = health.health().healthy;
-            let now = clock.now();
-            let text = tree::json!({"lastUpdated": now, "currentTime": now, "nodeEligible": healthy});
-            matches!(path, "/healthz" | "/livez").then(|| Page::json(healthy, text))
-        };
-        let pages = move |path: &str| match path {
-            "/healthz" => Some(Page::text("ok")),
-            "/proxyMode" => Some(Page::text("nftables")),
-            "/metrics" => Some(Page::metrics(metrics.metrics())),
-            _ => None,
-        };
-        let at = flags.healthz_bind_address.or(said.healthz).unwrap_or(([0, 0, 0, 0], 10256).into());
-        health::start_plain(at, Arc::new(healthz), &shutdown).await?;
-        let at = flags.metrics_bind_address.or(said.metrics).unwrap_or(([127, 0, 0, 1], 10249).into());
-        health::start_plain(at, Arc::new(pages), &shutdown).await?;
+        let at = flags.healthz_bind_address.or(said.healthz).unwrap_or(pages::HEALTH);
+        health::start_plain(at, pages::health_pages(proxy.handle(), world.clock.clone()), &shutdown).await?;
+        let at = flags.metrics_bind_address.or(said.metrics).unwrap_or(pages::METRICS);
+        health::start_plain(at, pages::metrics_pages(proxy.handle()), &shutdown).await?;
         proxy.run(shutdown).await;
         Ok(())
     })

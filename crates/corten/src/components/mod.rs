@@ -22,6 +22,7 @@ mod kube_controller_manager_signing;
 mod kube_controller_manager_tuning;
 pub mod kube_proxy;
 mod kube_proxy_configuration;
+pub mod kube_proxy_pages;
 pub mod kube_scheduler;
 mod kube_scheduler_configuration;
 pub mod kubelet;

@@ -14,6 +14,7 @@
 //! Not here: the health check node port of load balancers.
 
 mod config;
+mod health;
 mod plan;
 pub mod ruleset;
 mod run;
@@ -21,7 +22,8 @@ mod services;
 mod tables;
 
 pub use config::{Config, NodePortAddresses};
+pub use health::Health;
 pub use plan::{Node, plan, stale_flows};
-pub use run::{Handle, Health, Proxy, cleanup};
+pub use run::{Handle, Proxy, cleanup};
 pub use services::{Endpoint, Policy, Protocol, ServicePort, observe};
 pub use tables::{Check, Tables};

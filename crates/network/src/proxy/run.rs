@@ -1,5 +1,6 @@
 //! Following the API, and keeping the kernel's tables as they should be.
 
+use super::health::{Health, Progress, eligible};
 use super::services::{ServicePort, observe};
 use super::tables::{Check, Tables};
 use super::{Config, Node, plan, stale_flows};
@@ -7,11 +8,11 @@ use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
 use client::exposition::Samples;
-use client::{Informer, ListParams, SharedInformers};
+use client::{Event, Informer, ListParams, SharedInformers};
 use linux::nftables::{self, Family};
 use linux::{conntrack, sysctl};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
@@ -40,10 +41,10 @@ pub struct Handle {
 #[derive(Default)]
 struct State {
     changed: Notify,
-    /// When the oldest change came that is not in the kernel yet.
-    waiting_since: Mutex<Option<Instant>>,
+    progress: Mutex<Progress>,
+    sync_period: Duration,
     own: Mutex<Option<Arc<EndpointSlice>>>,
-    synced: AtomicBool,
+    node_eligible: AtomicBool,
     transactions: AtomicU64,
     failures: AtomicU64,
     repairs: AtomicU64,
@@ -51,26 +52,21 @@ struct State {
     endpoints: AtomicU64,
 }
 
-/// What `/healthz` says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Health {
-    /// The first sync is done and no change has been waiting for longer than two sync periods or a minute.
-    pub healthy: bool,
-    /// How long the oldest change that is not in the kernel has been waiting.
-    pub waiting: Option<Duration>,
+impl State {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(|e| e.into_inner())
+    }
 }
 
 impl Handle {
     pub fn health(&self) -> Health {
-        let since = *self.state.waiting_since.lock().unwrap_or_else(|e| e.into_inner());
-        let waiting = since.map(|s| s.elapsed());
-        let synced = self.state.synced.load(Ordering::Relaxed);
-        Health { healthy: synced && waiting.is_none_or(|w| w < Duration::from_secs(60)), waiting }
+        let eligible = self.state.node_eligible.load(Ordering::Relaxed);
+        self.state.progress().health(self.state.sync_period, eligible, Instant::now())
     }
 
     /// Whether the rules for what the API server had at the start are in the kernel.
     pub fn has_synced(&self) -> bool {
-        self.state.synced.load(Ordering::Relaxed)
+        self.health().since_sync.is_some()
     }
 
     /// Transactions so far.
@@ -112,8 +108,7 @@ impl Handle {
     }
 
     fn note_change(&self) {
-        let mut since = self.state.waiting_since.lock().unwrap_or_else(|e| e.into_inner());
-        since.get_or_insert_with(Instant::now);
+        self.state.progress().change(Instant::now());
         self.state.changed.notify_one();
     }
 }
@@ -125,13 +120,14 @@ impl Proxy {
             field_selector: format!("metadata.name={}", config.node_name),
             ..ListParams::default()
         };
+        let state = Arc::new(State { sync_period: config.sync_period, ..State::default() });
         let proxy = Proxy {
             services: informers.get(),
             slices: informers.get(),
             node: Informer::new(informers.client().clone(), "", own, entropy),
             informers: informers.clone(),
             config,
-            handle: Handle::default(),
+            handle: Handle { state },
         };
         let handle = proxy.handle.clone();
         proxy.services.add_handler(move |_| handle.note_change());
@@ -139,6 +135,8 @@ impl Proxy {
         proxy.slices.add_handler(move |_| handle.note_change());
         let (handle, mut known) = (proxy.handle.clone(), None);
         proxy.node.add_handler(move |event| {
+            let usable = !matches!(event, Event::Deleted(_)) && eligible(event.object());
+            handle.state.node_eligible.store(usable, Ordering::Relaxed);
             // A Node's status changes all the time; only these facts make a difference.
             let facts = Some(facts(event.object()));
             if facts != known {
@@ -223,8 +221,7 @@ impl Proxy {
     /// One round: read, plan, apply. `false` when it has to be tried again.
     async fn sync(&self, tables: &mut Tables, known: &mut Vec<ServicePort>) -> bool {
         let state = &self.handle.state;
-        // Taken before reading: a change that comes while we work counts as waiting again.
-        let waiting = state.waiting_since.lock().unwrap_or_else(|e| e.into_inner()).take();
+        state.progress().begin(Instant::now());
         let slices = self.handle.with_own(self.slices.store().list());
         let ports = observe(&self.services.store().list(), &slices, &self.config.node_name);
         let node = self.node.store().get("", &self.config.node_name);
@@ -244,14 +241,12 @@ impl Proxy {
                     }
                 }
                 *known = ports;
-                state.synced.store(true, Ordering::Relaxed);
+                state.progress().applied(Instant::now());
                 true
             }
             Err(error) => {
                 state.failures.fetch_add(1, Ordering::Relaxed);
                 warn("the Service rules could not be applied; trying again", &error);
-                let mut since = state.waiting_since.lock().unwrap_or_else(|e| e.into_inner());
-                *since = waiting.or(*since).or_else(|| Some(Instant::now()));
                 false
             }
         }

@@ -466,7 +466,7 @@ fn proxy_follows_the_api() {
         until("first endpoint", &http, Some("pod0")).await;
         until("first endpoint, UDP", &udp, Some("pod0")).await;
         until("health", &|| handle.health().healthy.then(String::new), Some("")).await;
-        assert!(handle.has_synced());
+        assert!(handle.has_synced() && handle.health().node_eligible);
         api.set("endpointslices", &*slice("n", "web", &addresses[1..]));
         until("second endpoint", &http, Some("pod1")).await;
         until("second endpoint, UDP", &udp, Some("pod1")).await;

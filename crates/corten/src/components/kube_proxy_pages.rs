@@ -1,0 +1,79 @@
+//! What the Service proxy says about itself.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use apimachinery::clock::Clock;
+use jiff::Timestamp;
+use network::proxy::{Handle, Health};
+use tree::{Value, json};
+
+use super::health::{Page, Pages};
+
+/// Where load balancers ask whether to use this node.
+pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10256);
+pub const METRICS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10249);
+
+/// Go's zero of a time.
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+pub fn health_pages(proxy: Handle, clock: Arc<dyn Clock>) -> Pages {
+    Arc::new(move |path: &str| {
+        let (well, body) = report(path, proxy.health(), clock.now())?;
+        Some(Page::json(well, body))
+    })
+}
+
+pub fn metrics_pages(proxy: Handle) -> Pages {
+    Arc::new(move |path: &str| match path {
+        "/healthz" => Some(Page::text("ok")),
+        "/proxyMode" => Some(Page::text("nftables")),
+        "/metrics" => Some(Page::metrics(proxy.metrics())),
+        _ => None,
+    })
+}
+
+/// Whether all is well, and the body. `/livez` does not ask about the node: that it goes is no reason to restart its proxy.
+fn report(path: &str, health: Health, now: Timestamp) -> Option<(bool, Value)> {
+    let healthy = health.healthy;
+    let (well, mut body) = match path {
+        "/healthz" => (healthy && health.node_eligible, json!({"nodeEligible": health.node_eligible})),
+        "/livez" => (healthy, json!({})),
+        _ => return None,
+    };
+    let synced = health.since_sync.and_then(|ago| now.checked_sub(ago).ok());
+    // Upstream's clients take a recent time for a sign of health, also when there was nothing to do.
+    let updated = if well { Some(now) } else { synced };
+    body["lastUpdated"] = json!(updated.map_or_else(|| NEVER.to_owned(), |at| at.to_string()));
+    body["currentTime"] = json!(now.to_string());
+    body["healthy"] = json!(healthy);
+    if let Some(synced) = synced {
+        body["status"] = json!({"IPv4": {"lastUpdated": synced.to_string(), "healthy": healthy}});
+    }
+    Some((well, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_goes_fails_healthz_but_not_livez() {
+        let (then, now) = ("2026-01-01T00:00:00Z", "2026-01-01T00:01:00Z");
+        let of = |path: &str, healthy: bool, node_eligible: bool| {
+            let health = Health { healthy, since_sync: Some(Duration::from_secs(60)), node_eligible };
+            report(path, health, now.parse().unwrap())
+        };
+        let status = || json!({"IPv4": {"lastUpdated": then, "healthy": true}});
+        let going = json!({"lastUpdated": then, "currentTime": now, "nodeEligible": false, "healthy": true, "status": status()});
+        assert_eq!(of("/healthz", true, false), Some((false, going)));
+        let alive = json!({"lastUpdated": now, "currentTime": now, "healthy": true, "status": status()});
+        assert_eq!(of("/livez", true, false), Some((true, alive)));
+        for path in ["/healthz", "/livez"] {
+            assert!(of(path, true, true).unwrap().0 && !of(path, false, true).unwrap().0, "{path}");
+        }
+        assert_eq!(of("/", true, true), None);
+    }
+}
