@@ -43,22 +43,33 @@ const MOST_CONNECTIONS: usize = 128;
 pub struct Page {
     status: StatusCode,
     content_type: &'static str,
+    /// What share of the traffic a load balancer should send here.
+    weight: Option<usize>,
     body: String,
 }
 
 impl Page {
     pub fn text(body: impl Into<String>) -> Page {
-        Page { status: StatusCode::OK, content_type: "text/plain; charset=utf-8", body: body.into() }
+        Page {
+            status: StatusCode::OK,
+            content_type: "text/plain; charset=utf-8",
+            weight: None,
+            body: body.into(),
+        }
     }
 
     pub fn metrics(body: String) -> Page {
-        Page { status: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+        Page { content_type: "text/plain; version=0.0.4; charset=utf-8", ..Page::text(body) }
     }
 
     /// 200, or 503 when not `well`.
-    pub fn json(well: bool, body: tree::Value) -> Page {
+    pub fn json(well: bool, body: impl ToString) -> Page {
         let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        Page { status, content_type: "application/json", body: body.to_string() }
+        Page { status, content_type: "application/json", ..Page::text(body.to_string()) }
+    }
+
+    pub fn with_weight(self, weight: usize) -> Page {
+        Page { weight: Some(weight), ..self }
     }
 
     fn error(status: StatusCode) -> Page {
@@ -72,6 +83,9 @@ impl Page {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, http::HeaderValue::from_static(self.content_type));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
+        if let Some(weight) = self.weight {
+            headers.insert("x-load-balancing-endpoint-weight", http::HeaderValue::from(weight));
+        }
         response
     }
 }
@@ -157,6 +171,11 @@ pub async fn start_plain(address: SocketAddr, pages: Pages, shutdown: &Cancellat
         return Ok(());
     }
     listen(address, None, None, pages, shutdown).await
+}
+
+/// The same on a port that is open already, until this is dropped.
+pub fn serve_plain(listener: TcpListener, pages: Pages) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, pages)))
 }
 
 /// As upstream does it for a component that is given none.

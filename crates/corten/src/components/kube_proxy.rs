@@ -12,7 +12,7 @@ use network::proxy::{Config, NodePortAddresses, Proxy};
 
 use super::kube_proxy_configuration::load;
 use super::kube_proxy_pages as pages;
-use super::{Common, client_of, execute, health, node_name};
+use super::{Common, client_of, execute, health, kube_proxy_checks, node_name};
 
 #[derive(Args)]
 pub struct Flags {
@@ -88,8 +88,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let kubeconfig = flags.kubeconfig.or(said.kubeconfig);
         let kubeconfig = kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;
-        let informers = SharedInformers::new(client, world.entropy.clone());
+        let informers = SharedInformers::new(client.clone(), world.entropy.clone());
+        let node = config.node_name.clone();
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
+        kube_proxy_checks::start(proxy.handle(), client, &node, &world, &shutdown);
         let at = flags.healthz_bind_address.or(said.healthz).unwrap_or(pages::HEALTH);
         health::start_plain(at, pages::health_pages(proxy.handle(), world.clock.clone()), &shutdown).await?;
         let at = flags.metrics_bind_address.or(said.metrics).unwrap_or(pages::METRICS);

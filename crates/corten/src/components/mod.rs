@@ -21,6 +21,7 @@ mod kube_controller_manager_flags;
 mod kube_controller_manager_signing;
 mod kube_controller_manager_tuning;
 pub mod kube_proxy;
+pub mod kube_proxy_checks;
 mod kube_proxy_configuration;
 pub mod kube_proxy_pages;
 pub mod kube_scheduler;

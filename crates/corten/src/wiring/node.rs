@@ -21,6 +21,7 @@ use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, preflight};
+use crate::components::kube_proxy_checks;
 
 /// The image that holds a pod's namespaces open; made by this program at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
@@ -218,6 +219,13 @@ pub async fn start(
     let informers = SharedInformers::new(clients.proxy.clone(), world.entropy.clone());
     let proxy = proxy::Proxy::build(proxy_config(directory, settings), &informers, world.entropy.clone());
     let services = proxy.handle();
+    kube_proxy_checks::start(
+        proxy.handle(),
+        clients.proxy.clone(),
+        &settings.node_name,
+        world,
+        &parts.shutdown,
+    );
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
     let network = PodNetwork {

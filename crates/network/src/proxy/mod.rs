@@ -11,10 +11,11 @@
 //! touched. Two proxies in one network namespace need different tables and disjoint service and node port
 //! ranges; [`Config::foreign_interfaces`] relaxes that for traffic from pods (see there).
 //!
-//! Not here: the health check node port of load balancers.
+//! Not here: HTTP. [`Handle::health_checks`] says which ports load balancers ask on, and what to answer.
 
 mod config;
 mod health;
+mod health_checks;
 mod plan;
 pub mod ruleset;
 mod run;
@@ -23,6 +24,7 @@ mod tables;
 
 pub use config::{Config, NodePortAddresses};
 pub use health::Health;
+pub use health_checks::{HealthCheck, HealthChecks};
 pub use plan::{Node, plan, stale_flows};
 pub use run::{Handle, Proxy, cleanup};
 pub use services::{Endpoint, Policy, Protocol, ServicePort, observe};

@@ -1,20 +1,23 @@
 //! Following the API, and keeping the kernel's tables as they should be.
 
 use super::health::{Health, Progress, eligible};
+use super::health_checks::{self, HealthChecks};
 use super::services::{ServicePort, observe};
 use super::tables::{Check, Tables};
-use super::{Config, Node, plan, stale_flows};
+use super::{Config, Node, NodePortAddresses, plan, stale_flows};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
 use client::exposition::Samples;
 use client::{Event, Informer, ListParams, SharedInformers};
+use linux::netlink::Netlink;
 use linux::nftables::{self, Family};
 use linux::{conntrack, sysctl};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +48,7 @@ struct State {
     sync_period: Duration,
     own: Mutex<Option<Arc<EndpointSlice>>>,
     node_eligible: AtomicBool,
+    health_checks: watch::Sender<HealthChecks>,
     transactions: AtomicU64,
     failures: AtomicU64,
     repairs: AtomicU64,
@@ -67,6 +71,11 @@ impl Handle {
     /// Whether the rules for what the API server had at the start are in the kernel.
     pub fn has_synced(&self) -> bool {
         self.health().since_sync.is_some()
+    }
+
+    /// The Services' health check node ports, as of the rules that are in the kernel.
+    pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
+        self.state.health_checks.subscribe()
     }
 
     /// Transactions so far.
@@ -240,9 +249,13 @@ impl Proxy {
                         break;
                     }
                 }
-                *known = ports;
                 state.progress().applied(Instant::now());
-                true
+                *known = ports;
+                let told = self.tell_health_checks(&node, known).await;
+                told.inspect_err(|error| {
+                    warn("the addresses for health checks could not be read; trying again", error)
+                })
+                .is_ok()
             }
             Err(error) => {
                 state.failures.fetch_add(1, Ordering::Relaxed);
@@ -250,6 +263,23 @@ impl Proxy {
                 false
             }
         }
+    }
+
+    async fn tell_health_checks(&self, node: &Node, ports: &[ServicePort]) -> linux::Result<()> {
+        let mut machine: Vec<IpAddr> = Vec::new();
+        if matches!(self.config.node_ports, NodePortAddresses::Within(_))
+            && ports.iter().any(|port| port.health_check_port != 0)
+        {
+            let netlink = Netlink::connect()?;
+            machine = netlink.addresses().await?.iter().map(|own| own.prefix.address).collect();
+        }
+        self.handle.state.health_checks.send_replace(health_checks::plan(
+            &self.config,
+            node,
+            &machine,
+            ports,
+        ));
+        Ok(())
     }
 
     /// Somebody else changed the machine's firewall: our pods' traffic must still pass.
@@ -315,7 +345,7 @@ mod tests {
         let check = |addresses: tree::Value, expect: &str| {
             let node: ApiNode =
                 tree::from_value(json!({"metadata": {}, "status": {"addresses": addresses}})).unwrap();
-            assert_eq!(facts(&node).addresses, [expect.parse::<std::net::IpAddr>().unwrap()]);
+            assert_eq!(facts(&node).addresses, [expect.parse::<IpAddr>().unwrap()]);
         };
         let external = || json!({"type": "ExternalIP", "address": "192.0.2.1"});
         check(json!([external(), {"type": "InternalIP", "address": "10.0.0.1"}]), "10.0.0.1");

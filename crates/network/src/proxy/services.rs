@@ -79,6 +79,8 @@ pub struct ServicePort {
     pub port: u16,
     /// 0 when it has none.
     pub node_port: u16,
+    /// Where load balancers ask for local endpoints; the same for all ports of a Service, 0 when it has none.
+    pub health_check_port: u16,
     pub cluster_ip: IpAddr,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
@@ -196,6 +198,10 @@ fn add_service(
                 protocol,
                 port: number,
                 node_port: port.node_port.and_then(|p| u16::try_from(p).ok()).unwrap_or(0),
+                health_check_port: spec
+                    .health_check_node_port
+                    .and_then(|p| u16::try_from(p).ok())
+                    .unwrap_or(0),
                 cluster_ip,
                 external_ips: external_ips.clone(),
                 load_balancer_ips: load_balancer_ips(service).into_iter().filter(same_family).collect(),

@@ -1,0 +1,160 @@
+//! Serves the Services' health check node ports, as the proxy has planned them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::ObjectReference;
+use client::{Client, EventType, Recorder};
+use network::proxy::{Handle, HealthCheck, HealthChecks};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::health::{self, Page, Pages};
+use crate::wiring::World;
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Serves them from now on until `shutdown`.
+pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown: &CancellationToken) {
+    let events = Recorder::start(client, "kube-proxy", node, world.clock.clone(), shutdown.clone());
+    let (node, shutdown) = (node.to_owned(), shutdown.clone());
+    let complain = move |check: &HealthCheck, fault: String| {
+        let message = format!("node {node} cannot answer health checks on {fault}; this is tried again");
+        tracing::warn!(namespace = %check.namespace, service = %check.service, "{message}");
+        let about = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Service".to_owned()),
+            namespace: Some(check.namespace.clone()),
+            name: Some(check.service.clone()),
+            ..ObjectReference::default()
+        };
+        events.record(about, EventType::Warning, "FailedToStartServiceHealthcheck", message);
+    };
+    let wanted = proxy.health_checks();
+    let serving = keep_open(wanted, Arc::new(move || proxy.health().healthy), complain);
+    tokio::spawn(async move { shutdown.run_until_cancelled(serving).await });
+}
+
+/// Whether the proxy keeps up.
+type Healthy = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Opens and closes ports as `wanted` changes. `complain` hears once of each that cannot be opened.
+async fn keep_open(
+    mut wanted: watch::Receiver<HealthChecks>,
+    healthy: Healthy,
+    complain: impl Fn(&HealthCheck, String),
+) {
+    let mut open: BTreeMap<SocketAddr, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut failed: BTreeSet<SocketAddr> = BTreeSet::new();
+    loop {
+        let mut missing = HealthChecks::clone(&wanted.borrow_and_update());
+        // What is open and still wanted stays, and is not missing; the rest is closed.
+        open.retain(|address, _| missing.remove(address).is_some());
+        let known = std::mem::take(&mut failed);
+        for (address, check) in missing {
+            match TcpListener::bind(address).await {
+                Ok(listener) => {
+                    let pages = pages(address, wanted.clone(), healthy.clone());
+                    open.insert(address, health::serve_plain(listener, pages));
+                }
+                Err(error) => {
+                    if !known.contains(&address) {
+                        complain(&check, format!("{address}: {error}"));
+                    }
+                    failed.insert(address);
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            changed = wanted.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(RETRY_AFTER), if !failed.is_empty() => {}
+        }
+    }
+}
+
+/// The same for every path, in upstream's layout.
+fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: Healthy) -> Pages {
+    Arc::new(move |_: &str| {
+        let HealthCheck { namespace, service, local_endpoints } = wanted.borrow().get(&address)?.clone();
+        let healthy = healthy();
+        let body = format!(
+            "{{\n\t\"service\": {{\n\t\t\"namespace\": {namespace:?},\n\t\t\"name\": {service:?}\n\t}},\n\
+             \t\"localEndpoints\": {local_endpoints},\n\t\"serviceProxyHealthy\": {healthy}\n}}"
+        );
+        Some(Page::json(healthy && local_endpoints > 0, body).with_weight(local_endpoints))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::components::health::tests::ask;
+
+    async fn until_open(address: SocketAddr, open: bool) {
+        for _ in 0..3000 {
+            if TcpStream::connect(address).await.is_ok() == open {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("{address} should be open: {open}");
+    }
+
+    async fn get(address: SocketAddr) -> String {
+        ask(TcpStream::connect(address).await.unwrap(), "GET /any").await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_port_opens_once_it_is_free_follows_its_service_and_closes() {
+        // An address of its own, so that no other test takes the port meanwhile.
+        let other = TcpListener::bind("127.0.2.56:0").await.unwrap();
+        let address = other.local_addr().unwrap();
+        let checks = |local_endpoints: usize| {
+            let check = HealthCheck { namespace: "n".into(), service: "web".into(), local_endpoints };
+            HealthChecks::from([(address, check)])
+        };
+        let (plan, wanted) = watch::channel(checks(2));
+        let (complaints, mut heard) = tokio::sync::mpsc::unbounded_channel();
+        let complain = move |_: &HealthCheck, fault: String| complaints.send(fault).unwrap();
+        let healthy = Arc::new(AtomicBool::new(true));
+        let seen = healthy.clone();
+        tokio::spawn(keep_open(wanted, Arc::new(move || seen.load(Ordering::Relaxed)), complain));
+        assert!(heard.recv().await.unwrap().starts_with(&address.to_string()));
+        drop(other);
+        until_open(address, true).await;
+
+        let answer = get(address).await;
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        for line in [
+            "HTTP/1.1 200 OK",
+            "content-type: application/json",
+            "x-content-type-options: nosniff",
+            "x-load-balancing-endpoint-weight: 2",
+        ] {
+            assert!(head.lines().any(|said| said == line), "{line} in {head}");
+        }
+        assert_eq!(
+            body.split_whitespace().collect::<String>(),
+            r#"{"service":{"namespace":"n","name":"web"},"localEndpoints":2,"serviceProxyHealthy":true}"#
+        );
+        for (endpoints, well) in [(0, true), (2, false)] {
+            plan.send_replace(checks(endpoints));
+            healthy.store(well, Ordering::Relaxed);
+            let answer = get(address).await;
+            assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+        }
+
+        plan.send_replace(HealthChecks::new());
+        until_open(address, false).await;
+        assert!(heard.try_recv().is_err());
+    }
+}
