@@ -6,9 +6,10 @@ use std::sync::Arc;
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
 use network::proxy::{Handle, Health};
+use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-use super::health::{Page, Pages};
+use super::health::{self, Page, Pages};
 
 /// Where load balancers ask whether to use this node.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10256);
@@ -31,6 +32,24 @@ pub fn metrics_pages(proxy: Handle) -> Pages {
         "/metrics" => Some(Page::metrics(proxy.metrics())),
         _ => None,
     })
+}
+
+/// For `up` and `join`, which have no flags for these ports: of several clusters on a machine the first has them.
+pub async fn start_where_free(
+    [health_at, metrics_at]: [SocketAddr; 2],
+    proxy: Handle,
+    clock: Arc<dyn Clock>,
+    shutdown: &CancellationToken,
+) {
+    let ports = [
+        ("health", health_at, health_pages(proxy.clone(), clock)),
+        ("metrics", metrics_at, metrics_pages(proxy)),
+    ];
+    for (what, address, pages) in ports {
+        if let Err(error) = health::start_plain(address, pages, shutdown).await {
+            tracing::info!("the proxy goes without its {what} port: {error:#}");
+        }
+    }
 }
 
 /// Whether all is well, and the body. `/livez` does not ask about the node: that it goes is no reason to restart its proxy.
@@ -57,7 +76,22 @@ fn report(path: &str, health: Health, now: Timestamp) -> Option<(bool, Value)> {
 mod tests {
     use std::time::Duration;
 
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+    use crate::components::health::tests::ask;
+    use crate::wiring::World;
+
+    #[tokio::test]
+    async fn a_port_that_is_taken_does_not_keep_the_other_shut() {
+        let taken = TcpListener::bind("127.0.2.49:0").await.unwrap();
+        let health_at = taken.local_addr().unwrap();
+        let free = SocketAddr::from(([127, 0, 2, 50], health_at.port()));
+        let shutdown = CancellationToken::new();
+        start_where_free([health_at, free], Handle::default(), World::real().clock, &shutdown).await;
+        let answer = ask(TcpStream::connect(free).await.unwrap(), "GET /proxyMode").await.unwrap();
+        assert!(answer.ends_with("nftables"), "{answer}");
+    }
 
     #[test]
     fn a_node_that_goes_fails_healthz_but_not_livez() {

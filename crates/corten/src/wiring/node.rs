@@ -21,7 +21,7 @@ use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, preflight};
-use crate::components::kube_proxy_checks;
+use crate::components::{kube_proxy_checks, kube_proxy_pages};
 
 /// The image that holds a pod's namespaces open; made by this program at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
@@ -226,6 +226,8 @@ pub async fn start(
         world,
         &parts.shutdown,
     );
+    let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS];
+    kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
     let network = PodNetwork {
