@@ -87,12 +87,12 @@ pub fn linux_resources(
     cpu_limits: bool,
     memory_capacity: i64,
 ) -> v1::LinuxContainerResources {
-    let quota = resources::quota(resources::limit(container, "cpu"));
+    let quota = resources::quota(resources::limit_in(pod, container, "cpu"));
     v1::LinuxContainerResources {
         cpu_period: if cpu_limits { resources::CPU_PERIOD as i64 } else { 0 },
         cpu_quota: if cpu_limits { quota } else { 0 },
-        cpu_shares: resources::shares(resources::request(container, "cpu")) as i64,
-        memory_limit_in_bytes: resources::limit(container, "memory"),
+        cpu_shares: resources::shares(resources::request_in(pod, container, "cpu")) as i64,
+        memory_limit_in_bytes: resources::limit_in(pod, container, "memory"),
         oom_score_adj: resources::oom_score_adj(pod, container, memory_capacity),
         ..v1::LinuxContainerResources::default()
     }

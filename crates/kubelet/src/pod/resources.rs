@@ -36,7 +36,29 @@ pub fn request(container: &Container, name: &str) -> i64 {
     }
 }
 
-fn amount(list: Option<&List>, name: &str) -> i64 {
+/// The limit that holds for a container: its own, or else that of the pod as a whole. An ephemeral container is left
+/// to the pod's group, since nobody resizes it.
+pub fn limit_in(pod: &Pod, container: &Container, name: &str) -> i64 {
+    let pod_spec = spec::spec(pod);
+    let ephemeral = pod_spec.ephemeral_containers.iter().flatten().any(|c| c.name == container.name);
+    match limit(container, name) {
+        0 if !ephemeral => amount(pod_spec.resources.as_ref().and_then(|r| r.limits.as_ref()), name),
+        own => own,
+    }
+}
+
+/// The request that a container is weighed by: without one, its limit.
+pub fn request_in(pod: &Pod, container: &Container, name: &str) -> i64 {
+    let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
+    if requests.is_some_and(|r| r.contains_key(name)) {
+        amount(requests, name)
+    } else {
+        limit_in(pod, container, name)
+    }
+}
+
+/// Thousandths for `cpu` and whole units for others; 0 when there is none.
+pub fn amount(list: Option<&List>, name: &str) -> i64 {
     let number = number(list, name);
     number.map(|n| if name == "cpu" { n.milli_value() } else { n.value() }).unwrap_or_default()
 }
@@ -62,13 +84,40 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
         "BestEffort" => return 1000,
         _ => {}
     }
-    let score_of = |requested: i64| 1000 - 1000 * requested / memory_capacity.max(1);
+    let spare = spare_memory(pod);
+    let score_of = |requested: i64| 1000 - 1000 * (requested + spare) / memory_capacity.max(1);
     let mut score = score_of(request(container, "memory"));
     if spec::is_sidecar(container) {
         let least = spec::spec(pod).containers.iter().map(|c| request(c, "memory")).min().unwrap_or_default();
         score = score.min(score_of(least));
     }
     score.clamp(3, 999)
+}
+
+/// Each container's equal part of the memory that the pod requests beyond its containers.
+fn spare_memory(pod: &Pod) -> i64 {
+    let pod_spec = spec::spec(pod);
+    let count = pod_spec.containers.len() + spec::init_containers(pod).len();
+    match amount(pod_spec.resources.as_ref().and_then(|r| r.requests.as_ref()), "memory") {
+        0 => 0,
+        all => (all - sum(pod, &|c| request(c, "memory"))) / count.max(1) as i64,
+    }
+}
+
+/// Containers add up; init containers count when one of them needs more; sidecars add to both.
+fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
+    let mut running: i64 = spec::spec(pod).containers.iter().map(of).sum();
+    let (mut sidecars, mut peak) = (0, 0);
+    for init in spec::init_containers(pod) {
+        if spec::is_sidecar(init) {
+            running += of(init);
+            sidecars += of(init);
+            peak = peak.max(sidecars);
+        } else {
+            peak = peak.max(sidecars + of(init));
+        }
+    }
+    running.max(peak)
 }
 
 /// What a pod as a whole asks for and is held to.
@@ -81,24 +130,9 @@ pub struct Total {
     pub memory_limit: Option<i64>,
 }
 
-/// Containers add up; init containers count when one of them needs more; sidecars add to both; overhead last
-/// (upstream's `PodRequests` and `PodLimits`).
+/// The pod's own amounts, or else its containers' together; overhead last (upstream's `PodRequests` and `PodLimits`).
 pub fn total(pod: &Pod) -> Total {
     let pod_spec = spec::spec(pod);
-    let sum = |of: &dyn Fn(&Container) -> i64| {
-        let mut running: i64 = pod_spec.containers.iter().map(of).sum();
-        let (mut sidecars, mut peak) = (0, 0);
-        for init in spec::init_containers(pod) {
-            if spec::is_sidecar(init) {
-                running += of(init);
-                sidecars += of(init);
-                peak = peak.max(sidecars);
-            } else {
-                peak = peak.max(sidecars + of(init));
-            }
-        }
-        running.max(peak)
-    };
     let pod_level = |limits: bool, name: &str| {
         let resources = pod_spec.resources.as_ref()?;
         let list = if limits { resources.limits.as_ref() } else { resources.requests.as_ref() };
@@ -106,7 +140,7 @@ pub fn total(pod: &Pod) -> Total {
     };
     let overhead = |name: &str| amount(pod_spec.overhead.as_ref(), name);
     let request_of = |name: &'static str| {
-        pod_level(false, name).unwrap_or_else(|| sum(&|c| request(c, name))) + overhead(name)
+        pod_level(false, name).unwrap_or_else(|| sum(pod, &|c| request(c, name))) + overhead(name)
     };
     let limit_of = |name: &'static str| {
         if let Some(limit) = pod_level(true, name) {
@@ -114,7 +148,7 @@ pub fn total(pod: &Pod) -> Total {
         }
         let mut all = pod_spec.containers.iter().chain(spec::init_containers(pod));
         let declared = all.all(|c| limit(c, name) != 0);
-        declared.then(|| sum(&|c| limit(c, name)) + overhead(name))
+        declared.then(|| sum(pod, &|c| limit(c, name)) + overhead(name))
     };
     Total {
         cpu_request: request_of("cpu"),
@@ -169,6 +203,20 @@ mod tests {
             assert_eq!(qos_class(&pod), class, "{requests:?} {limits:?}");
             assert_eq!(oom_score_adj(&pod, &c, gi), score, "{requests:?} {limits:?}");
         }
+    }
+
+    #[test]
+    fn containers_have_their_part_of_the_pods_resources() {
+        let (bare, own) = (container(&[], &[]), container(&[("memory", "256Mi")], &[("cpu", "1")]));
+        let mut pod = pod(vec![bare.clone(), own.clone()]);
+        pod.spec.get_or_insert_default().resources =
+            container(&[("memory", "768Mi")], &[("cpu", "2")]).resources;
+        pod.status.get_or_insert_default().qos_class = Some("Burstable".into());
+        let got = |c: &Container| {
+            let has = crate::pod::container::linux_resources(&pod, c, true, 1 << 30);
+            (has.cpu_quota, has.cpu_shares, has.oom_score_adj)
+        };
+        assert_eq!([got(&bare), got(&own)], [(200_000, 2048, 750), (100_000, 1024, 500)]);
     }
 
     #[test]
