@@ -11,8 +11,8 @@ use client::Patch;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
-use crate::pod::restart_all;
 use crate::pod::status::seconds;
+use crate::pod::{resize, restart_all};
 
 const NAMES_PER_IMAGE: usize = 5;
 
@@ -137,6 +137,8 @@ pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) ->
         features: identity.features.clone(),
         declared_features: Some(vec![
             client::streaming::NODE_SPEAKS_WEBSOCKET.to_owned(),
+            resize::POD_FEATURE.to_owned(),
+            resize::INIT_FEATURE.to_owned(),
             restart_all::FEATURE.to_owned(),
         ]),
         ..NodeStatus::default()

@@ -4,7 +4,8 @@
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
 
-use super::{resources, spec};
+use super::resources::{self, Total};
+use super::spec;
 
 const PREFIX: &str = "pod";
 
@@ -65,6 +66,29 @@ pub fn pod_resources(pod: &Pod, enforce_cpu_limits: bool) -> Resources {
         }
     }
     out
+}
+
+/// What a pod's group has while its containers go from one total to another: none of them may ever have more than it.
+pub fn widest(from: Total, to: Total) -> Total {
+    let limit = |a: Option<i64>, b: Option<i64>| Some(a.filter(|a| *a > 0)?.max(b.filter(|b| *b > 0)?));
+    Total {
+        cpu_request: from.cpu_request.max(to.cpu_request),
+        memory_request: from.memory_request.max(to.memory_request),
+        cpu_limit: limit(from.cpu_limit, to.cpu_limit),
+        memory_limit: limit(from.memory_limit, to.memory_limit),
+    }
+}
+
+/// The limits for a pod's group that has had others: where there is none, that has to be said.
+pub fn resized(total: Total, enforce_cpu_limits: bool) -> Resources {
+    let cpu_limit = total.cpu_limit.filter(|l| *l > 0 && enforce_cpu_limits);
+    Resources {
+        cpu_shares: Some(resources::shares(total.cpu_request)),
+        cpu_quota_us: Some(cpu_limit.map_or(-1, resources::quota)),
+        cpu_period_us: Some(resources::CPU_PERIOD),
+        memory_limit: Some(total.memory_limit.filter(|l| *l > 0).unwrap_or(-1)),
+        ..Resources::default()
+    }
 }
 
 /// Shares of a class's group, from the pods in it: what burstable pods ask for together, and the least for best

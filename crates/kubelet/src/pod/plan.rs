@@ -51,6 +51,8 @@ pub struct Plan {
     pub kill: Vec<Kill>,
     /// Running containers that are to have other resources.
     pub resize: Vec<Update>,
+    /// The pod's own group is to have other resources.
+    pub resize_pod: bool,
     /// Indexes into the ephemeral containers.
     pub start_ephemeral: Vec<usize>,
     /// Indexes into the init containers.

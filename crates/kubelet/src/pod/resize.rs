@@ -3,6 +3,9 @@
 //! The specification says what is *desired*. What the node has granted is *allocated*: until there is room the pod
 //! goes on with what it was granted before. What the runtime was told last is *actuated*. A pod's status shows all
 //! three, so a kubelet that starts anew reads there what it had granted.
+//!
+//! The resources of a pod as a whole (KEP-5419) go the same way, to its group and to the containers that have no
+//! limits of their own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +13,21 @@ use std::sync::Arc;
 use api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
 use api::resource::Quantity;
 use kinds::pod::resources as sums;
-use linux::cgroup::Resources;
 use serde::Serialize;
 
 use super::observed::{Observed, State};
 use super::plan::{Kill, Plan, Why};
-use super::{cgroups, resources, spec};
+use super::resources::{self, Total};
+use super::spec;
 
-/// Resources by container name.
+/// Among a node's declared features: the API server lets nobody ask for these resizes without them.
+pub const POD_FEATURE: &str = "InPlacePodLevelResourcesVerticalScaling";
+pub const INIT_FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
+
+/// No container has this name.
+const POD: &str = "";
+
+/// Resources by container name, and under the empty one those of the pod as a whole.
 pub type Named = BTreeMap<String, ResourceRequirements>;
 
 /// What a kubelet remembers of one pod.
@@ -25,6 +35,10 @@ pub type Named = BTreeMap<String, ResourceRequirements>;
 pub struct Resizing {
     pub allocated: Named,
     pub actuated: Named,
+    /// By container, the resources of the pod as a whole when the runtime was told last.
+    pub inherited: Named,
+    /// What the pod's own group has.
+    pub group: Option<Total>,
     /// Why the node does not grant what is desired, and of which generation of the pod.
     pub deferred: Option<(String, Option<i64>)>,
     /// The generation that containers are being brought to, and what went wrong.
@@ -38,6 +52,8 @@ pub struct Update {
     pub name: String,
     /// Whether it gets less of something: those come first, to make room for the others.
     shrinks: bool,
+    /// Its limit of memory, if that falls.
+    pub less_memory: Option<i64>,
 }
 
 /// Thousandths of processors and bytes: requests, then limits.
@@ -50,12 +66,68 @@ fn amounts(resources: &ResourceRequirements) -> Amounts {
     [request("cpu"), request("memory"), limit("cpu"), limit("memory")]
 }
 
+/// The same with the limits of the pod, `whole`, where the container has none.
+fn amounts_in(own: &ResourceRequirements, whole: Option<&ResourceRequirements>) -> Amounts {
+    let [cpu, memory, cpu_limit, memory_limit] = amounts(own);
+    let limits = whole.and_then(|whole| whole.limits.as_ref());
+    let or_pods = |own: i64, name: &str| if own == 0 { resources::amount(limits, name) } else { own };
+    [cpu, memory, or_pods(cpu_limit, "cpu"), or_pods(memory_limit, "memory")]
+}
+
+fn wanted(pod: &Pod, container: &Container) -> Amounts {
+    amounts_in(&of(container), spec::spec(pod).resources.as_ref())
+}
+
+/// The limit `to` if it is narrower than `from`. 0 is none.
+pub fn lowered(from: i64, to: i64) -> Option<i64> {
+    (to > 0 && (from == 0 || to < from)).then_some(to)
+}
+
+/// A limit of memory below what is in use would have the kernel kill for it. Clients look for these words.
+pub fn check_memory(whose: &str, limit: i64, usage: u64) -> Result<(), String> {
+    if u64::try_from(limit).is_ok_and(|limit| usage < limit) {
+        return Ok(());
+    }
+    Err(format!("cannot set {whose} memory limit ({limit}) below current usage ({usage})"))
+}
+
+/// Whether two errors differ in more than the usage of the moment.
+pub fn is_other_error(a: &str, b: &str) -> bool {
+    a.split("current usage").next() != b.split("current usage").next()
+}
+
 fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     spec::init_containers(pod).iter().chain(&spec::spec(pod).containers)
 }
 
 fn of(container: &Container) -> ResourceRequirements {
     container.resources.clone().unwrap_or_default()
+}
+
+fn of_pod(pod: &Pod) -> ResourceRequirements {
+    spec::spec(pod).resources.clone().unwrap_or_default()
+}
+
+/// The resources of the pod as a whole as its status has them, which counts the overhead in.
+fn shown_of_pod(pod: &Pod) -> ResourceRequirements {
+    let mut own = of_pod(pod);
+    let Some(shown) = &spec::status(pod).resources else { return own };
+    for (own, shown) in [(&mut own.requests, &shown.requests), (&mut own.limits, &shown.limits)] {
+        let Some(own) = own else { continue };
+        for (name, unit) in [("cpu", "m"), ("memory", "")] {
+            let overhead = resources::amount(spec::spec(pod).overhead.as_ref(), name);
+            let has = (resources::amount(shown.as_ref(), name) - overhead).max(0);
+            if !own.contains_key(name) || has == resources::amount(Some(&*own), name) {
+                continue;
+            }
+            if has == 0 {
+                own.remove(name);
+            } else {
+                own.insert(name.to_owned(), Quantity(format!("{has}{unit}")));
+            }
+        }
+    }
+    own
 }
 
 fn texts(amounts: sums::Amounts) -> Option<BTreeMap<String, Quantity>> {
@@ -70,17 +142,21 @@ pub fn allocated_to_pod(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
 
 /// What the specification desires.
 pub fn desired(pod: &Pod) -> Named {
-    containers(pod).map(|c| (c.name.clone(), of(c))).collect()
+    containers(pod).map(|c| (c.name.clone(), of(c))).chain([(POD.to_owned(), of_pod(pod))]).collect()
 }
 
 /// The pod with these resources instead of its specification's; the same pod when they are the same.
 pub fn with(pod: &Arc<Pod>, named: &Named) -> Arc<Pod> {
     let other = |c: &Container| named.get(&c.name).is_some_and(|r| *r != of(c));
-    if !containers(pod).any(other) {
+    let whole = named.get(POD).filter(|whole| **whole != of_pod(pod));
+    if whole.is_none() && !containers(pod).any(other) {
         return pod.clone();
     }
     let mut pod = (**pod).clone();
     if let Some(spec) = &mut pod.spec {
+        if let Some(whole) = whole {
+            spec.resources = (*whole != ResourceRequirements::default()).then(|| whole.clone());
+        }
         for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
             if let Some(resources) = named.get(&container.name) {
                 container.resources = Some(resources.clone());
@@ -96,10 +172,36 @@ impl Resizing {
         let status = spec::status(pod);
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
         let running = statuses.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()));
-        let actuated: Named = running.filter_map(|s| Some((s.name.clone(), s.resources.clone()?))).collect();
+        let mut actuated: Named =
+            running.filter_map(|s| Some((s.name.clone(), s.resources.clone()?))).collect();
+        let whole = if actuated.is_empty() { of_pod(pod) } else { shown_of_pod(pod) };
+        let inherited = actuated.keys().map(|name| (name.clone(), whole.clone())).collect();
+        actuated.insert(POD.to_owned(), whole);
         let mut allocated = desired(pod);
         allocated.extend(actuated.clone());
-        Resizing { allocated, actuated, deferred: None, in_progress: None }
+        let group = Some(resources::total(&with(&Arc::new(pod.clone()), &allocated)));
+        Resizing { allocated, actuated, inherited, group, deferred: None, in_progress: None }
+    }
+
+    /// The runtime has been told what `container` has in `pod`.
+    pub fn note(&mut self, pod: &Pod, container: &Container) {
+        self.actuated.insert(container.name.clone(), of(container));
+        self.inherited.insert(container.name.clone(), of_pod(pod));
+    }
+
+    /// The pod's own group has what `pod` says.
+    pub fn note_pod(&mut self, pod: &Pod) {
+        self.actuated.insert(POD.to_owned(), of_pod(pod));
+        self.group = Some(resources::total(pod));
+    }
+
+    fn has(&self, name: &str) -> Option<Amounts> {
+        Some(amounts_in(self.actuated.get(name)?, self.inherited.get(name)))
+    }
+
+    fn pod_differs(&self, pod: &Pod) -> bool {
+        self.group.is_some_and(|has| has != resources::total(pod))
+            || self.actuated.get(POD).is_some_and(|has| amounts(has) != amounts(&of_pod(pod)))
     }
 
     /// The resources of a running container, as its status shows them.
@@ -158,10 +260,13 @@ impl Resizing {
     /// Adds to the plan for the pod `pod`, as allocated, what its running containers need to get there: a word to
     /// the runtime, or a restart where the container's policy asks for one.
     pub fn plan(&self, pod: &Pod, observed: &Observed, plan: &mut Plan) {
+        // Also for containers that are yet to start: the kernel may refuse them more than their pod has.
+        let ends = plan.kill_pod && plan.create_sandbox.is_none();
+        plan.resize_pod = !ends && self.pod_differs(pod);
         if plan.kill_pod || plan.create_sandbox.is_some() {
             return;
         }
-        let inits = spec::init_containers(pod).iter().enumerate().filter(|(_, c)| spec::is_sidecar(c));
+        let inits = spec::init_containers(pod).iter().enumerate();
         let regular = spec::spec(pod).containers.iter().enumerate();
         for (index, container, init) in
             inits.map(|(i, c)| (i, c, true)).chain(regular.map(|(i, c)| (i, c, false)))
@@ -169,8 +274,8 @@ impl Resizing {
             let Some(seen) = observed.container(&container.name).filter(|c| c.state == State::Running) else {
                 continue;
             };
-            let Some(has) = self.actuated.get(&container.name).map(amounts) else { continue };
-            let wants = amounts(&of(container));
+            let Some(has) = self.has(&container.name) else { continue };
+            let wants = wanted(pod, container);
             if has == wants || plan.kill.iter().any(|kill| kill.id == seen.id) {
                 continue;
             }
@@ -184,13 +289,14 @@ impl Resizing {
                 differs && policy.restart_policy == "RestartContainer"
             });
             let (id, name) = (seen.id.clone(), container.name.clone());
-            if restarts {
+            // An init container that is to end is not made to begin its work again.
+            if restarts && (!init || spec::is_sidecar(container)) {
                 let message = format!("Container {name} resize requires restart");
                 plan.kill.push(Kill { id, name, message, why: Why::Changed });
                 if init { plan.start_init.push(index) } else { plan.start.push(index) }
             } else {
                 let shrinks = has.iter().zip(&wants).any(|(has, wants)| wants < has);
-                plan.resize.push(Update { id, name, shrinks });
+                plan.resize.push(Update { id, name, shrinks, less_memory: lowered(has[3], wants[3]) });
             }
         }
         plan.resize.sort_by_key(|update| !update.shrinks);
@@ -199,40 +305,19 @@ impl Resizing {
     /// Containers that were started before anybody could note what they got have what is allocated.
     pub fn adopt(&mut self, pod: &Pod, observed: &Observed) {
         for container in containers(pod).filter(|c| observed.running().any(|seen| seen.name == c.name)) {
-            self.actuated.entry(container.name.clone()).or_insert_with(|| of(container));
+            if !self.actuated.contains_key(&container.name) {
+                self.note(pod, container);
+            }
         }
     }
 
-    /// Whether a running container has not got what is allocated yet.
+    /// Whether a running container, or the group of a pod that is up, has not got what is allocated yet.
     pub fn differs(&self, pod: &Pod, observed: &Observed) -> bool {
-        let running = observed.running().filter_map(|seen| containers(pod).find(|c| c.name == seen.name));
-        let mut actuated = running.filter_map(|c| Some((self.actuated.get(&c.name)?, c)));
-        actuated.any(|(has, container)| amounts(has) != amounts(&of(container)))
+        let mut running = observed.running().filter_map(|seen| containers(pod).find(|c| c.name == seen.name));
+        let up = observed.has_running() || observed.ready_sandbox().is_some();
+        running.any(|c| self.has(&c.name).is_some_and(|has| has != wanted(pod, c)))
+            || (up && self.pod_differs(pod))
     }
-}
-
-/// The limits of a pod's own group while its containers change, and after: none of them may ever have more than it.
-pub fn group(before: &Pod, after: &Pod, cpu_limits: bool) -> [Resources; 2] {
-    let (from, to) = (cgroups::pod_resources(before, cpu_limits), cgroups::pod_resources(after, cpu_limits));
-    // No limit is the widest, and has to be said when there was one.
-    let widest = |a: Option<i64>, b: Option<i64>| match (a, b) {
-        (None, None) => None,
-        (Some(a), Some(b)) => Some(a.max(b)),
-        _ => Some(-1),
-    };
-    let last = |from: Option<i64>, to: Option<i64>| to.or_else(|| from.map(|_| -1));
-    let meanwhile = Resources {
-        cpu_shares: from.cpu_shares.max(to.cpu_shares),
-        cpu_quota_us: widest(from.cpu_quota_us, to.cpu_quota_us),
-        memory_limit: widest(from.memory_limit, to.memory_limit),
-        ..to
-    };
-    let then = Resources {
-        cpu_quota_us: last(from.cpu_quota_us, to.cpu_quota_us),
-        memory_limit: last(from.memory_limit, to.memory_limit),
-        ..to
-    };
-    [meanwhile, then]
 }
 
 /// The text of an event: upstream's summary of what each container is to have.

@@ -1,5 +1,6 @@
 use super::super::observed::Container as Seen;
 use super::*;
+use crate::pod::cgroups;
 use tree::{Value, json};
 
 /// `CPU MEMORY` of requests, and of limits after a slash: `100m 10Mi/200m 20Mi`. A dash is none.
@@ -102,15 +103,110 @@ fn remembered_in_the_status() {
 #[test]
 fn the_group_is_never_too_narrow() {
     for (before, after, meanwhile, then) in [
-        ("1 10Mi/1 10Mi", "2 5Mi/2 5Mi", (Some(200_000), Some(10 << 20)), (Some(200_000), Some(5 << 20))),
-        ("1 -/1 -", "1 -", (Some(-1), None), (Some(-1), None)),
-        ("1 -", "1 -/1 -", (Some(-1), None), (Some(100_000), None)),
-        ("1 -", "2 -", (None, None), (None, None)),
+        ("1 10Mi/1 10Mi", "2 5Mi/2 5Mi", (200_000, 10 << 20), (200_000, 5 << 20)),
+        ("1 -/1 -", "1 -", (-1, -1), (-1, -1)),
+        ("1 -", "1 -/1 -", (-1, -1), (100_000, -1)),
     ] {
-        let of = |text| pod(&[("a", text)], Value::Null);
-        let got = group(&of(before), &of(after), true).map(|r| (r.cpu_quota_us, r.memory_limit));
-        assert_eq!(got, [meanwhile, then], "{before} to {after}");
+        let [from, to] = [before, after].map(|text| resources::total(&pod(&[("a", text)], Value::Null)));
+        let got = [cgroups::widest(from, to), to].map(|total| cgroups::resized(total, true));
+        let expect = [meanwhile, then].map(|(cpu, memory): (i64, i64)| (Some(cpu), Some(memory)));
+        assert_eq!(got.map(|r| (r.cpu_quota_us, r.memory_limit)), expect, "{before} to {after}");
     }
+}
+
+fn restart_for(name: &str) -> Value {
+    json!([{"resourceName": name, "restartPolicy": "RestartContainer"}])
+}
+
+/// A pod with resources as a whole, and the container `a`.
+fn whole(of_pod: &str, of_container: &str, policy: &Value) -> Arc<Pod> {
+    let mut pod = (*pod(&[("a", of_container)], policy.clone())).clone();
+    pod.spec.get_or_insert_default().resources = Some(resources(of_pod));
+    Arc::new(pod)
+}
+
+/// What is done when `before`, whose `a` runs, becomes `after`; and that nothing is left to do then.
+fn deeds(before: &Pod, after: &Pod) -> String {
+    let (mut resizing, observed, mut plan) = (Resizing::of(before), running(&["a"]), Plan::default());
+    resizing.adopt(before, &observed);
+    assert!(!resizing.differs(before, &observed));
+    resizing.plan(after, &observed, &mut plan);
+    assert_eq!(resizing.differs(after, &observed), !plan.is_empty());
+    resizing.note(after, &spec::container(after, "a").expect("a container"));
+    resizing.note_pod(after);
+    assert!(!resizing.differs(after, &observed));
+    let mut words: Vec<String> = plan.resize_pod.then(|| "group".to_owned()).into_iter().collect();
+    words.extend(plan.kill.iter().map(|kill| format!("restart({})", kill.name)));
+    words.extend(plan.resize.iter().map(|update| format!("resize({})", update.name)));
+    words.extend(plan.resize.iter().filter_map(|update| update.less_memory).map(|to| format!("to {to}")));
+    words.join(" ")
+}
+
+#[test]
+fn a_pod_is_resized_as_a_whole() {
+    let cpu = restart_for("cpu");
+    for (before, after, own, policy, expect) in [
+        ("1 -/2 -", "1 -/2000m -", "- -", &cpu, ""),
+        ("1 -/2 -", "2 -/2 -", "- -", &cpu, "group"),
+        ("1 -/2 -", "1 -/3 -", "1 -/1 -", &cpu, "group"),
+        ("1 -/2 -", "1 -/3 -", "- -", &Value::Null, "group resize(a)"),
+        ("1 -/2 -", "1 -/3 -", "- -", &cpu, "group restart(a)"),
+        ("- 1Ki/- 2Ki", "- 1Ki/- 1Ki", "- -", &cpu, "group resize(a) to 1024"),
+        ("- 1Ki", "- 1Ki/- 1Ki", "- -", &cpu, "group resize(a) to 1024"),
+        ("- -", "1 -/1 -", "1 -/1 -", &cpu, "group"),
+    ] {
+        let got = deeds(&whole(before, own, policy), &whole(after, own, policy));
+        assert_eq!(got, expect, "{before} to {after}, {own}");
+    }
+}
+
+#[test]
+fn the_group_follows_a_container_that_is_restarted() {
+    let [before, after] = ["1 -/1 -", "1 -/2 -"].map(|text| pod(&[("a", text)], restart_for("cpu")));
+    assert_eq!(deeds(&before, &after), "group restart(a)");
+    let mut plan = Plan::default();
+    Resizing::of(&before).plan(&after, &running(&[]), &mut plan);
+    assert!(plan.resize_pod);
+}
+
+#[test]
+fn an_init_container_is_resized_where_it_runs() {
+    let [before, after] = ["1 -/1 -", "2 -/2 -"].map(|text| {
+        let mut pod = (*pod(&[("a", text), ("b", "1 -/1 -")], restart_for("cpu"))).clone();
+        let spec = pod.spec.get_or_insert_default();
+        spec.init_containers = Some(vec![spec.containers.remove(0)]);
+        pod
+    });
+    assert_eq!(deeds(&before, &after), "group resize(a)");
+}
+
+#[test]
+fn a_pod_goes_on_with_what_it_had_as_a_whole() {
+    let after = whole("2 -/2 -", "1 -", &Value::Null);
+    let without = pod(&[("a", "1 -")], Value::Null);
+    assert_eq!(with(&after, &Resizing::of(&without).allocated), without);
+
+    let mut resizing = Resizing::of(&whole("1 -/1 -", "1 -", &Value::Null));
+    resizing.in_progress = Some((None, None));
+    assert_eq!(resizing.actual_of_pod(&after, None), resources("1 -/1 -"));
+
+    // A kubelet that starts anew reads it in the status.
+    for (shown, expect) in [("2100m -/2100m -", "2 -/2 -"), ("1100m -", "1000m -")] {
+        let mut found = (*after).clone();
+        found.spec.get_or_insert_default().overhead = resources("100m -").requests;
+        let a = json!({"name": "a", "state": {"running": {}}, "resources": resources("1 -")});
+        let status = json!({"resources": resources(shown), "containerStatuses": [a]});
+        found.status = tree::from_value(status).expect("status");
+        assert_eq!(Resizing::of(&found).allocated[POD], resources(expect), "{shown}");
+    }
+}
+
+#[test]
+fn memory_in_use_is_not_taken() {
+    assert_eq!(check_memory("pod", 10, 9), Ok(()));
+    let error = |limit, usage| check_memory("pod", limit, usage).expect_err("too little");
+    assert!(error(10, 10).contains("memory limit (10) below current usage"));
+    assert!(!is_other_error(&error(10, 11), &error(10, 12)) && is_other_error(&error(10, 11), &error(9, 11)));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::images::describe;
 use crate::pod::observed::Observed;
 use crate::pod::resize::{self, Resizing, Update};
 use crate::pod::status::Verdict;
-use crate::pod::{container, resources, spec};
+use crate::pod::{cgroups, container, resources, spec};
 
 impl Worker {
     /// Whether the node can take the pod: asked once, before anything of it is started.
@@ -90,7 +90,7 @@ impl Worker {
         let resized = self.try_resize(pod, updates).await;
         if let (Err(error), Some(resizing)) = (&resized, &mut self.resizing) {
             let (generation, told) = resizing.in_progress.get_or_insert((pod.metadata.generation, None));
-            if told.as_ref() != Some(error) {
+            if told.as_ref().is_none_or(|told| resize::is_other_error(told, error)) {
                 *told = Some(error.clone());
                 let message = resize::message("error", pod, *generation, Some(error));
                 self.context.events.pod(pod, true, "ResizeError", &message);
@@ -103,21 +103,40 @@ impl Worker {
         let context = self.context.clone();
         let Some(resizing) = &mut self.resizing else { return Ok(()) };
         let cpu_limits = context.config.cpu_cfs_quota;
-        let [meanwhile, then] = resize::group(&resize::with(pod, &resizing.actuated), pod, cpu_limits);
-        let set = |limits| match &context.cgroups {
-            Some(cgroups) => {
-                cgroups.set(&context.tree.pod(pod), limits).map_err(|e| crate::kubelet::text(&e))
+        let group = context.tree.pod(pod);
+        let set = |total| match &context.cgroups {
+            Some(all) => {
+                all.set(&group, &cgroups::resized(total, cpu_limits)).map_err(|e| crate::kubelet::text(&e))
             }
             None => Ok(()),
         };
-        set(&meanwhile)?;
+        let check = |whose: &str, group: &str, limit: Option<i64>| {
+            let usage = limit.and_then(|_| context.cgroups.as_ref()?.stats(group).ok());
+            limit
+                .zip(usage)
+                .map_or(Ok(()), |(limit, stats)| resize::check_memory(whose, limit, stats.memory_usage))
+        };
+        let to = resources::total(pod);
+        let from = resizing.group.unwrap_or(to);
+        let meanwhile = cgroups::widest(from, to);
+        set(meanwhile)?;
+        resizing.group = Some(meanwhile);
+        let less =
+            resize::lowered(from.memory_limit.unwrap_or_default(), to.memory_limit.unwrap_or_default());
+        check("pod", &group, less)?;
+        for update in updates {
+            let whose = format!("container {:?}", update.name);
+            check(&whose, &format!("{group}/{}", update.id), update.less_memory)?;
+        }
         for update in updates {
             let Some(container) = spec::container(pod, &update.name) else { continue };
             let limits = container::linux_resources(pod, &container, cpu_limits, context.machine.memory);
             let client = &context.runtime.client;
             client.update_container_resources(&update.id, limits).await.map_err(|e| describe(&e))?;
-            resizing.actuated.insert(update.name.clone(), container.resources.unwrap_or_default());
+            resizing.note(pod, &container);
         }
-        set(&then)
+        set(to)?;
+        resizing.note_pod(pod);
+        Ok(())
     }
 }

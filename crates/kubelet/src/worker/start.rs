@@ -80,9 +80,16 @@ impl Worker {
                 done = true;
             }
         }
-        if !plan.resize.is_empty() {
-            self.resize(pod, &plan.resize).await?;
-            done = true;
+        if plan.resize_pod || !plan.resize.is_empty() {
+            match self.resize(pod, &plan.resize).await {
+                Ok(()) => done = true,
+                // It may fail for long, and containers are to be started meanwhile.
+                Err(error) => {
+                    tracing::debug!(pod = spec::full(pod), "resizing: {error}");
+                    let now = self.context.clock.now();
+                    self.soon(now.checked_add(super::RETRY).unwrap_or(now));
+                }
+            }
         }
         if !plan.kill.is_empty() && starts && plan.starts_can_wait(pod) {
             // Another look, so that the restart counts the life that has just ended.
@@ -153,8 +160,7 @@ impl Worker {
             Ok(()) => {
                 self.reasons.remove(&container.name);
                 if let Some(resizing) = &mut self.resizing {
-                    let has = container.resources.clone().unwrap_or_default();
-                    resizing.actuated.insert(container.name.clone(), has);
+                    resizing.note(pod, container);
                 }
                 true
             }
