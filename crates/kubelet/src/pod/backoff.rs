@@ -3,7 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::core::v1::{Container, Pod};
 use jiff::Timestamp;
+
+/// The key of a container that crashes. With another image or other resources it has a new chance.
+pub fn container_key(pod: &Pod, container: &Container) -> String {
+    let whole = &super::spec::spec(pod).resources;
+    format!("{}/{:?}/{:?}/{whole:?}", container.name, container.image, container.resources)
+}
 
 /// Delays by key. Pure: every call is given the time.
 #[derive(Debug, Clone)]

@@ -202,6 +202,15 @@ fn a_pod_goes_on_with_what_it_had_as_a_whole() {
 }
 
 #[test]
+fn a_resize_ends_the_back_off() {
+    let [before, own, all] = [("2 -", "1 -"), ("2 -", "2 -"), ("3 -", "1 -")].map(|(all, own)| {
+        let pod = whole(all, own, &Value::Null);
+        crate::pod::backoff::container_key(&pod, &spec::spec(&pod).containers[0])
+    });
+    assert!(before != own && before != all);
+}
+
+#[test]
 fn memory_in_use_is_not_taken() {
     assert_eq!(check_memory("pod", 10, 9), Ok(()));
     let error = |limit, usage| check_memory("pod", limit, usage).expect_err("too little");

@@ -14,7 +14,7 @@ use kinds::volume_binding::claim_name;
 use super::Worker;
 use crate::images::describe;
 use crate::lifecycle;
-use crate::pod::backoff::go_duration;
+use crate::pod::backoff::{container_key, go_duration};
 use crate::pod::env::{self, Found, Sources};
 use crate::pod::observed::{Observed, State};
 use crate::pod::plan::Plan;
@@ -251,7 +251,7 @@ impl Worker {
     fn back_off(&mut self, pod: &Pod, container: &Container, observed: &Observed) -> Result<(), StartError> {
         let dead = observed.containers.iter().find(|c| c.name == container.name && c.state == State::Exited);
         let Some(dead) = dead else { return Ok(()) };
-        let key = format!("{}/{}", container.name, container.image.as_deref().unwrap_or_default());
+        let key = container_key(pod, container);
         let ended = Timestamp::from_nanosecond(i128::from(dead.finished_at)).unwrap_or(Timestamp::UNIX_EPOCH);
         let now = self.context.clock.now();
         if let Some((until, delay)) = self.backoff.until(&key, ended, now) {
