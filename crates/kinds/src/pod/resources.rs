@@ -73,6 +73,24 @@ pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
     (requests, limits)
 }
 
+/// The requests of [`with_status`], where those of the pod as a whole count in the same way (KEP-5419). Upstream's
+/// scheduler does that, and its quotas do not.
+pub fn requests_with_status(pod: &Pod) -> Amounts {
+    let mut requests = with_status(pod).0;
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return requests };
+    let Some(has) = &status.resources else { return requests };
+    let wanted = of_pod_level(spec, |resources| resources.requests.as_ref());
+    let mut most = has.requests.as_ref().map(parsed).unwrap_or_default();
+    raise(&mut most, &status.allocated_resources.as_ref().map(parsed).unwrap_or_default());
+    if !is_infeasible(pod) {
+        raise(&mut most, &wanted);
+    }
+    add(&mut most, &spec.overhead.as_ref().map(parsed).unwrap_or_default());
+    most.retain(|name, _| wanted.contains_key(name));
+    requests.extend(most);
+    requests
+}
+
 /// By name, the statuses of containers that go on running, where they tell what the container has.
 fn resized<'a>(
     pod: &'a Pod,

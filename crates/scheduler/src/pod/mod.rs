@@ -182,14 +182,16 @@ impl From<wire::Pod> for PodInfo {
 fn resizing(spec: &str, status: &wire::Status) -> Option<Box<Resizing>> {
     let status = json!({
         "conditions": status.conditions,
+        "resources": status.resources,
+        "allocatedResources": status.allocated_resources,
         "containerStatuses": status.container_statuses,
         "initContainerStatuses": status.init_container_statuses,
     });
     let mut pod: Pod = serde_json::from_str(&format!(r#"{{"spec":{spec},"status":{status}}}"#)).ok()?;
-    let amounts = resources::with_status(&pod).0;
+    let amounts = resources::requests_with_status(&pod);
     let requests = Resources::new(&amounts);
     pod.spec = pod.spec.map(|spec| template::with_defaults(&spec, template::missing(&spec, &amounts)));
-    let ranked = Resources::new(&resources::with_status(&pod).0);
+    let ranked = Resources::new(&resources::requests_with_status(&pod));
     Some(Box::new(Resizing { requests, ranked }))
 }
 

@@ -99,6 +99,17 @@ fn resizes() {
 }
 
 #[test]
+fn resizes_of_the_whole_pod() {
+    for (wanted, has, expect) in [("1", "1", 1000), ("1", "2", 2000), ("3", "2", 3000)] {
+        let info = pod(json!({
+            "spec": {"nodeName": "n", "containers": [{"name": "c"}], "resources": {"requests": {"cpu": wanted}}},
+            "status": {"resources": {"requests": {"cpu": has}}, "allocatedResources": {"cpu": wanted}},
+        }));
+        assert_eq!((info.requests().milli_cpu, info.resizing.is_some()), (expect, wanted != has));
+    }
+}
+
+#[test]
 fn status() {
     let info = pod(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {}, "status": {
         "startTime": "1970-01-01T00:01:00Z", "nominatedNodeName": "m", "conditions": [

@@ -159,6 +159,8 @@ pub(super) struct Status {
     pub conditions: Option<Vec<Condition>>,
     pub container_statuses: Option<Vec<ContainerStatus>>,
     pub init_container_statuses: Option<Vec<ContainerStatus>>,
+    pub resources: Option<Given>,
+    pub allocated_resources: Raw,
     pub resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
 }
 
@@ -185,14 +187,31 @@ pub(super) struct ContainerStatus {
 }
 
 #[derive(Deserialize, Serialize)]
-struct Given {
+pub(super) struct Given {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     requests: Raw,
 }
 
 impl Pod {
-    /// Whether some container has other resources than its spec wants.
+    /// Whether the pod, or some container, has other resources than its spec wants.
     pub fn is_resizing(&self) -> bool {
+        self.is_resizing_as_a_whole() || self.is_resizing_containers()
+    }
+
+    /// The status also has what only the containers ask for.
+    fn is_resizing_as_a_whole(&self) -> bool {
+        let (Some(wanted), Some(has)) = (&self.spec.resources, &self.status.resources) else { return false };
+        let list = |raw: &Raw| -> BTreeMap<String, String> {
+            raw.as_deref().and_then(|raw| serde_json::from_str(raw.get()).ok()).unwrap_or_default()
+        };
+        let Ok(wanted) = serde_json::from_str::<Given>(wanted.get()) else { return false };
+        let told = [list(&has.requests), list(&self.status.allocated_resources)];
+        list(&wanted.requests)
+            .iter()
+            .any(|(name, amount)| told.iter().any(|told| told.get(name) != Some(amount)))
+    }
+
+    fn is_resizing_containers(&self) -> bool {
         let text = |raw: &Raw| raw.as_deref().map(|raw| raw.get().to_owned()).filter(|text| text != "{}");
         let statuses = [&self.status.container_statuses, &self.status.init_container_statuses];
         let containers = || self.spec.containers.iter().chain(self.spec.init_containers.iter().flatten());
