@@ -226,7 +226,9 @@ pub async fn start(
         world,
         &parts.shutdown,
     );
-    let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS];
+    // Nobody has asked for a port to the outside, and there is no flag to shut it.
+    let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS]
+        .map(|at| std::net::SocketAddr::from(([127, 0, 0, 1], at.port())));
     kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
