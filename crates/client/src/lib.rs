@@ -6,8 +6,8 @@
 //! controller puts keys into. The two transports are [`HttpTransport`] here and the in-process one, which the
 //! binary wires over the API server's own `handle`.
 //!
-//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so are [`Head`]
-//! and [`exposition`].
+//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so are [`Head`],
+//! [`reviews`] and [`exposition`].
 //!
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
@@ -28,6 +28,7 @@ mod queue;
 mod recorder;
 mod reflector;
 mod request;
+pub mod reviews;
 mod shared;
 mod store;
 pub mod streaming;

@@ -3,21 +3,29 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use api::authentication::v1::{TokenReview, TokenReviewSpec, UserInfo};
-use api::authorization::v1::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use api::authentication::v1::UserInfo;
+use api::authorization::v1::{NonResourceAttributes, SubjectAccessReviewSpec};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
 use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
+use client::reviews::{Answers, Lifetimes, Reviews};
 use http::{Request, StatusCode};
 
-use super::guard_answers::Answers;
 use super::request_header::RequestHeaderFlags;
 use super::{client_of, read};
 use crate::wiring::World;
+
+/// How long an answer is believed, a refusal too: upstream's default for all reviews.
+const HOLDS: Duration = Duration::from_secs(10);
+
+fn reviews(client: Client) -> Reviews {
+    Reviews::new(client, Lifetimes { somebody: HOLDS, nobody: HOLDS, allowed: HOLDS, denied: HOLDS })
+}
 
 #[derive(Args, Clone, Debug)]
 pub struct Delegation {
@@ -44,11 +52,9 @@ impl Delegation {
         Ok(Guard {
             flags: self.clone(),
             clock: world.clock.clone(),
-            authentication: ask(&self.authentication_kubeconfig)?,
-            authorization: ask(&self.authorization_kubeconfig)?,
+            authentication: ask(&self.authentication_kubeconfig)?.map(reviews),
+            authorization: ask(&self.authorization_kubeconfig)?.map(reviews),
             published: Answers::default(),
-            users: Answers::default(),
-            allowed: Answers::default(),
         })
     }
 
@@ -78,7 +84,7 @@ impl Authorities {
             Some(data) => data,
             None => {
                 let published: ConfigMap = client.get("kube-system", name).await?;
-                known.keep(name.as_bytes(), published.data.unwrap_or_default())
+                known.keep(name.as_bytes(), published.data.unwrap_or_default(), HOLDS)
             }
         };
         let list = |name: &str| {
@@ -104,13 +110,10 @@ impl Authorities {
 pub struct Guard {
     flags: Delegation,
     clock: Arc<dyn Clock>,
-    authentication: Option<Client>,
-    authorization: Option<Client>,
+    authentication: Option<Reviews>,
+    authorization: Option<Reviews>,
     /// The cluster's authorities.
     published: Answers<BTreeMap<String, String>>,
-    /// Whose a token is, if anybody's.
-    users: Answers<Option<UserInfo>>,
-    allowed: Answers<bool>,
 }
 
 /// A user as reviews name one.
@@ -128,12 +131,12 @@ impl Guard {
     async fn authorities(&self) -> Result<Authorities> {
         let given = self.flags.authorities()?;
         let lacks = given.certificates.is_none() || given.proxies.is_none();
-        let Some(client) =
+        let Some(asked) =
             self.authentication.as_ref().filter(|_| lacks && !self.flags.authentication_skip_lookup)
         else {
             return Ok(given);
         };
-        let published = Authorities::of_cluster(client, &self.published)
+        let published = Authorities::of_cluster(asked.client(), &self.published)
             .await
             .inspect_err(|error| tracing::warn!("asking who signs certificates: {error:#}"))
             .unwrap_or_default();
@@ -175,47 +178,25 @@ impl Guard {
             },
             (None, Some(token)) => {
                 let asked = self.authentication.as_ref().ok_or(StatusCode::UNAUTHORIZED)?;
-                self.user_of_token(asked, token).await.map_err(failed)?.ok_or(StatusCode::UNAUTHORIZED)?
+                asked.user_of(token).await.map_err(failed)?.ok_or(StatusCode::UNAUTHORIZED)?
             }
         };
         if user.groups.iter().flatten().any(|group| group == apiserver::authorization::PRIVILEGED_GROUP) {
             return Ok(());
         }
         let asked = self.authorization.as_ref().ok_or(StatusCode::FORBIDDEN)?;
-        let review = SubjectAccessReview {
-            spec: SubjectAccessReviewSpec {
-                user: user.username,
-                groups: user.groups,
-                uid: user.uid,
-                extra: user.extra,
-                non_resource_attributes: Some(NonResourceAttributes {
-                    path: Some(request.uri().path().to_owned()),
-                    verb: Some(request.method().as_str().to_lowercase()),
-                }),
-                ..SubjectAccessReviewSpec::default()
-            },
-            ..SubjectAccessReview::default()
+        let question = SubjectAccessReviewSpec {
+            user: user.username,
+            groups: user.groups,
+            uid: user.uid,
+            extra: user.extra,
+            non_resource_attributes: Some(NonResourceAttributes {
+                path: Some(request.uri().path().to_owned()),
+                verb: Some(request.method().as_str().to_lowercase()),
+            }),
+            ..SubjectAccessReviewSpec::default()
         };
-        let question = serde_json::to_vec(&review.spec).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
-        let allowed = match self.allowed.get(&question) {
-            Some(allowed) => allowed,
-            None => {
-                let said = asked.create(&review).await.map_err(failed)?.status.unwrap_or_default();
-                self.allowed.keep(&question, said.allowed)
-            }
-        };
-        if allowed { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
-    }
-
-    async fn user_of_token(&self, asked: &Client, token: &str) -> Result<Option<UserInfo>, client::Error> {
-        if let Some(known) = self.users.get(token.as_bytes()) {
-            return Ok(known);
-        }
-        let spec = TokenReviewSpec { token: token.to_owned(), ..TokenReviewSpec::default() };
-        let review = TokenReview { spec, ..TokenReview::default() };
-        let said = asked.create(&review).await?.status.unwrap_or_default();
-        let user = said.user.filter(|_| said.authenticated == Some(true));
-        Ok(self.users.keep(token.as_bytes(), user))
+        if asked.allows(question).await.map_err(failed)? { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
     }
 }
 
@@ -260,7 +241,7 @@ mod tests {
         let server = Arc::new(Counting::default());
         let client = Client::new(server.clone(), "test");
         let mut guard = Program::parse_from([""]).flags.guard("test", &World::real()).unwrap();
-        (guard.authentication, guard.authorization) = (Some(client.clone()), Some(client));
+        (guard.authentication, guard.authorization) = (Some(reviews(client.clone())), Some(reviews(client)));
         let chain: Arc<[Vec<u8>]> = Vec::new().into();
         let check = async |header: &str, path: &str| {
             let request = Request::get(path).header(http::header::AUTHORIZATION, header).body(()).unwrap();
@@ -272,7 +253,7 @@ mod tests {
         assert_eq!(check("Bearer b", "/metrics").await, (Ok(()), 3));
         assert_eq!(check("Bearer a", "/other").await, (Err(StatusCode::FORBIDDEN), 4));
         assert_eq!(check("Bearer a", "/other").await, (Err(StatusCode::FORBIDDEN), 4));
-        tokio::time::advance(crate::components::guard_answers::HOLDS).await;
+        tokio::time::advance(HOLDS).await;
         assert_eq!(check("Bearer a", "/metrics").await, (Ok(()), 6));
     }
 

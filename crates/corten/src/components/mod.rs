@@ -6,7 +6,6 @@ mod configuration;
 pub mod etcd;
 mod given;
 mod guard;
-mod guard_answers;
 mod health;
 pub mod kube_apiserver;
 mod kube_apiserver_access;

@@ -2,35 +2,32 @@
 //! on `nodes/<subresource>` (upstream's webhook mode).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use api::authentication::v1::{TokenReview, TokenReviewSpec};
-use api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use api::authorization::v1::{ResourceAttributes, SubjectAccessReviewSpec};
 use client::Client;
+use client::reviews::{Lifetimes, Reviews};
 use http::{Request, StatusCode};
-use sha2::{Digest, Sha256};
-use tokio::time::Instant;
 
 use super::tls::Certificate;
 use crate::config::{Authorization, Config};
 
 /// How long answers are believed: upstream's `cacheTTL`s.
-const TOKEN_FOR: Duration = Duration::from_secs(120);
-const ALLOWED_FOR: Duration = Duration::from_secs(300);
-const DENIED_FOR: Duration = Duration::from_secs(30);
-/// Caches are emptied beyond this size.
-const MOST: usize = 1000;
+const LIFETIMES: Lifetimes = Lifetimes {
+    somebody: Duration::from_secs(120),
+    // Strangers do not push out the tokens that are good.
+    nobody: Duration::ZERO,
+    allowed: Duration::from_secs(300),
+    denied: Duration::from_secs(30),
+};
 
 pub struct Auth {
-    client: Client,
+    reviews: Reviews,
     anonymous: bool,
     authorization: Authorization,
-    tokens: Mutex<BTreeMap<Vec<u8>, (Instant, User)>>,
-    answers: Mutex<BTreeMap<Question, (Instant, bool)>>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Default)]
 struct User {
     name: String,
     uid: Option<String>,
@@ -38,26 +35,18 @@ struct User {
     extra: BTreeMap<String, Vec<String>>,
 }
 
-type Question = (User, String, String);
-
 /// A request that is not answered.
 pub struct Refusal {
     pub status: StatusCode,
     pub text: String,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Auth {
     pub fn new(config: &Config, client: Client) -> Auth {
         Auth {
-            client,
+            reviews: Reviews::new(client, LIFETIMES),
             anonymous: config.anonymous_auth,
             authorization: config.authorization,
-            tokens: Mutex::default(),
-            answers: Mutex::default(),
         }
     }
 
@@ -128,70 +117,32 @@ impl Auth {
     }
 
     async fn user_of_token(&self, token: &str) -> Result<Option<User>, String> {
-        // Not the token itself: memory is read more easily than one thinks.
-        let key = Sha256::digest(token).to_vec();
-        let now = Instant::now();
-        let known = lock(&self.tokens).get(&key).filter(|(until, _)| now < *until).map(|(_, u)| u.clone());
-        if known.is_some() {
-            return Ok(known);
-        }
-        let review = TokenReview {
-            spec: TokenReviewSpec { token: token.to_owned(), audiences: None },
-            ..TokenReview::default()
-        };
-        let review = self.client.create(&review).await.map_err(|e| e.chain())?;
-        let status = review.status.unwrap_or_default();
-        if status.authenticated != Some(true) {
-            return Ok(None);
-        }
-        let info = status.user.unwrap_or_default();
-        let user = User {
+        let found = self.reviews.user_of(token).await.map_err(|e| e.chain())?;
+        Ok(found.map(|info| User {
             name: info.username.unwrap_or_default(),
             uid: info.uid,
             groups: info.groups.unwrap_or_default(),
             extra: info.extra.unwrap_or_default(),
-        };
-        let mut tokens = lock(&self.tokens);
-        if tokens.len() >= MOST {
-            tokens.clear();
-        }
-        tokens.insert(key, (now + TOKEN_FOR, user.clone()));
-        Ok(Some(user))
+        }))
     }
 
     async fn allowed(&self, user: &User, verb: &str, subresource: &str, node: &str) -> Result<bool, String> {
-        let question = (user.clone(), verb.to_owned(), subresource.to_owned());
-        let now = Instant::now();
-        let known = lock(&self.answers).get(&question).filter(|(until, _)| now < *until).map(|(_, a)| *a);
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let review = SubjectAccessReview {
-            spec: SubjectAccessReviewSpec {
-                user: Some(user.name.clone()),
-                uid: user.uid.clone(),
-                groups: Some(user.groups.clone()),
-                extra: Some(user.extra.clone()),
-                resource_attributes: Some(ResourceAttributes {
-                    verb: Some(verb.into()),
-                    version: Some("v1".into()),
-                    resource: Some("nodes".into()),
-                    subresource: Some(subresource.into()),
-                    name: Some(node.into()),
-                    ..ResourceAttributes::default()
-                }),
-                ..SubjectAccessReviewSpec::default()
-            },
-            ..SubjectAccessReview::default()
+        let question = SubjectAccessReviewSpec {
+            user: Some(user.name.clone()),
+            uid: user.uid.clone(),
+            groups: Some(user.groups.clone()),
+            extra: Some(user.extra.clone()),
+            resource_attributes: Some(ResourceAttributes {
+                verb: Some(verb.into()),
+                version: Some("v1".into()),
+                resource: Some("nodes".into()),
+                subresource: Some(subresource.into()),
+                name: Some(node.into()),
+                ..ResourceAttributes::default()
+            }),
+            ..SubjectAccessReviewSpec::default()
         };
-        let review = self.client.create(&review).await.map_err(|e| e.chain())?;
-        let allowed = review.status.is_some_and(|s| s.allowed);
-        let mut answers = lock(&self.answers);
-        if answers.len() >= MOST {
-            answers.clear();
-        }
-        answers.insert(question, (now + if allowed { ALLOWED_FOR } else { DENIED_FOR }, allowed));
-        Ok(allowed)
+        self.reviews.allows(question).await.map_err(|e| e.chain())
     }
 }
 
