@@ -7,7 +7,7 @@
 //! binary wires over the API server's own `handle`.
 //!
 //! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so are [`Head`],
-//! [`reviews`] and [`exposition`].
+//! [`handshake`], [`reviews`] and [`exposition`].
 //!
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
@@ -18,6 +18,7 @@ mod discovery;
 mod dynamic;
 mod error;
 pub mod exposition;
+pub mod handshake;
 mod head;
 mod informer;
 mod kubeconfig;

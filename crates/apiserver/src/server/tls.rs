@@ -3,21 +3,16 @@
 
 use std::sync::Arc;
 
+use client::handshake::{self, AnyClient, AnyServer, Proof};
 use rustls::{
-    CipherSuite, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureScheme,
+    CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
     client::{
         WantsClientCert,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        danger::{HandshakeSignatureValid, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        ResolvesServerCert,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    crypto::CryptoProvider,
+    server::ResolvesServerCert,
 };
-
 use tokio_rustls::TlsAcceptor;
 
 use crate::authentication::x509_direct;
@@ -98,7 +93,7 @@ fn config(
     let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MOST_NAMED;
     let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
     let verifier =
-        Arc::new(AnyClientCertificate { algorithms: provider.signature_verification_algorithms, named });
+        Arc::new(AnyClient { named, algorithms: provider.signature_verification_algorithms, verify });
     let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(versions)?
         .with_client_cert_verifier(verifier)
@@ -125,95 +120,11 @@ pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
 }
 
-#[derive(Debug)]
-struct AnyServer {
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-#[derive(Debug)]
-struct AnyClientCertificate {
-    named: Vec<DistinguishedName>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientCertVerifier for AnyClientCertificate {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.named
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        match x509_direct::Certificate::of_version_1(certificate) {
-            Some(old) => old.verify_tls12(message, signature, &self.algorithms),
-            None => verify_tls12_signature(message, certificate, signature, &self.algorithms),
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        match x509_direct::Certificate::of_version_1(certificate) {
-            Some(old) => old.verify_tls13(message, signature, &self.algorithms),
-            None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
-        }
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+/// Also with a certificate of version 1.
+fn verify(proof: &Proof<'_>) -> Result<HandshakeSignatureValid, Error> {
+    match x509_direct::Certificate::of_version_1(proof.certificate) {
+        Some(old) if proof.is_tls13 => old.verify_tls13(proof.message, proof.signature, proof.algorithms),
+        Some(old) => old.verify_tls12(proof.message, proof.signature, proof.algorithms),
+        None => handshake::verify(proof),
     }
 }

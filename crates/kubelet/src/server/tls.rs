@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use client::handshake::{self, AnyClient};
 use jiff::Timestamp;
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::Config;
@@ -110,10 +110,13 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<Loaded, TlsError> 
         Some(path) => {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(read(path)?);
+            let algorithms = provider.signature_verification_algorithms;
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
                 .build()
                 .map_err(|e| fail(path, e.to_string()))?;
-            (builder.with_client_cert_verifier(Arc::new(KeyOnly(verifier.clone()))), Some(verifier))
+            let named = verifier.root_hint_subjects().to_vec();
+            let any = AnyClient { named, algorithms, verify: handshake::verify };
+            (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
@@ -122,51 +125,6 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<Loaded, TlsError> 
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), clients })
-}
-
-/// Names the authorities and checks the handshake's signature, and leaves the chain to [`Tls::judge`].
-#[derive(Debug)]
-struct KeyOnly(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for KeyOnly {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,135 @@
+//! Handshakes of TLS that prove only that the other side has the key of its certificate.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+/// How a client shows that it has the key.
+pub struct Proof<'a> {
+    /// Else the handshake is one of TLS 1.2.
+    pub is_tls13: bool,
+    /// What was signed.
+    pub message: &'a [u8],
+    /// The client's own.
+    pub certificate: &'a CertificateDer<'a>,
+    /// By the certificate's key, if all is well.
+    pub signature: &'a DigitallySignedStruct,
+    /// Those that count.
+    pub algorithms: &'a WebPkiSupportedAlgorithms,
+}
+
+/// The usual check, for certificates that webpki reads.
+pub fn verify(proof: &Proof<'_>) -> Result<HandshakeSignatureValid, Error> {
+    match proof.is_tls13 {
+        true => verify_tls13_signature(proof.message, proof.certificate, proof.signature, proof.algorithms),
+        false => verify_tls12_signature(proof.message, proof.certificate, proof.signature, proof.algorithms),
+    }
+}
+
+/// As Go's `RequestClientCert`: a client may show any certificate. What that is worth is to be asked at every request.
+#[derive(Debug)]
+pub struct AnyClient {
+    /// The authorities that clients are told of.
+    pub named: Vec<DistinguishedName>,
+    /// The provider's.
+    pub algorithms: WebPkiSupportedAlgorithms,
+    /// [`verify`], or one that reads more certificates.
+    pub verify: fn(&Proof<'_>) -> Result<HandshakeSignatureValid, Error>,
+}
+
+impl ClientCertVerifier for AnyClient {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.named
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        (self.verify)(&Proof {
+            is_tls13: false,
+            message,
+            certificate,
+            signature,
+            algorithms: &self.algorithms,
+        })
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        (self.verify)(&Proof {
+            is_tls13: true,
+            message,
+            certificate,
+            signature,
+            algorithms: &self.algorithms,
+        })
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Takes any server for who it says it is.
+#[derive(Debug)]
+pub struct AnyServer {
+    /// The provider's.
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
