@@ -119,9 +119,8 @@ impl Scope<'_> {
 
     /// What a kind does when an object has left the store.
     pub(super) async fn gone(&self, hooks: &super::Hooks, last: &Value) {
-        (hooks.after_delete)(self.server, last);
-        if let Some(follow) = hooks.follow_delete {
-            follow(*self).await;
+        if let Some(after_delete) = hooks.after_delete {
+            after_delete(*self, last).await;
         }
     }
 

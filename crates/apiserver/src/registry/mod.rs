@@ -55,10 +55,8 @@ pub struct Hooks {
     pub may_delete_on_update: fn(&Value) -> bool,
     /// What comes of an update may depend on other objects, or on what its author may do.
     pub looks_around: bool,
-    /// After the object is gone.
-    pub after_delete: fn(&Arc<ApiServer>, &Value),
-    /// After that, and before the answer: writes to other objects, whose failure is not the deletion's.
-    pub follow_delete: Option<FollowDelete>,
+    /// After the object is gone, and before the answer. What fails here is no failure of the deletion.
+    pub after_delete: Option<AfterDelete>,
     /// A way of being deleted of its own; `None` from it: the general one.
     pub deletion: Option<PlanDeletion>,
     /// Deletion in grace, and how much of it.
@@ -68,7 +66,7 @@ pub struct Hooks {
 }
 
 type PlanDeletion = fn(&Value, &DeleteOptions, Timestamp) -> Option<Deletion>;
-type FollowDelete = for<'a> fn(Scope<'a>) -> BoxFuture<'a, ()>;
+type AfterDelete = for<'a> fn(Scope<'a>, &Value) -> BoxFuture<'a, ()>;
 type BeginWrite = fn(&Scope<'_>, &mut Value, Option<&Value>, bool) -> Result<Option<Reservation>, Status>;
 type BesideWrite = fn(&Scope<'_>, &Value, &Reservation) -> Result<Beside, Status>;
 type Faults = fn(&Scope<'_>, &Value, Option<&Value>) -> ErrorList;
@@ -81,8 +79,7 @@ const NONE: Hooks = Hooks {
     faults: |_, _, _| ErrorList::new(),
     may_delete_on_update: |_| true,
     looks_around: false,
-    after_delete: |_, _| {},
-    follow_delete: None,
+    after_delete: None,
     deletion: None,
     grace: None,
     expires: false,
@@ -94,8 +91,7 @@ static SERVICES: Hooks = Hooks {
     reserves: true,
     beside_write: core::service_hooks::beside_write,
     beside_delete: core::service_hooks::beside_delete,
-    after_delete: core::service_hooks::after_delete,
-    follow_delete: Some(core::service_hooks::mark_endpoints),
+    after_delete: Some(core::service_hooks::after_delete),
     looks_around: true,
     ..NONE
 };

@@ -1,7 +1,5 @@
 //! Services hold addresses and ports from their creation to their end.
 
-use std::sync::Arc;
-
 use apimachinery::status::Status;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,7 +7,7 @@ use tree::Value;
 
 use super::service::{Reservation, addresses};
 use crate::registry::{generic::Scope, meta};
-use crate::{server::ApiServer, storage};
+use crate::{handlers::options::DeleteOptions, server::ApiServer, storage};
 
 pub use super::service::addresses::beside_write;
 
@@ -23,7 +21,7 @@ pub fn begin_write(
         .map(Some)
 }
 
-/// Its addresses, and its Endpoints: a new Service of this name must not lead to them. Those with a finalizer are for [`mark_endpoints`].
+/// Its addresses, and its Endpoints: a new Service of this name must not lead to them. Those with a finalizer are for [`after_delete`].
 pub fn beside_delete(server: &ApiServer, service: &Value) -> Vec<Bytes> {
     let (namespace, name) = (meta::text(service, "namespace"), meta::name(service));
     let endpoints = api::resource("", "v1", "endpoints").and_then(|resource| {
@@ -33,26 +31,21 @@ pub fn beside_delete(server: &ApiServer, service: &Value) -> Vec<Bytes> {
     addresses::beside_delete(service).into_iter().chain(endpoints).collect()
 }
 
-pub fn after_delete(server: &Arc<ApiServer>, service: &Value) {
-    server.allocators.release(service);
-}
-
-/// Endpoints that a finalizer holds are marked, and go with the last one.
-pub fn mark_endpoints(scope: Scope<'_>) -> BoxFuture<'_, ()> {
+/// Endpoints that a finalizer holds are still there. They are deleted as upstream deletes all, which marks them.
+pub fn after_delete<'a>(scope: Scope<'a>, service: &Value) -> BoxFuture<'a, ()> {
+    scope.server.allocators.release(service);
     Box::pin(async move {
         let Some(resource) = api::resource("", "v1", "endpoints") else { return };
+        let Ok(Some(left)) = scope.server.storage.read(resource, scope.namespace, scope.name) else { return };
+        // Without a finalizer they are those of a new Service.
+        if meta::finalizers(&left).is_empty() || meta::is_being_deleted(&left) {
+            return;
+        }
         let scope = Scope { resource, subresource: "", kind: "Endpoints", ..scope };
-        let change = |old: Option<&Value>| -> Result<Value, Status> {
-            let held = old.filter(|old| !meta::finalizers(old).is_empty() && !meta::is_being_deleted(old));
-            let mut new = held.ok_or_else(|| scope.not_found())?.clone();
-            meta::mark_as_deleting(&mut new, scope.server.clock.now());
-            Ok(new)
-        };
+        let failure = scope.delete_unasked(&DeleteOptions::default()).await.err();
         // The Service is gone, whatever comes of this; the controller tries again.
-        if let Err(status) = scope.put(false, &change).await
-            && !status.is_not_found()
-        {
-            tracing::warn!(%status, "marking the Endpoints of a deleted Service");
+        if let Some(status) = failure.filter(|status| !status.is_not_found()) {
+            tracing::warn!(%status, "deleting the Endpoints of a deleted Service");
         }
     })
 }
