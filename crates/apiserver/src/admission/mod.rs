@@ -6,7 +6,7 @@
 //!
 //! [`policy`] holds the cluster owner's own rules, [`webhook`] asks programs of users.
 
-pub mod always_deny;
+mod always_deny;
 pub mod always_pull_images;
 pub mod certificates;
 pub mod configuration;
@@ -96,21 +96,24 @@ pub struct View<'a> {
 type Mutate = fn(&View<'_>, &AdmissionAttributes<'_>, &mut Value) -> Result<(), Status>;
 /// Looks at the object. `Null` on delete and connect.
 type Validate = fn(&View<'_>, &AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
+/// Looks at what mutating admission has made of the object, webhooks included.
+type Conclude = fn(&AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
 
 struct Plugin {
     /// Upstream's, for `--enable-admission-plugins` and `--disable-admission-plugins`.
     name: &'static str,
     is_default: bool,
     mutate: Option<Mutate>,
+    conclude: Option<Conclude>,
     validate: Option<Validate>,
 }
 
 const fn on(name: &'static str, mutate: Option<Mutate>, validate: Option<Validate>) -> Plugin {
-    Plugin { name, is_default: true, mutate, validate }
+    Plugin { name, is_default: true, mutate, conclude: None, validate }
 }
 
 const fn off(name: &'static str, mutate: Option<Mutate>, validate: Option<Validate>) -> Plugin {
-    Plugin { name, is_default: false, mutate, validate }
+    Plugin { name, is_default: false, mutate, conclude: None, validate }
 }
 
 /// In order. NodeRestriction, which upstream's installers turn on, is on here.
@@ -168,8 +171,10 @@ const PLUGINS: &[Plugin] = &[
     on(webhook::VALIDATING, None, None),
     // Writes, and therefore waits: see `Chain::charge`.
     on(resource_quota::NAME, None, None),
-    // Also mutates, after the webhooks: see `Scope::admit`.
-    off(always_deny::NAME, None, Some(|_, a, object| always_deny::refuse(a, object))),
+    Plugin {
+        conclude: Some(always_deny::refuse),
+        ..off(always_deny::NAME, None, Some(|_, a, object| always_deny::refuse(a, object)))
+    },
 ];
 
 /// Upstream's names of the plugins that are built, in order.
@@ -219,6 +224,18 @@ impl Chain {
     ) -> Result<(), Status> {
         let mut steps = self.plugins.iter().enumerate().filter_map(|(at, plugin)| Some((at, plugin.mutate?)));
         steps.try_for_each(|(at, mutate)| watch.lap_at(at, mutate(view, a, object)))
+    }
+
+    /// The end of a round of mutating admission: asks the plugins that stand behind the webhooks.
+    pub fn conclude(
+        &self,
+        a: &AdmissionAttributes<'_>,
+        object: &Value,
+        watch: &mut Stopwatch<'_>,
+    ) -> Result<(), Status> {
+        let mut steps =
+            self.plugins.iter().enumerate().filter_map(|(at, plugin)| Some((at, plugin.conclude?)));
+        steps.try_for_each(|(at, conclude)| watch.lap_at(at, conclude(a, object)))
     }
 
     /// Whether a plugin is on.

@@ -24,7 +24,7 @@ use tree::Value;
 use super::{conversion, hooks, meta, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
-    admission::{always_deny, image_policy_webhook, namespace_auto_provision},
+    admission::{image_policy_webhook, namespace_auto_provision},
     apart, audit, custom,
     handlers::options::WriteOptions,
     request::{AdmissionAttributes, Operation, Options, UserInfo},
@@ -190,9 +190,7 @@ impl Scope<'_> {
             }
             let answer = admission::webhook::mutate(self, &attributes, object, &mut rounds).await;
             watch.lap(admission::webhook::MUTATING, answer)?;
-            if chain.has(always_deny::NAME) {
-                watch.lap(always_deny::NAME, always_deny::refuse(&attributes, object))?;
-            }
+            chain.conclude(&attributes, object, &mut watch)?;
             if !rounds.begin_second() {
                 self.restore_spoilt_owners(object, owners);
                 return Ok(());
