@@ -48,7 +48,7 @@ fn hold(schema: &Value, object: &Value) -> (ErrorList, ErrorList) {
     // Too much of them is refused, and no more is kept of it than the limit.
     let _ = defaults::default(&mut copy, &schema);
     let mut faults = validate::validate(object, &schema, None, &Path::NIL);
-    validate::validate(object, &schema, Some(object), &Path::NIL);
+    validate::validate(object, &schema, Some(validate::Old::Object(object)), &Path::NIL);
     lists::check(object, &schema, &Path::NIL, &mut faults);
     let mut budget = Rules::BUDGET;
     let found = Rules::compile(&schema).validate(&schema, object, Some(object), &Path::NIL, &mut budget);

@@ -57,8 +57,7 @@ impl<'a> Path<'a> {
         Path { parent: Some(self), segment: Segment::Key(key) }
     }
 
-    /// Whether it is [`Path::NIL`].
-    pub fn is_nil(&self) -> bool {
+    fn is_nil(&self) -> bool {
         matches!(self.segment, Segment::Nil)
     }
 

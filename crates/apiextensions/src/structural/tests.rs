@@ -459,7 +459,12 @@ fn ratcheting() {
         "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short}}});
     let check = |schema: &Value, old: Value, new: Value, expect: &[&str]| {
         let (old, new) = (json!({ "f": old }), json!({ "f": new }));
-        let errors = validate::validate(&new, &built(&one(schema.clone())), Some(&old), &Path::NIL);
+        let errors = validate::validate(
+            &new,
+            &built(&one(schema.clone())),
+            Some(validate::Old::Object(&old)),
+            &Path::NIL,
+        );
         assert_eq!(told(&errors), sorted(expect), "{old} {new}");
     };
     let why = "f: Too long: may not be more than 2 bytes";

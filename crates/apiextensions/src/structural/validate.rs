@@ -11,21 +11,30 @@ use super::items::{Items, unchanged};
 use super::{Additional, Kind, Limits, MOST_FAULTS, Structural};
 use apimachinery::field::{self, Error, ErrorList, ErrorType};
 
+/// What a value takes the place of.
+#[derive(Clone, Copy)]
+pub enum Old<'a> {
+    /// A whole object. Its parts may be let pass, but never the object itself: upstream takes for unchanged only what the
+    /// schema describes, and none describes metadata.
+    Object(&'a Value),
+    /// A part of one, such as its status.
+    Part(&'a Value),
+}
+
 /// Every fault of `value`. With `old`, those that stood there before are no faults. `base` is where in an object the
 /// value is; [`field::Path::NIL`] for a whole one.
 pub fn validate(
     value: &Value,
     schema: &Structural,
-    old: Option<&Value>,
+    old: Option<Old<'_>>,
     base: &field::Path<'_>,
 ) -> ErrorList {
     let patterns = Patterns::default();
     let root = At { parent: None, step: Step::Root, patterns: &patterns };
-    // Parts of an object may be let pass, but never the object itself: upstream takes for unchanged only what the schema
-    // describes, and none describes metadata.
-    let mut outcome = match base.is_nil() {
-        true => check(value, schema, old, &root),
-        false => below(value, schema, old, &root),
+    let mut outcome = match old {
+        None => check(value, schema, None, &root),
+        Some(Old::Object(old)) => check(value, schema, Some(old), &root),
+        Some(Old::Part(old)) => ratchet(value, schema, old, &root),
     };
     // Here, where no `not` and no ratcheting makes it good.
     if patterns.is_spent() {

@@ -3,7 +3,10 @@
 
 use apiextensions::{
     expressions::{Rules, is_blocking, unchecked},
-    structural::{lists, metadata, validate},
+    structural::{
+        lists, metadata,
+        validate::{self, Old},
+    },
 };
 use apimachinery::field::{ErrorList, Path};
 use kinds::object_meta::validate_embedded;
@@ -39,10 +42,10 @@ impl Custom {
         if is_status {
             if let (Some(status), Some(schema)) = (new.get("status"), schema.field("status")) {
                 let path = Path::new("status");
-                errors.extend(validate::validate(status, schema, old.get("status"), &path));
+                errors.extend(validate::validate(status, schema, old.get("status").map(Old::Part), &path));
             }
         } else {
-            errors.extend(validate::validate(new, schema, Some(old), &Path::NIL));
+            errors.extend(validate::validate(new, schema, Some(Old::Object(old)), &Path::NIL));
         }
         if let Some(paths) = &compiled.scale {
             paths.faults(new, !is_status, errors);
