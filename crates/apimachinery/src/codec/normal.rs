@@ -383,7 +383,7 @@ fn fields(value: Value) -> String {
 }
 
 /// What Go calls a JSON value.
-pub(super) fn kind_of(value: &Value) -> &'static str {
+pub(crate) fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

@@ -7,7 +7,7 @@
 use tree::{Map, Value};
 
 use super::Error;
-use crate::codec::{self, MAX_DEPTH};
+use crate::codec::{self, MAX_DEPTH, normal::kind_of};
 use crate::field::quote;
 
 /// How many operations one patch may have.
@@ -40,10 +40,10 @@ impl Patch {
         let operations = match value {
             Value::Array(operations) => operations,
             Value::Null => tree::List::new(),
-            other => return Err(wrong(go_name(&other), "Patch")),
+            other => return Err(wrong(kind_of(&other), "Patch")),
         };
         if let Some(other) = operations.iter().find(|o| !o.is_object() && !o.is_null()) {
-            return Err(wrong(go_name(other), "Operation"));
+            return Err(wrong(kind_of(other), "Operation"));
         }
         if operations.len() > MAX_OPERATIONS {
             return Err(Error::TooLarge(format!(
@@ -171,17 +171,6 @@ impl Size {
 /// How deep a path leads.
 fn parts(path: &str) -> usize {
     path.bytes().filter(|b| *b == b'/').count()
-}
-
-fn go_name(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
 }
 
 fn apply(object: &mut Value, operation: &Value, account: &mut Account) -> Result<(), String> {
