@@ -49,6 +49,12 @@ pub fn user_info(user: &UserInfo) -> Value {
     Value::Object(out)
 }
 
+/// Those that a TokenReview or a TokenRequest names.
+fn audiences_of(object: &Value) -> Vec<String> {
+    let named = object["spec"]["audiences"].as_array().into_iter().flatten();
+    named.filter_map(Value::as_str).map(String::from).collect()
+}
+
 /// TokenReview: is this token good, for these audiences (the server's own, if none are given), and whose is it?
 async fn review(scope: &Scope<'_>, mut object: Value) -> Result<Value, Status> {
     let token = object["spec"]["token"].as_str().unwrap_or_default();
@@ -56,13 +62,7 @@ async fn review(scope: &Scope<'_>, mut object: Value) -> Result<Value, Status> {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let server = scope.server;
-    let asked: Vec<String> = object["spec"]["audiences"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(String::from)
-        .collect();
+    let asked = audiences_of(&object);
     let audiences = if asked.is_empty() { server.authenticator.audiences().to_vec() } else { asked };
     let now = server.clock.now();
     let found = server.authenticator.authenticate_token(token, Some(&audiences), &server.lookup(), now);

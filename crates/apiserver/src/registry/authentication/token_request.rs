@@ -76,13 +76,7 @@ pub async fn token_request(
     scope.check(Operation::Create, &object, None, options.into()).await?;
 
     let bound = bound(scope, &object["spec"]["boundObjectRef"])?;
-    let audiences: Vec<String> = object["spec"]["audiences"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(String::from)
-        .collect();
+    let audiences = super::audiences_of(&object);
     // Clients of old never reload their token: they get a long one, and are only complained about.
     let extended = issuer.extend
         && matches!(bound, Bound::Pod(..))
