@@ -63,6 +63,8 @@ pub struct Context {
     pub tree: Tree,
     pub services: Informer<Service>,
     pub machine: Machine,
+    /// Directories of this machine that containers are not shown.
+    pub throttle_counters: Vec<String>,
     /// Allocatable, as the downward API tells it.
     pub allocatable: [i64; 3],
     /// What the node's pods have of it.

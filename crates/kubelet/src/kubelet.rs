@@ -127,6 +127,7 @@ impl Kubelet {
             events,
             cgroups,
             machine,
+            throttle_counters: node::throttle_counters(std::path::Path::new("/sys/devices/system/cpu")),
             allocatable,
             allocations: Default::default(),
             host_ips,

@@ -40,6 +40,13 @@ pub fn find_address() -> Result<IpAddr, String> {
         .ok_or_else(|| "can't get ip address of node: no default route; name one with --node-ip".to_owned())
 }
 
+/// The directories below `cpus` that count how often a processor was too hot, which tells of other pods' work.
+pub fn throttle_counters(cpus: &std::path::Path) -> Vec<String> {
+    let all = std::fs::read_dir(cpus).into_iter().flatten().flatten();
+    let there = all.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    there.map(|path| path.to_string_lossy().into_owned()).collect()
+}
+
 /// What pods may have of this machine: thousandths of processors, bytes of memory and of disk.
 pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     let reserved = |name: &str| config.reserved.get(name).and_then(|text| Quantity::parse(text).ok());
@@ -157,4 +164,21 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
     }
     let patch = Patch::Strategic(tree::json!({"metadata": {"labels": missing}}));
     context.client.patch::<Node>("", &config.node_name, &patch).await.map(drop).map_err(|e| e.chain())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_counters_that_are_there_are_named() {
+        let cpus = tempfile::tempdir().expect("tempdir");
+        for made in ["cpu0/thermal_throttle", "cpu1"] {
+            std::fs::create_dir_all(cpus.path().join(made)).expect("a directory");
+        }
+        assert_eq!(
+            throttle_counters(cpus.path()),
+            [format!("{}/cpu0/thermal_throttle", cpus.path().display())]
+        );
+    }
 }

@@ -32,15 +32,8 @@ pub struct Node {
     pub seccomp_root: std::path::PathBuf,
     /// Upstream's `--seccomp-default`.
     pub seccomp_default: bool,
-    /// What is hidden on this machine beside the usual: see [`throttle_counters`].
+    /// What is hidden on this machine beside the usual: the counters of its processors' heat.
     pub masked: Vec<String>,
-}
-
-/// The directories below `cpus` that count how often a processor was too hot, which tells of other pods' work.
-pub fn throttle_counters(cpus: &Path) -> Vec<String> {
-    let all = std::fs::read_dir(cpus).into_iter().flatten().flatten();
-    let there = all.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
-    there.map(|path| path.to_string_lossy().into_owned()).collect()
 }
 
 /// The user that an image asks for: a number or a name.
@@ -312,11 +305,7 @@ mod tests {
 
     #[test]
     fn the_heat_of_the_processors_is_hidden() {
-        let cpus = tempfile::tempdir().expect("tempdir");
-        for made in ["cpu0/thermal_throttle", "cpu1"] {
-            std::fs::create_dir_all(cpus.path().join(made)).expect("a directory");
-        }
-        let node = Node { masked: throttle_counters(cpus.path()), ..Node::default() };
+        let node = Node { masked: vec!["/sys/cpu0/thermal_throttle".into()], ..Node::default() };
         let got = container(&Pod::default(), &Container::default(), &ImageUser::default(), &node)
             .expect("a context");
         assert_eq!(got.masked_paths.len(), MASKED.len() + 1);

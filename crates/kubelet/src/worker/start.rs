@@ -333,7 +333,7 @@ impl Worker {
                 node: security::Node {
                     seccomp_root: context.config.root_dir.join("seccomp"),
                     seccomp_default: context.config.seccomp_default,
-                    masked: security::throttle_counters(std::path::Path::new("/sys/devices/system/cpu")),
+                    masked: context.throttle_counters.clone(),
                 },
                 target,
             },
