@@ -1,23 +1,51 @@
 //! What the pods of this node have been granted together, and who waits for more.
+//!
+//! A pod has a seat from when the kubelet hears of it until the scheduler may take it for gone, and no longer: else the
+//! next one would be rejected. Only [`Allocations::arrive`] makes seats, so a worker that is behind brings none back.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use api::core::v1::Pod;
+use jiff::Timestamp;
 use tokio::sync::Notify;
+
+use crate::pod::admission::{self, Decision, Holding, Node, Standing};
+use crate::pod::spec;
 
 /// Thousandths of processors and bytes of memory that a pod requests.
 pub type Requests = [i64; 2];
 
-/// Protocol, address and number of a port of the node.
-pub type HostPort = (String, String, i32);
-
 const NAMES: [&str; 2] = ["cpu", "memory"];
+
+/// When a pod was made, and which arrival it was.
+type Turn = (Option<Timestamp>, u64);
+
+struct Seat {
+    holds: Holding,
+    /// `None` once the pod is taken.
+    turn: Option<Turn>,
+}
 
 #[derive(Default)]
 struct Table {
-    granted: BTreeMap<String, Requests>,
+    seats: BTreeMap<String, Seat>,
+    arrivals: u64,
     waiting: BTreeMap<String, Arc<Notify>>,
-    ports: BTreeMap<String, Vec<HostPort>>,
+}
+
+impl Table {
+    /// What the pods beside `uid` hold, of those whose turn is as `wanted`.
+    fn others(&self, uid: &str, wanted: impl Fn(Option<Turn>) -> bool) -> Vec<&Holding> {
+        let others = self.seats.iter().filter(|(u, seat)| u.as_str() != uid && wanted(seat.turn));
+        others.map(|(_, seat)| &seat.holds).collect()
+    }
+
+    fn take(&mut self, uid: &str, holds: Holding) {
+        if let Some(seat) = self.seats.get_mut(uid) {
+            *seat = Seat { holds, turn: None };
+        }
+    }
 }
 
 #[derive(Default)]
@@ -30,25 +58,39 @@ impl Allocations {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives a pod its ports of the node; `false` when another has one of them. A pod that runs already has them
-    /// `anyway`.
-    pub fn take_ports(&self, uid: &str, wanted: Vec<HostPort>, anyway: bool) -> bool {
-        let every = |address: &str| matches!(address, "" | "0.0.0.0" | "::");
-        let clash = |a: &HostPort, b: &HostPort| {
-            (&a.0, a.2) == (&b.0, b.2) && (a.1 == b.1 || every(&a.1) || every(&b.1))
-        };
-        let mut table = self.table();
-        let mut used = table.ports.iter().filter(|(u, _)| *u != uid).flat_map(|(_, ports)| ports);
-        if !anyway && used.any(|used| wanted.iter().any(|wanted| clash(wanted, used))) {
-            return false;
+    /// Notes a pod before its worker runs, so that the order in which workers do decides nothing.
+    pub fn arrive(&self, pod: &Arc<Pod>) {
+        let standing = admission::standing(pod, false);
+        if standing == Standing::Apart {
+            return;
         }
-        table.ports.insert(uid.to_owned(), wanted);
-        true
+        let (holds, made) = (Holding::of(pod), pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
+        let mut table = self.table();
+        table.arrivals += 1;
+        let turn = (standing == Standing::New).then_some((made, table.arrivals));
+        table.seats.entry(spec::uid(pod).to_owned()).or_insert(Seat { holds, turn });
     }
 
-    /// Notes what a pod has, without asking whether there is room: it was bound to this node.
-    pub fn set(&self, uid: &str, requests: Requests) {
-        self.table().granted.insert(uid.to_owned(), requests);
+    /// Judges a new pod, and gives it what it wants if it is taken.
+    pub fn admit(&self, pod: &Arc<Pod>, node: &Node) -> Decision {
+        let (uid, wants) = (spec::uid(pod), Holding::of(pod));
+        let mut table = self.table();
+        let own = table.seats.get(uid).and_then(|seat| seat.turn);
+        let taken = table.others(uid, |turn| turn.is_none());
+        let ahead = table.others(uid, |turn| turn.is_some() && turn < own);
+        let decision = admission::decide(pod, &wants, node, &taken, &ahead);
+        match decision {
+            Decision::Take => table.take(uid, wants),
+            Decision::Later => {}
+            Decision::Reject(_) => drop(table.seats.remove(uid)),
+        }
+        decision
+    }
+
+    /// A pod that an earlier kubelet has taken has what it wants, whether there is room or not.
+    pub fn keep(&self, pod: &Arc<Pod>) {
+        let holds = Holding::of(pod);
+        self.table().take(spec::uid(pod), holds);
     }
 
     /// Grants a pod `requests` instead of what it has. When others have too much of the node's `capacity`, nothing
@@ -61,19 +103,21 @@ impl Allocations {
         wake: &Arc<Notify>,
     ) -> Result<(), String> {
         let mut table = self.table();
-        for (at, name) in NAMES.iter().enumerate() {
-            let (requested, capacity) = (requests[at], capacity[at]);
-            let used: i64 = table.granted.iter().filter(|(u, _)| *u != uid).map(|(_, r)| r[at]).sum();
-            if requested > 0 && requested > capacity - used {
-                table.waiting.insert(uid.to_owned(), wake.clone());
-                return Err(format!(
-                    "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-                ));
+        let taken = table.others(uid, |turn| turn.is_none());
+        let fits = (0..NAMES.len())
+            .try_for_each(|at| admission::room(NAMES[at], requests[at], capacity[at], &taken));
+        if fits.is_err() {
+            table.waiting.insert(uid.to_owned(), wake.clone());
+            return fits;
+        }
+        table.waiting.remove(uid);
+        let mut shrinks = false;
+        if let Some(seat) = table.seats.get_mut(uid) {
+            for (name, now) in NAMES.into_iter().zip(requests) {
+                shrinks |= seat.holds.requests.insert(name.into(), now).is_some_and(|before| now < before);
             }
         }
-        let before = table.granted.insert(uid.to_owned(), requests);
-        table.waiting.remove(uid);
-        if before.is_some_and(|before| before.iter().zip(&requests).any(|(before, now)| now < before)) {
+        if shrinks {
             table.waiting.values().for_each(|wake| wake.notify_one());
         }
         Ok(())
@@ -83,8 +127,7 @@ impl Allocations {
     pub fn release(&self, uid: &str) {
         let mut table = self.table();
         table.waiting.remove(uid);
-        table.ports.remove(uid);
-        if table.granted.remove(uid).is_some() {
+        if table.seats.remove(uid).is_some() {
             table.waiting.values().for_each(|wake| wake.notify_one());
         }
     }
@@ -92,29 +135,54 @@ impl Allocations {
 
 #[cfg(test)]
 mod tests {
+    use tree::json;
+
     use super::*;
 
-    #[test]
-    fn ports() {
-        let all = Allocations::default();
-        let port = |address: &str, number| vec![("TCP".to_owned(), address.to_owned(), number)];
-        for (uid, address, number, anyway, expect) in [
-            ("a", "", 80, false, true),
-            ("a", "", 80, false, true),
-            ("b", "192.0.2.1", 80, false, false),
-            ("b", "192.0.2.1", 81, false, true),
-            ("c", "192.0.2.2", 81, false, true),
-            ("d", "0.0.0.0", 81, false, false),
-            ("d", "0.0.0.0", 81, true, true),
-        ] {
-            assert_eq!(
-                all.take_ports(uid, port(address, number), anyway),
-                expect,
-                "{uid} {address}:{number}"
-            );
+    /// Made in the year `made`; with a phase it has been taken before.
+    fn pod(uid: &str, made: i32, milli_cpu: i64, phase: Option<&str>) -> Arc<Pod> {
+        let requests = json!({"cpu": format!("{milli_cpu}m"), "memory": "10"});
+        let made = format!("{made}-01-01T00:00:00Z");
+        let mut pod = json!({"metadata": {"uid": uid, "creationTimestamp": made.as_str()},
+            "spec": {"containers": [{"name": "c", "resources": {"requests": requests}}]}});
+        if let Some(phase) = phase {
+            pod["status"] = json!({"phase": phase, "startTime": made.as_str()});
         }
-        all.release("a");
-        assert!(all.take_ports("b", port("192.0.2.1", 80), false));
+        Arc::new(tree::from_value(pod).expect("a pod"))
+    }
+
+    fn node() -> Node {
+        Node { allocatable: [("cpu".to_owned(), 1000)].into(), ..Node::default() }
+    }
+
+    #[test]
+    fn the_order_of_workers_decides_nothing() {
+        let all = Allocations::default();
+        let (young, old) = (pod("young", 2003, 400, None), pod("old", 2002, 400, None));
+        let huge = pod("huge", 2001, 9000, None);
+        let (runs, ended) =
+            (pod("runs", 2004, 500, Some("Running")), pod("ended", 2000, 900, Some("Failed")));
+        for pod in [&young, &old, &huge, &runs, &ended] {
+            all.arrive(pod);
+        }
+        assert_eq!(all.admit(&old, &node()), Decision::Later);
+        assert!(matches!(all.admit(&huge, &node()), Decision::Reject(_)));
+        assert_eq!(all.admit(&young, &node()), Decision::Later);
+        assert_eq!(all.admit(&old, &node()), Decision::Take);
+        assert!(matches!(all.admit(&young, &node()), Decision::Reject(_)));
+    }
+
+    #[test]
+    fn a_worker_that_is_behind_takes_no_room_again() {
+        let all = Allocations::default();
+        let (gone, next) = (pod("gone", 2001, 1000, None), pod("next", 2002, 1000, None));
+        all.arrive(&gone);
+        all.release("gone");
+        all.admit(&gone, &node());
+        all.keep(&gone);
+        assert_eq!(all.change("gone", [900, 10], [1000, 100], &Arc::default()), Ok(()));
+        all.arrive(&next);
+        assert_eq!(all.admit(&next, &node()), Decision::Take);
     }
 
     #[tokio::test]
@@ -125,8 +193,8 @@ mod tests {
         let woken = || async {
             tokio::time::timeout(std::time::Duration::from_millis(1), wake.notified()).await.is_ok()
         };
-        all.set("a", [600, 10]);
-        all.set("b", [300, 10]);
+        all.arrive(&pod("a", 2001, 600, Some("Running")));
+        all.arrive(&pod("b", 2001, 300, Some("Running")));
         assert_eq!(change("b", [400, 90]), Ok(()));
         let short = |name: &str, requested: i64, used: i64, capacity: i64| {
             Err(format!(

@@ -196,11 +196,17 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
         return;
     }
     let mut cleaning = None;
+    let mut listed = false;
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            event = events.recv() => match event {
+            // No pod is judged before all are counted that are here already.
+            _ = informer.wait_for_sync(&stop), if !listed => {
+                informer.store().list().iter().for_each(|pod| context.allocations.arrive(pod));
+                listed = true;
+            }
+            event = events.recv(), if listed => match event {
                 Some((true, pod)) => pods.remove(&pod),
                 Some((false, pod)) => pods.put(spec::from_api(pod)),
                 None => break,

@@ -7,8 +7,8 @@
 //!
 //! Beside it, [`local_path`] makes persistent volumes of this node's directories.
 //!
-//! What it does not do yet: CSI, image collection, eviction (it reports pressure), refusing pods for want of
-//! resources, device plugins, log rotation, and user namespaces.
+//! What it does not do yet: CSI, image collection, eviction (it reports pressure), preemption for critical
+//! pods, device plugins, log rotation, and user namespaces.
 
 mod allocations;
 pub mod config;

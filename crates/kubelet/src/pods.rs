@@ -42,6 +42,10 @@ impl Pods {
             return;
         }
         let uid = spec::uid(&pod).to_owned();
+        if spec::is_terminal(spec::status(&pod).phase.as_deref()) {
+            // Whoever has said so, the scheduler gives its room to others.
+            self.context.allocations.release(&uid);
+        }
         let mut table = self.table();
         if let Some(handle) = table.workers.get(&uid) {
             let said = handle.status();
@@ -54,6 +58,7 @@ impl Pods {
             });
             return;
         }
+        self.context.allocations.arrive(&pod);
         let (this, of) = (self.clone(), uid.clone());
         let handle = worker::spawn(self.context.clone(), pod, move || {
             this.table().workers.remove(&of);

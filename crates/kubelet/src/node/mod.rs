@@ -16,14 +16,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::context::{Context, Machine};
-use crate::pod::spec;
+use crate::pod::{admission, spec};
 
 const RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(7);
 /// A runtime that says nothing does not keep the node from saying so.
 const REFRESH_WITHIN: Duration = Duration::from_secs(5);
 /// An API that says nothing does not keep static pods from starting.
-const LABELS_WITHIN: Duration = Duration::from_secs(5);
+const NODE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The address from which this machine would reach others; nothing is sent.
 pub fn find_address() -> Result<IpAddr, String> {
@@ -117,17 +117,28 @@ fn labels(config: &Config) -> BTreeMap<String, String> {
     out
 }
 
-/// The labels that a pod is judged by: the Node's as they are now, so never older than those that the scheduler saw.
-/// Without a Node they are those that it would be made with; for a static pod, also without an API.
-pub async fn labels_for(context: &Context, pod: &Pod) -> Result<BTreeMap<String, String>, String> {
-    let asked = context.client.get::<Node>("", &context.config.node_name);
-    match tokio::time::timeout(LABELS_WITHIN, asked).await {
-        Ok(Ok(node)) => Ok(node.metadata.labels.unwrap_or_default()),
-        Ok(Err(error)) if error.is_not_found() => Ok(labels(&context.config)),
-        _ if spec::is_static(pod) => Ok(labels(&context.config)),
-        Ok(Err(error)) => Err(format!("reading the node's labels: {}", error.chain())),
-        Err(_) => Err("reading the node's labels: no answer".to_owned()),
+/// What a pod is judged by: the Node as it is now, so never older than the one that the scheduler saw. Without a Node
+/// it is what that would be made with; for a static pod, also without an API.
+pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::Node, String> {
+    let config = &context.config;
+    if admission::needs_node(pod) {
+        match tokio::time::timeout(NODE_WITHIN, context.client.get::<Node>("", &config.node_name)).await {
+            Ok(Ok(node)) => return Ok(admission::Node::of(node)),
+            Ok(Err(error)) if error.is_not_found() => {}
+            _ if spec::is_static(pod) => {}
+            Ok(Err(error)) => return Err(format!("reading the node: {}", error.chain())),
+            Err(_) => return Err("reading the node: no answer".to_owned()),
+        }
     }
+    let [cpu, memory, disk] = context.allocatable;
+    let has =
+        [("cpu", cpu), ("memory", memory), ("ephemeral-storage", disk), ("pods", i64::from(config.max_pods))];
+    Ok(admission::Node {
+        name: config.node_name.clone(),
+        labels: labels(config),
+        taints: config.register_with_taints.clone(),
+        allocatable: has.into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+    })
 }
 
 async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Result<(), String> {

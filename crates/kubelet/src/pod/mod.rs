@@ -3,6 +3,7 @@
 //!
 //! Read [`plan`] and [`status`] first: both are pure. [`observed`] is their input; `worker` does the deeds.
 
+pub mod admission;
 pub mod backoff;
 pub mod budget;
 pub mod cgroups;

@@ -2,7 +2,6 @@
 //! would be less confined than its author, and admission, believe.
 
 use api::core::v1::Pod;
-use kinds::pod::scheduling::{self, Labels};
 
 use super::{security, spec};
 
@@ -63,23 +62,6 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     None
 }
 
-/// Whether the node's labels have to be known to judge the pod.
-pub fn selects_nodes(pod: &Pod) -> bool {
-    let pod_spec = spec::spec(pod);
-    let affinity = pod_spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    affinity.is_some_and(|affinity| affinity.required_during_scheduling_ignored_during_execution.is_some())
-        || pod_spec.node_selector.as_ref().is_some_and(|selector| !selector.is_empty())
-}
-
-/// Whether the pod asks for another node than this. No scheduler has looked at one that names its node itself.
-pub fn misplaced(pod: &Pod, labels: &Labels, node_name: &str) -> Option<Refusal> {
-    (!scheduling::accepts_node(spec::spec(pod), Some(labels), node_name)).then(|| Refusal {
-        reason: "NodeAffinity",
-        outcome: Outcome::Fails,
-        message: "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector".into(),
-    })
-}
-
 /// Why the pod may not set a sysctl: others on the node would feel it.
 fn forbidden(pod: &Pod, name: &str, node: &Node) -> Option<String> {
     let allows = |pattern: &String| {
@@ -129,32 +111,6 @@ mod tests {
         ] {
             let node = Node { strict_groups, ..Node::default() };
             assert_eq!(judge(pod_spec.clone(), &node), expect, "{pod_spec}");
-        }
-    }
-
-    #[test]
-    fn a_pod_for_another_node_is_refused() {
-        let labels = Labels::from([("zone".to_owned(), "a".to_owned())]);
-        let required = |list: &str, key: &str, operator: &str, value: &str| {
-            let mut term = json!({});
-            term[list] = json!([{"key": key, "operator": operator, "values": [value]}]);
-            json!({"affinity": {"nodeAffinity":
-                {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}})
-        };
-        for (mut pod_spec, selects, refused) in [
-            (json!({}), false, false),
-            (json!({"nodeSelector": {}, "affinity": {"nodeAffinity": {}}}), false, false),
-            (json!({"nodeSelector": {"zone": "a"}}), true, false),
-            (json!({"nodeSelector": {"zone": "b"}}), true, true),
-            (required("matchExpressions", "zone", "In", "a"), true, false),
-            (required("matchExpressions", "zone", "NotIn", "a"), true, true),
-            (required("matchFields", "metadata.name", "In", "here"), true, false),
-            (required("matchFields", "metadata.name", "In", "there"), true, true),
-        ] {
-            pod_spec["containers"] = json!([]);
-            let pod: Pod = tree::from_value(json!({"spec": pod_spec.clone()})).expect("a pod");
-            let got = (selects_nodes(&pod), misplaced(&pod, &labels, "here").is_some());
-            assert_eq!(got, (selects, refused), "{pod_spec}");
         }
     }
 

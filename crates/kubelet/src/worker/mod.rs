@@ -4,6 +4,7 @@
 //! A pod is *running* (containers may be started), then *terminating* (they are being stopped), then
 //! *terminated*. It never goes back.
 
+mod admit;
 mod claims;
 mod resize;
 mod sandbox;
@@ -111,8 +112,8 @@ pub struct Worker {
     making: Arc<tokio::sync::Mutex<()>>,
     /// What the events said last about volumes, so as not to repeat it.
     complaint: String,
-    /// Whether it has been asked if the node gives all that the pod wants.
-    judged: bool,
+    /// Whether the node has taken the pod.
+    admitted: bool,
     cleaned: bool,
     /// `None` until the pod is first looked at.
     resizing: Option<Resizing>,
@@ -141,7 +142,7 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         paused_until: None,
         making: Arc::default(),
         complaint: String::new(),
-        judged: false,
+        admitted: false,
         cleaned: false,
         resizing: None,
     };
@@ -205,6 +206,10 @@ impl Worker {
             now: self.context.clock.now(),
         });
         let shown = status::shown(pod, &old, &new, observed);
+        if spec::is_terminal(shown.phase.as_deref()) {
+            // Before the scheduler can hear of it, and send the next pod.
+            self.context.allocations.release(spec::uid(pod));
+        }
         *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
         self.writer.write(shown);
         new
@@ -212,17 +217,15 @@ impl Worker {
 
     /// One look, one plan, its deeds.
     async fn sync(&mut self, desired: &Desired) -> Step {
-        if let Err(verdict) = self.admit(&desired.pod) {
-            self.verdict = Some(verdict);
-            self.stage = Stage::Terminating;
-            return Step::Again;
-        }
-        let pod = &self.allocate(&desired.pod);
-        let uid = spec::uid(pod);
-        let observed = match self.observe(pod).await {
+        let observed = match self.observe(&desired.pod).await {
             Ok(observed) => observed,
             Err(step) => return step,
         };
+        if let Err(step) = self.admit(&desired.pod, &observed).await {
+            return step;
+        }
+        let pod = &self.allocate(&desired.pod);
+        let uid = spec::uid(pod);
         self.follow_resize(pod, &observed);
         self.context.objects.register(pod, &self.wake);
         let known = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -233,7 +236,6 @@ impl Worker {
         self.context.probes.sync(pod, &observed, was_ready, &self.wake);
         let status = self.show(pod, &observed, false);
         if spec::is_terminal(status.phase.as_deref()) {
-            self.context.allocations.release(uid);
             self.stage = Stage::Terminating;
             return Step::Again;
         }

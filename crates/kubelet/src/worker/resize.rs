@@ -1,4 +1,4 @@
-//! What a pod gets of the node: its ports at the start, and other resources while it runs.
+//! What a pod gets of the node while it runs.
 
 use std::sync::Arc;
 
@@ -8,32 +8,9 @@ use super::Worker;
 use crate::images::describe;
 use crate::pod::observed::Observed;
 use crate::pod::resize::{self, Resizing, Update};
-use crate::pod::status::Verdict;
 use crate::pod::{cgroups, container, resources, spec};
 
 impl Worker {
-    /// Whether the node can take the pod: asked once, before anything of it is started.
-    pub(super) fn admit(&self, pod: &Pod) -> Result<(), Verdict> {
-        if self.resizing.is_some() {
-            return Ok(());
-        }
-        let sidecars = spec::init_containers(pod).iter().filter(|c| spec::is_sidecar(c));
-        let ports = sidecars.chain(&spec::spec(pod).containers).flat_map(|c| c.ports.iter().flatten());
-        let ports = ports.filter_map(|port| {
-            let number = port.host_port.filter(|number| *number != 0)?;
-            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
-            Some((protocol, port.host_ip.clone().unwrap_or_default(), number))
-        });
-        let begun = spec::status(pod).start_time.is_some();
-        if self.context.allocations.take_ports(spec::uid(pod), ports.collect(), begun) {
-            return Ok(());
-        }
-        let why = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"
-            .to_owned();
-        self.context.events.pod(pod, true, "NodePorts", &why);
-        Err(Verdict { reason: "NodePorts".into(), message: format!("Pod was rejected: {why}") })
-    }
-
     /// The pod with what the node grants of its specification.
     pub(super) fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
         let (context, uid) = (self.context.clone(), spec::uid(pod));
@@ -41,11 +18,7 @@ impl Worker {
             let total = resources::total(pod);
             [total.cpu_request, total.memory_request]
         };
-        let resizing = self.resizing.get_or_insert_with(|| {
-            let resizing = Resizing::of(pod);
-            context.allocations.set(uid, requests(&resize::with(pod, &resizing.allocated)));
-            resizing
-        });
+        let resizing = self.resizing.get_or_insert_with(|| Resizing::of(pod));
         let desired = resize::desired(pod);
         if resizing.allocated == desired {
             resizing.deferred = None;

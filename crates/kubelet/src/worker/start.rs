@@ -42,7 +42,7 @@ impl Worker {
         observed: &Observed,
         plan: &Plan,
     ) -> Result<bool, String> {
-        if self.refuses(pod, plan).await? {
+        if plan.create_sandbox.is_some() && self.refuses(pod).await? {
             // What is left of a former sandbox goes all the same.
             self.kill_all(pod, observed, spec::grace_seconds(pod)).await.map_err(|e| describe(&e))?;
             return Ok(self.verdict.is_some() || observed.has_running());

@@ -1,0 +1,162 @@
+use tree::{Value, json};
+
+use super::*;
+
+fn pod(mut pod_spec: Value) -> Arc<Pod> {
+    if pod_spec.get("containers").is_none() {
+        pod_spec["containers"] = json!([]);
+    }
+    Arc::new(tree::from_value(json!({"spec": pod_spec})).expect("a pod"))
+}
+
+fn from_file(pod_spec: Value) -> Arc<Pod> {
+    let mut pod = pod(pod_spec);
+    let annotations = Arc::make_mut(&mut pod).metadata.annotations.get_or_insert_default();
+    annotations.insert(spec::CONFIG_SOURCE.into(), "file".into());
+    pod
+}
+
+fn asks(requests: Value) -> Value {
+    json!({"containers": [{"name": "c", "resources": {"requests": requests}}]})
+}
+
+fn and(mut pod_spec: Value, key: &str, value: Value) -> Value {
+    pod_spec[key] = value;
+    pod_spec
+}
+
+fn node(effect: &str) -> Node {
+    let node = json!({
+        "metadata": {"name": "here", "labels": {"zone": "a"}},
+        "spec": {"taints": [{"key": "k", "effect": effect}]},
+        "status": {"allocatable": {"cpu": "2", "memory": "2Ki", "ephemeral-storage": "10", "pods": "3", "a.b/gpu": "1"}},
+    });
+    Node::of(tree::from_value(node).expect("a node"))
+}
+
+fn held(pod_spec: Value) -> Holding {
+    Holding::of(&pod(pod_spec))
+}
+
+/// The reason against a pod; empty when there is none.
+fn reason(pod: &Arc<Pod>, node: &Node, others: &[&Holding]) -> String {
+    judge(pod, &Holding::of(pod), node, others).err().map(|verdict| verdict.reason).unwrap_or_default()
+}
+
+#[test]
+fn a_pod_needs_room() {
+    let (node, other) =
+        (node("NoSchedule"), held(asks(json!({"cpu": "1", "memory": "1Ki", "a.b/gpu": "1"}))));
+    let cpu = |amount: &str| asks(json!({"cpu": amount}));
+    let init = |policy: Value| json!([{"name": "i", "restartPolicy": policy, "resources": {"requests": {"cpu": "1"}}}]);
+    for (pod_spec, expect) in [
+        (asks(json!({"cpu": "1", "memory": "1Ki", "ephemeral-storage": "10", "a.b/gpu": "0"})), ""),
+        (cpu("1001m"), "OutOfcpu"),
+        (cpu("1000000000000"), "OutOfcpu"),
+        (asks(json!({"memory": "1025"})), "OutOfmemory"),
+        (asks(json!({"ephemeral-storage": "11"})), "OutOfephemeral-storage"),
+        (asks(json!({"a.b/gpu": "1"})), "OutOfa.b/gpu"),
+        (asks(json!({"a.b/gpu": "1", "memory": "1Mi"})), "OutOfmemory"),
+        (asks(json!({"a.b/unknown": "1"})), ""),
+        (and(cpu("1"), "overhead", json!({"cpu": "1m"})), "OutOfcpu"),
+        (and(cpu("1"), "initContainers", init(Value::Null)), ""),
+        (and(cpu("1"), "initContainers", init(json!("Always"))), "OutOfcpu"),
+        (and(cpu("1"), "resources", json!({"requests": {"cpu": "2"}})), "OutOfcpu"),
+        (and(cpu("2"), "priority", json!(CRITICAL - 1)), "OutOfcpu"),
+        (and(cpu("2"), "priority", json!(CRITICAL)), ""),
+    ] {
+        assert_eq!(reason(&pod(pod_spec.clone()), &node, &[&other]), expect, "{pod_spec}");
+    }
+    assert_eq!(reason(&from_file(cpu("2")), &node, &[&other]), "");
+    // Who asks for nothing fits where others have too much, as long as there is a place.
+    assert_eq!(reason(&pod(json!({})), &node, &[&other, &other]), "");
+    assert_eq!(reason(&pod(json!({})), &node, &[&other, &other, &other]), "OutOfpods");
+    assert_eq!(reason(&pod(cpu("9")), &Node::default(), &[]), "", "a Node that has no status yet");
+}
+
+#[test]
+fn older_pods_come_first() {
+    let (node, pod) = (node("NoSchedule"), pod(asks(json!({"cpu": "1"}))));
+    let (one, two) = (Holding::of(&pod), held(asks(json!({"cpu": "2"}))));
+    assert_eq!(decide(&pod, &one, &node, &[], &[&one]), Decision::Take);
+    assert_eq!(decide(&pod, &one, &node, &[], &[&two]), Decision::Later);
+    let message = "Node didn't have enough resource: cpu, requested: 1000, used: 2000, capacity: 2000".into();
+    let verdict = Verdict { reason: "OutOfcpu".into(), message };
+    assert_eq!(decide(&pod, &one, &node, &[&two], &[&one]), Decision::Reject(verdict));
+}
+
+#[test]
+fn ports() {
+    let port = |protocol: &str, address: &str, number: i32| {
+        let port = json!({"containerPort": 1, "protocol": protocol, "hostIP": address, "hostPort": number});
+        json!({"containers": [{"name": "c", "ports": [port]}]})
+    };
+    let (a, b) = (held(port("TCP", "", 80)), held(port("TCP", "192.0.2.1", 81)));
+    for (pod_spec, expect) in [
+        (port("TCP", "192.0.2.1", 80), "NodePorts"),
+        (port("UDP", "", 80), ""),
+        (port("TCP", "192.0.2.1", 81), "NodePorts"),
+        (port("TCP", "192.0.2.2", 81), ""),
+        (port("TCP", "0.0.0.0", 81), "NodePorts"),
+    ] {
+        assert_eq!(reason(&pod(pod_spec.clone()), &Node::default(), &[&a, &b]), expect, "{pod_spec}");
+    }
+}
+
+#[test]
+fn only_taints_that_evict_count() {
+    for (pod, effect, expect) in [
+        (pod(json!({})), "NoSchedule", ""),
+        (pod(json!({})), "NoExecute", "TaintToleration"),
+        (
+            pod(json!({"tolerations": [{"key": "k", "operator": "Exists", "tolerationSeconds": 1}]})),
+            "NoExecute",
+            "",
+        ),
+        (from_file(json!({})), "NoExecute", ""),
+    ] {
+        assert_eq!(reason(&pod, &node(effect), &[]), expect, "{pod:?}");
+    }
+}
+
+#[test]
+fn a_pod_for_another_node_is_refused() {
+    let required = |list: &str, key: &str, operator: &str, value: &str| {
+        let mut term = json!({});
+        term[list] = json!([{"key": key, "operator": operator, "values": [value]}]);
+        json!({"affinity": {"nodeAffinity":
+            {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}})
+    };
+    for (pod_spec, selects, expect) in [
+        (json!({}), false, ""),
+        (json!({"nodeSelector": {}, "affinity": {"nodeAffinity": {}}}), false, ""),
+        (json!({"nodeSelector": {"zone": "a"}}), true, ""),
+        (json!({"nodeSelector": {"zone": "b"}}), true, "NodeAffinity"),
+        (required("matchExpressions", "zone", "In", "a"), true, ""),
+        (required("matchExpressions", "zone", "NotIn", "a"), true, "NodeAffinity"),
+        (required("matchFields", "metadata.name", "In", "here"), true, ""),
+        (required("matchFields", "metadata.name", "In", "there"), true, "NodeAffinity"),
+    ] {
+        assert!(needs_node(&pod(pod_spec.clone())));
+        let pod = from_file(pod_spec.clone());
+        assert_eq!(needs_node(&pod), selects, "{pod_spec}");
+        assert_eq!(reason(&pod, &node("NoSchedule"), &[]), expect, "{pod_spec}");
+    }
+}
+
+#[test]
+fn a_pod_is_judged_once_in_its_life() {
+    let begun = |phase: &str| json!({"status": {"phase": phase, "startTime": "2026-01-01T00:00:00Z"}});
+    for (pod, has_had_sandbox, expect) in [
+        (json!({"status": {"phase": "Pending"}}), false, Standing::New),
+        (json!({}), true, Standing::Taken),
+        (begun("Pending"), false, Standing::Taken),
+        (begun("Running"), false, Standing::Taken),
+        (begun("Succeeded"), true, Standing::Apart),
+        (json!({"status": {"phase": "Failed"}}), false, Standing::Apart),
+        (json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "h"}}}), false, Standing::Apart),
+    ] {
+        let pod: Pod = tree::from_value(pod).expect("a pod");
+        assert_eq!(standing(&pod, has_had_sandbox), expect, "{pod:?}");
+    }
+}

@@ -1,0 +1,87 @@
+//! Whether a pod runs here. The node takes it or not when it is first looked at (`pod::admission`), and whether it can
+//! be confined as it wants is asked for each sandbox (`pod::refusal`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::Pod;
+
+use super::{RETRY, Step, Worker};
+use crate::images::describe;
+use crate::pod::admission::{self, Decision, Standing};
+use crate::pod::observed::Observed;
+use crate::pod::refusal::{self, Outcome, Refusal};
+use crate::pod::status::Verdict;
+use crate::pod::{security, spec};
+
+/// For the workers of older pods to judge them.
+const TURN: Duration = Duration::from_millis(100);
+
+impl Worker {
+    /// Nothing of a pod is shown or started before this has passed: its start time tells that it was taken.
+    pub(super) async fn admit(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Step> {
+        if self.admitted {
+            return Ok(());
+        }
+        let context = self.context.clone();
+        match admission::standing(pod, !observed.sandboxes.is_empty()) {
+            Standing::Apart => {}
+            Standing::Taken => {
+                context.allocations.keep(pod);
+                if observed.ready_sandbox().is_some()
+                    && let Ok(Some(Refusal { message, .. })) = self.refusal(pod).await
+                {
+                    let message = format!("The pod goes on in its sandbox, and will get no other: {message}");
+                    context.events.pod(pod, true, "UnsupportedSpec", &message);
+                }
+            }
+            Standing::New => {
+                let node = crate::node::for_admission(&context, pod).await.map_err(|error| {
+                    tracing::warn!(pod = spec::full(pod), "{error}");
+                    Step::Wait(RETRY)
+                })?;
+                match context.allocations.admit(pod, &node) {
+                    Decision::Take => {}
+                    Decision::Later => return Err(Step::Wait(TURN)),
+                    Decision::Reject(verdict) => {
+                        self.reject(pod, &verdict.reason, &verdict.message);
+                        return Err(Step::Again);
+                    }
+                }
+            }
+        }
+        self.admitted = true;
+        Ok(())
+    }
+
+    /// Whether the pod is refused a new sandbox.
+    pub(super) async fn refuses(&mut self, pod: &Pod) -> Result<bool, String> {
+        let Some(Refusal { reason, outcome, message }) = self.refusal(pod).await? else { return Ok(false) };
+        match outcome {
+            Outcome::Waits => {
+                self.context.events.pod(
+                    pod,
+                    true,
+                    reason,
+                    &format!("Failed to create pod sandbox: {message}"),
+                );
+            }
+            Outcome::Fails => self.reject(pod, reason, &message),
+        }
+        Ok(true)
+    }
+
+    async fn refusal(&self, pod: &Pod) -> Result<Option<Refusal>, String> {
+        let context = &self.context;
+        let strict_groups = security::has_strict_groups(pod)
+            && context.runtime.has_strict_groups().await.map_err(|e| describe(&e))?;
+        let node = refusal::Node { strict_groups, unsafe_sysctls: &context.config.allowed_unsafe_sysctls };
+        Ok(refusal::of(pod, &node))
+    }
+
+    fn reject(&mut self, pod: &Pod, reason: &str, message: &str) {
+        self.context.events.pod(pod, true, reason, message);
+        self.verdict =
+            Some(Verdict { reason: reason.into(), message: format!("Pod was rejected: {message}") });
+    }
+}
