@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::pod::{spec, status};
+use crate::pod::{manifest, spec, status};
 use crate::pods::Pods;
 
 const SOURCE: &str = "file";
@@ -55,7 +55,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
     }
 }
 
-/// The pods of a directory by uid. A file that is no pod is said in the log and passed over.
+/// The pods of a directory by uid. A file that is no valid pod is said in the log and passed over.
 fn read(dir: &Path, node_name: &str) -> BTreeMap<String, Arc<Pod>> {
     let mut out = BTreeMap::new();
     let Ok(entries) = std::fs::read_dir(dir) else { return out };
@@ -72,7 +72,9 @@ fn read(dir: &Path, node_name: &str) -> BTreeMap<String, Arc<Pod>> {
             Ok(pod) => {
                 out.insert(spec::uid(&pod).to_owned(), Arc::new(pod));
             }
-            Err(error) => tracing::warn!(path = %path.display(), "reading a static pod: {error}"),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), "the static pod of this file does not run: {error}")
+            }
         }
     }
     out
@@ -82,20 +84,10 @@ fn read(dir: &Path, node_name: &str) -> BTreeMap<String, Arc<Pod>> {
 /// that the API server would have set.
 pub fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     let (value, _) = apimachinery::codec::yaml::parse(text.as_bytes()).map_err(|e| e.to_string())?;
-    let kind = value.get("kind").and_then(|k| k.as_str()).unwrap_or_default();
-    if kind != "Pod" {
-        return Err(format!("it is a {kind:?}, not a Pod"));
-    }
-    let mut pod: Pod = tree::from_value(value).map_err(|e| e.to_string())?;
-    let name = spec::name(&pod).to_owned();
-    if name.is_empty() || pod.spec.is_none() {
-        return Err("it has no name or no spec".into());
-    }
+    let mut pod = manifest::checked(value, node_name)?;
     let hash: String =
         Sha256::digest(format!("{node_name}\n{text}")).iter().take(16).map(|b| format!("{b:02x}")).collect();
     let meta = &mut pod.metadata;
-    meta.name = Some(format!("{name}-{}", node_name.to_lowercase()));
-    meta.namespace.get_or_insert_with(|| "default".into());
     if meta.uid.as_deref().unwrap_or_default().is_empty() {
         meta.uid = Some(hash.clone());
     }
@@ -104,10 +96,6 @@ pub fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     annotations.insert(spec::CONFIG_SOURCE.into(), SOURCE.into());
     if let Some(pod_spec) = &mut pod.spec {
         pod_spec.node_name = Some(node_name.into());
-        pod_spec.restart_policy.get_or_insert_with(|| "Always".into());
-        pod_spec.dns_policy.get_or_insert_with(|| "ClusterFirst".into());
-        pod_spec.termination_grace_period_seconds.get_or_insert(30);
-        pod_spec.enable_service_links.get_or_insert(true);
         // They must not be evicted for a taint.
         let tolerations = pod_spec.tolerations.get_or_insert_default();
         tolerations.push(api::core::v1::Toleration {
@@ -115,10 +103,6 @@ pub fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
             effect: Some("NoExecute".into()),
             ..Default::default()
         });
-        for c in pod_spec.containers.iter_mut().chain(pod_spec.init_containers.iter_mut().flatten()) {
-            c.termination_message_path.get_or_insert_with(|| "/dev/termination-log".into());
-            c.termination_message_policy.get_or_insert_with(|| "File".into());
-        }
     }
     Ok(pod)
 }
@@ -189,11 +173,25 @@ mod tests {
         assert!(!spec::is_static(&spec::from_api(Arc::new(pod.clone()))), "the same words from the API");
         assert_eq!(spec::uid(&pod).len(), 32);
         assert_ne!(spec::uid(&pod), spec::uid(&parse(text, "Node2").expect("a pod")));
-        let mode = parse(&format!("{text}  volumes:\n  - {{name: v, secret: {{defaultMode: 0644}}}}\n"), "n");
+        let mode =
+            parse(&format!("{text}  volumes:\n  - {{name: v, downwardAPI: {{defaultMode: 0644}}}}\n"), "n");
         let volume = mode.expect("a pod").spec.and_then(|spec| spec.volumes?.pop());
-        assert_eq!(volume.and_then(|volume| volume.secret?.default_mode), Some(0o644));
+        assert_eq!(volume.and_then(|volume| volume.downward_api?.default_mode), Some(0o644));
         for bad in ["", "kind: Service", "kind: Pod\nmetadata: {}", ": :"] {
             assert!(parse(bad, "n").is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_bad_file_stops_no_other() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        for (name, container) in [("a", "Not_A_Label"), ("b", "c")] {
+            let pod = tree::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+                "spec": {"containers": [{"name": container, "image": "i"}]}});
+            std::fs::write(dir.path().join(name), pod.to_string()).expect("write");
+        }
+        let names: Vec<String> =
+            read(dir.path(), "n").values().map(|pod| spec::name(pod).to_owned()).collect();
+        assert_eq!(names, ["b-n"]);
     }
 }

@@ -15,6 +15,7 @@ pub mod env_file;
 pub mod fields;
 pub mod hosts;
 pub mod labels;
+pub mod manifest;
 pub mod news;
 pub mod observed;
 pub mod plan;

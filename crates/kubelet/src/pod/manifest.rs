@@ -1,0 +1,122 @@
+//! What the API server would do to a pod, for one that comes from a file: defaults and validation.
+
+use api::core::v1::Pod;
+use apimachinery::codec::normal::normalize;
+use apimachinery::field::{self, ErrorList, Path};
+use kinds::pod::references::references;
+use tree::{Value, json};
+
+/// The pod of a manifest, named after the node, or all that is wrong with it.
+pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
+    let kind = pod.get("kind").and_then(Value::as_str).unwrap_or_default();
+    if kind != "Pod" {
+        return Err(format!("it is a {kind:?}, not a Pod"));
+    }
+    // What a manifest has that was copied from the API.
+    for (parent, name) in [("", "status"), ("/metadata", "managedFields")] {
+        if let Some(parent) = pod.pointer_mut(parent).and_then(Value::as_object_mut) {
+            parent.remove(name);
+        }
+    }
+    let id = api::object_type("", "v1", "Pod").ok_or("pods are not known")?;
+    normalize(api::schema(), id, &mut pod).map_err(|e| e.to_string())?;
+    let name = match text(&pod, "/metadata/name") {
+        "" => return Err("it has no name".into()),
+        name => format!("{name}-{}", node_name.to_lowercase()),
+    };
+    pod["metadata"]["name"] = json!(name);
+    if text(&pod, "/metadata/namespace").is_empty() {
+        pod["metadata"]["namespace"] = json!("default");
+    }
+    kinds::defaults::apply(id, &mut pod);
+
+    let (strategy, mut errors) = (kinds::strategy("", "Pod"), ErrorList::new());
+    kinds::object_meta::validate(&pod["metadata"], true, strategy.name, &Path::new("metadata"), &mut errors);
+    (strategy.validate)(&pod, &mut errors);
+    if let Some(faults) = field::aggregate(&errors) {
+        return Err(format!("it is invalid: {faults}"));
+    }
+    // A node may not make the mirror of such a pod, which would run where nobody sees it.
+    if let Some(what) = api_reference(&pod) {
+        return Err(format!("a static pod may not refer to objects of the API, and it has {what}"));
+    }
+    tree::from_value(pod).map_err(|e| e.to_string())
+}
+
+fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    value.pointer(pointer).and_then(Value::as_array).map(|list| &list[..]).unwrap_or_default()
+}
+
+/// The first thing for which the pod needs an object of the API (upstream's `PreventStaticPodAPIReferences`).
+fn api_reference(pod: &Value) -> Option<String> {
+    if let Some((kind, name)) = references(pod, text(pod, "/metadata/name")).pop_first() {
+        return Some(format!("the {kind:?} {name:?}"));
+    }
+    // The old name of `serviceAccountName`.
+    if !text(pod, "/spec/serviceAccount").is_empty() {
+        return Some("a service account".into());
+    }
+    if !items(pod, "/spec/resourceClaims").is_empty() {
+        return Some("resource claims".into());
+    }
+    let has = |value: &Value, key: &str| value.get(key).is_some_and(|it| !it.is_null());
+    let needs_api = |volume: &Value| {
+        let projects = items(volume, "/projected/sources").iter().any(|source| !has(source, "downwardAPI"));
+        projects || has(volume, "csi") || has(volume, "glusterfs")
+    };
+    let volume = items(pod, "/spec/volumes").iter().find(|volume| needs_api(volume))?;
+    Some(format!("the volume {:?}", text(volume, "/name")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pod::spec;
+
+    fn manifest(key: &str, value: Value) -> Value {
+        let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"},
+            "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Failed"}});
+        pod["spec"][key] = value;
+        pod
+    }
+
+    #[test]
+    fn what_the_api_would_refuse_or_has_to_give_is_refused() {
+        let volume = |sort: &str, source: Value| {
+            let mut volume = json!({"name": "v"});
+            volume[sort] = source;
+            json!([volume])
+        };
+        let from = json!([{"name": "c", "image": "i", "envFrom": [{"configMapRef": {"name": "m"}}]}]);
+        for (key, value, expect) in [
+            ("volumes", volume("hostPath", json!({"path": "/etc"})), ""),
+            ("volumes", volume("projected", json!({"sources": [{"downwardAPI": {}}]})), ""),
+            ("containers", json!([]), "spec.containers: Required"),
+            ("containers", json!([{"name": "../c", "image": "i"}]), "spec.containers[0].name: Invalid"),
+            ("restartPolicy", json!("Sometimes"), "spec.restartPolicy: Unsupported"),
+            ("containers", from, "the ConfigMap \"m\""),
+            ("serviceAccountName", json!("s"), "the ServiceAccount \"s\""),
+            ("serviceAccount", json!("s"), "a service account"),
+            ("imagePullSecrets", json!([{"name": "s"}]), "the Secret \"s\""),
+            ("resourceClaims", json!([{"name": "r", "resourceClaimTemplateName": "t"}]), "resource claims"),
+            ("volumes", volume("persistentVolumeClaim", json!({"claimName": "p"})), "the Claim \"p\""),
+            ("volumes", volume("csi", json!({"driver": "a.b"})), "the volume \"v\""),
+        ] {
+            let got = checked(manifest(key, value), "n").err().unwrap_or_default();
+            assert!(got.contains(expect) && got.is_empty() == expect.is_empty(), "{expect}: {got}");
+        }
+    }
+
+    #[test]
+    fn defaults_are_the_apis() {
+        let limited = json!([{"name": "c", "image": "i", "resources": {"limits": {"cpu": 1}}}]);
+        let pod = checked(manifest("containers", limited), "n").expect("a pod");
+        assert_eq!(spec::spec(&pod).dns_policy.as_deref(), Some("ClusterFirst"));
+        assert_eq!(kinds::pod::resources::requests(spec::spec(&pod))["cpu"].value(), 1);
+        assert_eq!(spec::status(&pod).phase, None);
+    }
+}
