@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use api::core::v1::Taint;
 
+pub use crate::log_rotation::plan::LogRotation;
+
 /// Everything about one kubelet.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -21,6 +23,7 @@ pub struct Config {
     pub pod_logs_dir: PathBuf,
     /// Links to containers' logs under their legacy names; `None` for none.
     pub container_logs_dir: Option<PathBuf>,
+    pub log_rotation: LogRotation,
     /// `unix:///…` (`containerRuntimeEndpoint`).
     pub container_runtime_endpoint: String,
     pub cluster_dns: Vec<IpAddr>,
@@ -173,6 +176,7 @@ impl Config {
             root_dir: "/var/lib/kubelet".into(),
             pod_logs_dir: "/var/log/pods".into(),
             container_logs_dir: Some("/var/log/containers".into()),
+            log_rotation: LogRotation::default(),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),

@@ -160,6 +160,7 @@ impl Kubelet {
         let until = stop.clone();
         tasks.spawn(async move { services.run(until).await });
         tasks.spawn(pleg::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::log_rotation::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(server.run(context.clone(), pods.clone(), stop.clone()));
         if let Some(listener) = healthz {
             tasks.spawn(server::health(listener, stop.clone()));

@@ -21,6 +21,7 @@ mod images;
 mod kubelet;
 mod lifecycle;
 pub mod local_path;
+mod log_rotation;
 pub mod logs;
 mod node;
 mod objects;

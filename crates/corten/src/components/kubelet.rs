@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use kubelet::config::LogRotation;
 use kubelet::{Config, Kubelet};
 
 use super::kubelet_certificates as certificates;
@@ -75,6 +76,12 @@ pub struct Flags {
     /// Manifests of static pods
     #[arg(long, value_name = "D")]
     pod_manifest_path: Option<PathBuf>,
+    /// From this size on a container's log is rotated; a negative one for never [default: 10Mi]
+    #[arg(long, value_name = "QUANTITY", allow_negative_numbers = true)]
+    container_log_max_size: Option<String>,
+    /// How many files of a container's log are kept [default: 5]
+    #[arg(long, value_name = "N")]
+    container_log_max_files: Option<usize>,
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -117,6 +124,12 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     config.max_pods = flags.max_pods.unwrap_or(config.max_pods);
     config.cgroup_root = flags.cgroup_root.unwrap_or(config.cgroup_root);
     config.static_pod_path = flags.pod_manifest_path.or(config.static_pod_path);
+    let logs = &mut config.log_rotation;
+    if let Some(size) = &flags.container_log_max_size {
+        logs.max_size = LogRotation::parse_size(size).map_err(anyhow::Error::msg)?;
+    }
+    logs.max_files = flags.container_log_max_files.unwrap_or(logs.max_files);
+    logs.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
     config.node_labels = flags.node_labels.into_iter().collect();
     Ok((config, asked))

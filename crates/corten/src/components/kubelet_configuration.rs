@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
-use kubelet::config::{Authorization, Eviction};
+use kubelet::config::{Authorization, Eviction, LogRotation};
 use serde::Deserialize;
 
 use super::configuration::decode;
@@ -78,10 +78,7 @@ const UNBUILT: &[&str] = &[
     "featureGates",
     "failSwapOn",
     "memorySwap",
-    "containerLogMaxSize",
-    "containerLogMaxFiles",
     "containerLogMaxWorkers",
-    "containerLogMonitorInterval",
     "configMapAndSecretChangeDetectionStrategy",
     "systemReserved",
     "kubeReserved",
@@ -136,6 +133,9 @@ struct File {
     container_runtime_endpoint: Option<String>,
     static_pod_path: Option<PathBuf>,
     pod_logs_dir: Option<PathBuf>,
+    container_log_max_size: Option<String>,
+    container_log_max_files: Option<usize>,
+    container_log_monitor_interval: Option<String>,
     resolv_conf: Option<String>,
     max_pods: Option<u32>,
     cgroup_root: Option<String>,
@@ -281,6 +281,16 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.static_pod_path = Some(whole(path));
     }
     set(&mut config.pod_logs_dir, file.pod_logs_dir.map(whole));
+    let logs = &mut config.log_rotation;
+    if let Some(size) = file.container_log_max_size.filter(|size| !size.is_empty()) {
+        logs.max_size = LogRotation::parse_size(&size).map_err(anyhow::Error::msg)?;
+    }
+    set(&mut logs.max_files, file.container_log_max_files);
+    set_duration(
+        &mut logs.interval,
+        file.container_log_monitor_interval.as_deref(),
+        "containerLogMonitorInterval",
+    )?;
     set(&mut config.resolver_config, file.resolv_conf);
     set(&mut config.max_pods, file.max_pods);
     set(&mut config.cgroup_root, file.cgroup_root.filter(|root| !root.is_empty()));
@@ -381,6 +391,15 @@ volumeStatsAggPeriod: 0s
     #[test]
     fn unsafe_sysctls_can_be_allowed() {
         check("allowedUnsafeSysctls: ['net.core.*']\n", Ok(|c| c.allowed_unsafe_sysctls == ["net.core.*"]));
+    }
+
+    #[test]
+    fn rotation_of_logs() {
+        check("containerLogMaxSize: 1Ki", Ok(|c| c.log_rotation.max_size == Some(1024)));
+        check("containerLogMaxSize: ''", Ok(|c| c.log_rotation == LogRotation::default()));
+        check("containerLogMaxSize: large", Err("containerLogMaxSize"));
+        check("containerLogMaxFiles: 3", Ok(|c| c.log_rotation.max_files == 3));
+        check("containerLogMonitorInterval: 1m", Ok(|c| c.log_rotation.interval.as_secs() == 60));
     }
 
     #[test]

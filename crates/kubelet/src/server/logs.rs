@@ -12,6 +12,7 @@ use hyper::body::{Frame, Incoming};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Body, Shared, query, text};
+use crate::log_rotation::files::successor;
 use crate::logs::{Formatter, Options, part};
 use crate::pod::observed::{State, state};
 use crate::pod::spec;
@@ -56,6 +57,10 @@ pub async fn answer(
             );
         }
     };
+    // For a moment of its rotation there is none.
+    if !path.exists() {
+        tokio::time::sleep(LOOK).await;
+    }
     let file = match std::fs::File::open(&path) {
         Ok(file) => file,
         Err(error) => {
@@ -74,6 +79,7 @@ pub async fn answer(
         follow: options.follow,
         formatter: Formatter::new(options),
         last: false,
+        successor: None,
     };
     let stream = futures::stream::unfold(reader, |mut reader| async move {
         let piece = reader.next().await?;
@@ -95,6 +101,8 @@ struct Reader {
     formatter: Formatter,
     /// The container has ended: what is there now is all.
     last: bool,
+    /// The log has been rotated, and goes on here once `file` is read to its end.
+    successor: Option<std::fs::File>,
 }
 
 impl Reader {
@@ -108,12 +116,21 @@ impl Reader {
             match self.file.read(&mut block) {
                 Err(error) => return Some(Err(error)),
                 Ok(0) => {
-                    if !self.follow || self.last {
+                    if !self.follow {
                         return None;
                     }
-                    // A new file under the same name: rotated.
-                    if self.rotated() {
+                    if let Some(file) = self.successor.take() {
+                        *self.file.get_mut() = file;
                         continue;
+                    }
+                    self.successor = successor(&self.path, self.file.get_ref());
+                    if self.successor.is_some() {
+                        // The runtime makes the new file first, and then writes its last lines to the old one.
+                        tokio::time::sleep(LOOK).await;
+                        continue;
+                    }
+                    if self.last {
+                        return None;
                     }
                     idle += 1;
                     if idle % 5 == 0 && !self.running().await {
@@ -129,21 +146,6 @@ impl Reader {
                     }
                 }
             }
-        }
-    }
-
-    fn rotated(&mut self) -> bool {
-        use std::os::unix::fs::MetadataExt;
-        let inode = |m: std::io::Result<std::fs::Metadata>| m.ok().map(|m| m.ino());
-        if inode(std::fs::metadata(&self.path)) == inode(self.file.get_ref().metadata()) {
-            return false;
-        }
-        match std::fs::File::open(&self.path) {
-            Ok(file) => {
-                *self.file.get_mut() = file;
-                true
-            }
-            Err(_) => false,
         }
     }
 
@@ -241,6 +243,42 @@ fn container_id(status: &PodStatus, pod: &str, name: &str, previous: bool) -> Re
 mod tests {
     use super::*;
     use tree::json;
+
+    #[tokio::test(start_paused = true)]
+    async fn following_loses_no_line_to_a_rotation() {
+        use std::io::Write as _;
+        let line = |text: &str| format!("2024-01-01T00:00:01Z stdout F {text}\n");
+        let dir = tempfile::tempdir().expect("tempdir");
+        let path = dir.path().join("0.log");
+        let mut old = std::fs::File::create(&path).expect("create");
+        let options = Options { follow: true, ..Options::default() };
+        let mut reader = Reader {
+            file: part(std::fs::File::open(&path).expect("open"), &options).expect("a part"),
+            path: path.clone(),
+            id: String::new(),
+            client: cri::Client::lazy("/nowhere").expect("a client"),
+            follow: true,
+            formatter: Formatter::new(options),
+            last: true,
+            successor: None,
+        };
+        old.write_all(line("one").as_bytes()).expect("write");
+        std::fs::rename(&path, dir.path().join("0.log.1")).expect("rename");
+        std::fs::write(&path, line("three")).expect("write");
+        let read = async {
+            let mut all = Vec::new();
+            while let Some(piece) = reader.next().await {
+                all.extend_from_slice(&piece.expect("a piece"));
+            }
+            all
+        };
+        let late = async {
+            tokio::time::sleep(LOOK / 2).await;
+            old.write_all(line("two").as_bytes()).expect("write");
+        };
+        let (all, ()) = tokio::join!(read, late);
+        assert_eq!(String::from_utf8_lossy(&all), "one\ntwo\nthree\n");
+    }
 
     #[test]
     fn the_life_that_is_meant() {

@@ -7,7 +7,7 @@
 pub mod atomic;
 pub mod claims;
 pub mod env_files;
-mod held;
+pub(crate) mod held;
 pub mod mounts;
 pub mod payload;
 pub mod remove;

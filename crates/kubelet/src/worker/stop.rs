@@ -10,6 +10,7 @@ use futures::future::join_all;
 
 use super::{Desired, RETRY, Stage, Step, Worker};
 use crate::lifecycle;
+use crate::log_rotation::files;
 use crate::pod::observed::{Container, Observed, State};
 use crate::pod::plan::Why;
 use crate::pod::{restart_all, spec};
@@ -133,7 +134,7 @@ impl Worker {
             self.unlink(pod, container);
             // The newest log stays: the next life takes its number from it.
             let before = format!("{}.log", container.restart_count.saturating_sub(1));
-            let _ = std::fs::remove_file(self.context.log_dir(pod).join(&container.name).join(before));
+            files::remove(&self.context.log_dir(pod).join(&container.name).join(before));
         }
         Ok(())
     }
@@ -282,7 +283,7 @@ impl Worker {
                         .log_dir(&pod)
                         .join(&container.name)
                         .join(format!("{}.log", container.restart_count));
-                    let _ = std::fs::remove_file(log);
+                    files::remove(&log);
                 }
                 Err(error) => tracing::debug!("removing a dead container: {error}"),
             }

@@ -103,6 +103,8 @@ async fn a_pod_runs_and_goes() {
     // A restart of the kubelet restarts nothing.
     let before = container(&pod, "c")["containerID"].clone();
     node.stop_kubelet().await;
+    node.config.log_rotation.max_size = Some(1000);
+    node.config.log_rotation.interval = Duration::from_millis(100);
     node.start_kubelet().await;
     tokio::time::sleep(Duration::from_millis(700)).await;
     let pod = until_ready(&node, "web").await;
@@ -122,6 +124,14 @@ async fn a_pod_runs_and_goes() {
         node.exec("web", "c", &["sh", "-c", "echo more > /proc/1/fd/1"]).await
     });
     assert_eq!(followed, (200, "started v1\noops\nm".into()));
+    // A large log is rotated, and the runtime writes to a new file.
+    let logs = node.config.pod_logs_dir.join(format!("default_web_{uid}/c"));
+    node.exec("web", "c", &["sh", "-c", &format!("echo {} > /proc/1/fd/1", "x".repeat(1000))]).await;
+    node.api.until("two files", |_| (std::fs::read_dir(&logs).ok()?.count() == 2).then_some(())).await;
+    node.exec("web", "c", &["sh", "-c", "echo anew > /proc/1/fd/1"]).await;
+    let written = || std::fs::read_to_string(logs.join("0.log")).ok().filter(|text| text.ends_with("anew\n"));
+    node.api.until("the new line", |_| written()).await;
+    assert_eq!(get("/containerLogs/default/web/c", "good").await, (200, "anew\n".into()));
     assert_eq!(get("/containerLogs/default/web/x", "good").await.0, 404);
     assert_eq!(get("/pods", "").await, (401, "Unauthorized".into()));
     assert_eq!(get("/pods", "bad").await.0, 401);

@@ -1,0 +1,97 @@
+//! Keeps containers' logs from filling the disk.
+//!
+//! **Invariant.** The runtime is asked nothing while all logs are there and small: which containers run, the workers know.
+
+pub mod files;
+pub mod plan;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::pod::observed::{State, state};
+use crate::pods::Pods;
+
+/// Runs until `shutdown`. What that breaks off, the next kubelet mends.
+pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+    let policy = context.config.log_rotation;
+    if policy.max_size.is_none() {
+        return;
+    }
+    let work = async {
+        loop {
+            tokio::time::sleep(policy.interval).await;
+            once(&context, &pods).await;
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn once(context: &Context, pods: &Pods) {
+    let mut plain = Vec::new();
+    for id in due(context, pods) {
+        match rotate(context, &id).await {
+            Ok(files) => plain.extend(files),
+            Err(error) => tracing::warn!(container = id, "rotating a log: {error}"),
+        }
+    }
+    // Last, since it takes long, and fails on a full disk.
+    for file in plain {
+        match files::compress(&file).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!("compressing {}: {error}", file.display());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// `None` if there is no such file.
+fn size(log: &Path) -> Option<u64> {
+    std::fs::metadata(log).ok().map(|meta| meta.len())
+}
+
+/// The running containers whose logs are large or gone.
+fn due(context: &Context, pods: &Pods) -> Vec<String> {
+    let mut ids = Vec::new();
+    for handle in pods.list() {
+        let (dir, status) = (context.log_dir(&handle.pod()), handle.status());
+        let lists =
+            [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
+        for one in lists.into_iter().flatten().flatten() {
+            let log = dir.join(&one.name).join(format!("{}.log", one.restart_count));
+            if one.state.is_some_and(|state| state.running.is_some())
+                && size(&log).is_none_or(|size| context.config.log_rotation.is_due(size))
+                && let Some((_, id)) = one.container_id.as_deref().and_then(|id| id.split_once("://"))
+            {
+                ids.push(id.to_owned());
+            }
+        }
+    }
+    ids
+}
+
+/// Answers with the files that are to be compressed.
+async fn rotate(context: &Context, id: &str) -> Result<Vec<PathBuf>, String> {
+    let (client, policy) = (&context.runtime.client, &context.config.log_rotation);
+    let log = match client.container_status(id).await {
+        Ok(status) if state(status.state) == State::Running => PathBuf::from(status.log_path),
+        Err(error) if !error.is_not_found() => return Err(error.to_string()),
+        _ => return Ok(Vec::new()),
+    };
+    let reopen = async { client.reopen_container_log(id).await.map_err(|error| error.to_string()) };
+    let plan = match size(&log) {
+        // The runtime writes to a file that nobody finds, and that would grow for ever.
+        None => return reopen.await.map(|()| Vec::new()),
+        Some(size) if policy.is_due(size) => {
+            plan::plan(&files::older(&log), policy.max_files, context.clock.now())
+        }
+        Some(_) => None,
+    };
+    let Some(plan) = plan else { return Ok(Vec::new()) };
+    files::rotate(&log, &plan, reopen).await?;
+    Ok(plan.compress.iter().map(|ending| files::with_ending(&log, ending)).collect())
+}

@@ -1,0 +1,123 @@
+//! When a log is rotated, and what becomes of its older files. Their names are upstream's, which log collectors know:
+//! `0.log`, `0.log.20240101-120000`, `0.log.20240101-110000.gz`.
+
+use std::time::Duration;
+
+use apimachinery::quantity::Quantity;
+use jiff::Timestamp;
+
+pub const COMPRESSED: &str = ".gz";
+/// Of a file that is being compressed into.
+pub const UNFINISHED: &str = ".tmp";
+
+/// How much of a container's log is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogRotation {
+    /// Bytes from which on a file is rotated; `None` for never.
+    pub max_size: Option<u64>,
+    /// With the one that is written to.
+    pub max_files: usize,
+    /// How often the sizes are looked at.
+    pub interval: Duration,
+}
+
+impl Default for LogRotation {
+    fn default() -> LogRotation {
+        LogRotation { max_size: Some(10 << 20), max_files: 5, interval: Duration::from_secs(10) }
+    }
+}
+
+impl LogRotation {
+    /// Reads `10Mi`. A negative size turns rotation off, as upstream.
+    pub fn parse_size(text: &str) -> Result<Option<u64>, String> {
+        match Quantity::parse(text) {
+            Ok(size) => Ok(u64::try_from(size.value()).ok()),
+            Err(_) => Err(format!(
+                "containerLogMaxSize (--container-log-max-size) {text:?}: a quantity such as 10Mi is wanted"
+            )),
+        }
+    }
+
+    /// Upstream's bounds.
+    pub fn check(&self) -> Result<(), String> {
+        if self.max_files < 2 {
+            return Err("containerLogMaxFiles (--container-log-max-files) must be at least 2".into());
+        }
+        if self.interval < Duration::from_secs(3) {
+            return Err("containerLogMonitorInterval must be at least 3s".into());
+        }
+        Ok(())
+    }
+
+    pub fn is_due(&self, size: u64) -> bool {
+        size > 0 && self.max_size.is_some_and(|most| size >= most)
+    }
+}
+
+/// Files are named by their *endings*: what follows the name of the log.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub remove: Vec<String>,
+    /// What the log becomes.
+    pub rename: String,
+    /// The oldest first. The newest is never among them: collectors may still be reading it.
+    pub compress: Vec<String>,
+}
+
+/// One rotation of a log whose older files have the sorted endings `older`. `None` if there was one in this second.
+pub fn plan(older: &[String], max_files: usize, now: Timestamp) -> Option<Plan> {
+    let rename = now.strftime(".%Y%m%d-%H%M%S").to_string();
+    if older.iter().any(|ending| ending.starts_with(&rename)) {
+        return None;
+    }
+    // What a compression that was broken off leaves: half of its result, or its source.
+    let is_left_over =
+        |ending: &String| ending.ends_with(UNFINISHED) || older.contains(&format!("{ending}{COMPRESSED}"));
+    let (mut remove, mut stay): (Vec<String>, Vec<String>) = older.iter().cloned().partition(is_left_over);
+    // Two more are about to be: the log under its new name, and its successor.
+    let excess = stay.len().saturating_sub(max_files.saturating_sub(2));
+    remove.extend(stay.drain(..excess));
+    stay.retain(|ending| !ending.ends_with(COMPRESSED));
+    Some(Plan { remove, rename, compress: stay })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_files_are_compressed_and_the_oldest_go() {
+        let now: Timestamp = "2024-01-02T03:04:05.6Z".parse().expect("a time");
+        let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        for (older, max_files, remove, compress) in [
+            ("", 5, "", ""),
+            (".1", 5, "", ".1"),
+            (".1.gz .2.gz .3", 5, "", ".3"),
+            (".1.gz .2.gz .3.gz .4", 5, ".1.gz", ".4"),
+            (".1.gz .2.gz .3.gz .4", 3, ".1.gz .2.gz .3.gz", ".4"),
+            (".1", 2, ".1", ""),
+            (".1 .1.gz .2 .2.tmp .3", 5, ".1 .2.tmp", ".2 .3"),
+        ] {
+            let expect =
+                Plan { remove: list(remove), rename: ".20240102-030405".into(), compress: list(compress) };
+            assert_eq!(plan(&list(older), max_files, now), Some(expect), "{older}");
+        }
+        assert_eq!(plan(&list(".20240102-030405"), 5, now), None);
+    }
+
+    #[test]
+    fn sizes_and_bounds() {
+        let usual = LogRotation::default();
+        assert_eq!(LogRotation::parse_size("10Mi"), Ok(usual.max_size));
+        assert_eq!(LogRotation::parse_size("-1"), Ok(None));
+        assert!(LogRotation::parse_size("10MB").is_err());
+        for (max_size, size, expect) in
+            [(Some(10), 9, false), (Some(10), 10, true), (Some(0), 0, false), (None, u64::MAX, false)]
+        {
+            assert_eq!(LogRotation { max_size, ..usual }.is_due(size), expect, "{max_size:?} {size}");
+        }
+        assert_eq!(usual.check(), Ok(()));
+        assert!(LogRotation { max_files: 1, ..usual }.check().is_err());
+        assert!(LogRotation { interval: Duration::from_secs(2), ..usual }.check().is_err());
+    }
+}
