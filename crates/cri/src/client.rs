@@ -1,5 +1,6 @@
 //! Thin typed calls with a deadline each.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -220,6 +221,12 @@ impl Client {
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
         let request = v1::StatusRequest { verbose: false };
         self.call("Status", TIMEOUT, self.runtime().status(request)).await
+    }
+
+    /// What else the runtime tells of itself; containerd has its configuration as JSON under `config`.
+    pub async fn info(&self) -> Result<BTreeMap<String, String>, Error> {
+        let request = v1::StatusRequest { verbose: true };
+        Ok(self.call("Status", TIMEOUT, self.runtime().status(request)).await?.info)
     }
 
     /// Whether one condition of the runtime's status holds, with its message when it does not.

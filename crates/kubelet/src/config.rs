@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::core::v1::Taint;
 
+pub use crate::image_gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 
 /// Everything about one kubelet.
@@ -68,6 +69,7 @@ pub struct Config {
     /// What pods may set beside the safe sysctls: names, or their beginnings with a `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub serialize_image_pulls: bool,
+    pub image_gc: ImageGc,
     pub node_status_update_frequency: Duration,
     pub node_status_report_frequency: Duration,
     pub node_lease_duration: Duration,
@@ -205,6 +207,7 @@ impl Config {
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             serialize_image_pulls: true,
+            image_gc: ImageGc::default(),
             node_status_update_frequency: Duration::from_secs(10),
             node_status_report_frequency: Duration::from_secs(300),
             node_lease_duration: Duration::from_secs(40),

@@ -1,14 +1,18 @@
 //! Images: present, to be pulled, or not to be had.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::{Container, Pod, Secret};
 use apimachinery::clock::Clock;
 use cri::v1;
 
+use crate::config::Config;
 use crate::credentials::credentials;
 use crate::events::Events;
+use crate::image_gc::origins;
+use crate::image_gc::uses::Uses;
 use crate::pod::backoff::Backoff;
 use crate::pod::spec;
 use crate::pod::start_error::{Reason, StartError};
@@ -21,6 +25,9 @@ pub struct Images {
     state: Mutex<State>,
     /// Held while pulling, when pulls are to come one after the other.
     turn: Option<tokio::sync::Mutex<()>>,
+    pub uses: Uses,
+    /// Where pulls are written down, if only what was pulled may be collected.
+    root_dir: Option<PathBuf>,
 }
 
 struct State {
@@ -30,10 +37,11 @@ struct State {
 }
 
 impl Images {
-    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, serialize: bool) -> Images {
+    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, config: &Config) -> Images {
         let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
-        let turn = serialize.then(|| tokio::sync::Mutex::new(()));
-        Images { client, clock, events, state: Mutex::new(state), turn }
+        let turn = config.serialize_image_pulls.then(|| tokio::sync::Mutex::new(()));
+        let root_dir = config.image_gc.only_pulled.then(|| config.root_dir.clone());
+        Images { client, clock, events, state: Mutex::new(state), turn, uses: Uses::default(), root_dir }
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
@@ -67,6 +75,7 @@ impl Images {
                     "Container image {asked:?} already present on machine and can be accessed by the pod"
                 );
                 self.events.container(pod, &container.name, false, "Pulled", &message);
+                self.uses.touch(&found.id);
                 return Ok(found.id);
             }
             if policy == "Never" {
@@ -129,6 +138,7 @@ impl Images {
             Some(turn) => Some(turn.lock().await),
             None => None,
         };
+        let before = if self.root_dir.is_some() { self.client.list_images().await.ok() } else { None };
         let begun = tokio::time::Instant::now();
         let mut last = None;
         let mut credentials: Vec<Option<v1::AuthConfig>> =
@@ -140,8 +150,12 @@ impl Images {
             match self.client.pull_image(image, auth, Some(sandbox.clone())).await {
                 Ok(reference) => {
                     let (pulled, waited) = (begun.elapsed(), asked_at.elapsed());
+                    let found = self.client.image_status(&reference).await.ok().flatten();
+                    if let Some(found) = &found {
+                        self.note(before.as_deref(), found);
+                    }
                     drop(turn);
-                    let size = self.client.image_status(&reference).await.ok().flatten().map(|i| i.size);
+                    let size = found.map(|i| i.size);
                     let message = format!(
                         "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {} bytes.",
                         go_millis(pulled),
@@ -162,6 +176,16 @@ impl Images {
         state.backoff.next(&key, now, now);
         state.errors.insert(key, format!("ErrImagePull: {error}"));
         Err(StartError::new(Reason::ErrImagePull, error))
+    }
+
+    /// Tells the collection of images about a pull; `before` is what the runtime had, if that is known.
+    fn note(&self, before: Option<&[v1::Image]>, image: &v1::Image) {
+        self.uses.touch(&image.id);
+        if let (Some(root_dir), Some(before)) = (&self.root_dir, before)
+            && let Err(error) = origins::note_pull(root_dir, before, image)
+        {
+            tracing::warn!(image = image.id, "writing a pull down, without which the image stays: {error}");
+        }
     }
 }
 

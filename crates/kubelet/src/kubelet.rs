@@ -118,7 +118,7 @@ impl Kubelet {
         let allocatable = node::allocatable(&config, &machine);
         let context = Arc::new(Context {
             runtime: Runtime::new(cri.clone(), config.pod_logs_dir.clone()),
-            images: Images::new(cri.clone(), clock.clone(), events.clone(), config.serialize_image_pulls),
+            images: Images::new(cri.clone(), clock.clone(), events.clone(), &config),
             objects: Objects::new(client.clone(), entropy.clone()),
             tokens: Tokens::new(client.clone(), clock.clone()),
             probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),
@@ -213,6 +213,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
                 None => break,
             },
             synced = informer.wait_for_sync(&stop), if cleaning.is_none() => if synced && events.is_empty() {
+                tokio::spawn(crate::image_gc::run(context.clone(), pods.clone(), stop.clone()));
                 cleaning = Some(tokio::spawn(housekeeping::run(context.clone(), pods.clone(), stop.clone())));
             },
             () = pods.changed.notified() => class_shares(&context, &pods),

@@ -17,6 +17,7 @@ mod credentials;
 mod events;
 mod housekeeping;
 mod http_get;
+mod image_gc;
 mod images;
 mod kubelet;
 mod lifecycle;
@@ -36,5 +37,6 @@ pub mod volumes;
 mod worker;
 
 pub use config::Config;
+pub use image_gc::origins::note_import;
 pub use kubelet::{Error, Kubelet};
 pub use server::{TlsError, log_options, query};

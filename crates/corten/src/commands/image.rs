@@ -30,9 +30,13 @@ pub fn run(command: Command) -> Result<ExitCode> {
     runtime.block_on(async {
         match command {
             Command::Import { which, files } => {
-                let images = cri::containerd::Images::at(&socket(&which.directory()?)?);
+                let directory = which.directory()?;
+                let images = cri::containerd::Images::at(&socket(&directory)?);
                 for file in files {
-                    for name in images.import(&file).await? {
+                    let names = images.import(&file).await?;
+                    kubelet::note_import(&directory.kubelet(), &names)
+                        .context("telling the kubelet to keep what was imported")?;
+                    for name in names {
                         println!("{name}");
                     }
                 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -82,6 +83,15 @@ pub struct Flags {
     /// How many files of a container's log are kept [default: 5]
     #[arg(long, value_name = "N")]
     container_log_max_files: Option<usize>,
+    /// Unused images are removed when their file system is so full; 100 for never [default: 85]
+    #[arg(long, value_name = "PERCENT")]
+    image_gc_high_threshold: Option<u32>,
+    /// Images are removed until their file system is only so full [default: 80]
+    #[arg(long, value_name = "PERCENT")]
+    image_gc_low_threshold: Option<u32>,
+    /// A younger image is not removed [default: 2m]
+    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    minimum_image_ttl_duration: Option<Duration>,
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -130,6 +140,11 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     }
     logs.max_files = flags.container_log_max_files.unwrap_or(logs.max_files);
     logs.check().map_err(anyhow::Error::msg)?;
+    let images = &mut config.image_gc;
+    images.high_percent = flags.image_gc_high_threshold.unwrap_or(images.high_percent);
+    images.low_percent = flags.image_gc_low_threshold.unwrap_or(images.low_percent);
+    images.min_age = flags.minimum_image_ttl_duration.unwrap_or(images.min_age);
+    images.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
     config.node_labels = flags.node_labels.into_iter().collect();
     Ok((config, asked))

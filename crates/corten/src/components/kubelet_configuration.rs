@@ -36,10 +36,6 @@ const UNBUILT: &[&str] = &[
     "enableContentionProfiling",
     "oomScoreAdj",
     "streamingConnectionIdleTimeout",
-    "imageMinimumGCAge",
-    "imageMaximumGCAge",
-    "imageGCHighThresholdPercent",
-    "imageGCLowThresholdPercent",
     "volumeStatsAggPeriod",
     "kubeletCgroups",
     "systemCgroups",
@@ -153,6 +149,14 @@ struct File {
     seccomp_default: Option<bool>,
     allowed_unsafe_sysctls: Option<Vec<String>>,
     serialize_image_pulls: Option<bool>,
+    #[serde(rename = "imageGCHighThresholdPercent")]
+    image_gc_high: Option<u32>,
+    #[serde(rename = "imageGCLowThresholdPercent")]
+    image_gc_low: Option<u32>,
+    #[serde(rename = "imageMinimumGCAge")]
+    image_min_age: Option<String>,
+    #[serde(rename = "imageMaximumGCAge")]
+    image_max_age: Option<String>,
     node_status_update_frequency: Option<String>,
     node_status_report_frequency: Option<String>,
     node_lease_duration_seconds: Option<u64>,
@@ -307,6 +311,11 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     set(&mut config.seccomp_default, file.seccomp_default);
     set(&mut config.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
     set(&mut config.serialize_image_pulls, file.serialize_image_pulls);
+    let images = &mut config.image_gc;
+    set(&mut images.high_percent, file.image_gc_high);
+    set(&mut images.low_percent, file.image_gc_low);
+    set_duration(&mut images.min_age, file.image_min_age.as_deref(), "imageMinimumGCAge")?;
+    set_duration(&mut images.max_age, file.image_max_age.as_deref(), "imageMaximumGCAge")?;
     set_duration(
         &mut config.node_status_update_frequency,
         file.node_status_update_frequency.as_deref(),
@@ -400,6 +409,15 @@ volumeStatsAggPeriod: 0s
         check("containerLogMaxSize: large", Err("containerLogMaxSize"));
         check("containerLogMaxFiles: 3", Ok(|c| c.log_rotation.max_files == 3));
         check("containerLogMonitorInterval: 1m", Ok(|c| c.log_rotation.interval.as_secs() == 60));
+    }
+
+    #[test]
+    fn collection_of_images() {
+        check("imageGCHighThresholdPercent: 100", Ok(|c| c.image_gc.high_percent == 100));
+        check("imageGCLowThresholdPercent: 0", Ok(|c| c.image_gc.low_percent == 0));
+        check("imageMinimumGCAge: 0s", Ok(|c| c.image_gc.min_age.as_secs() == 120));
+        check("imageMaximumGCAge: 12h", Ok(|c| c.image_gc.max_age.as_secs() == 12 * 3600));
+        check("imageMaximumGCAge: -1h", Err("imageMaximumGCAge"));
     }
 
     #[test]

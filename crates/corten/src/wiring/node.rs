@@ -134,7 +134,10 @@ async fn import_images(directory: Directory, runtime: &Runtime) -> Result<()> {
         match images.import(&file).await {
             Ok(names) => {
                 tracing::info!(file = %file.display(), images = %names.join(" "), "imported");
-                known.insert(name, stamp);
+                match kubelet::note_import(&directory.kubelet(), &names) {
+                    Ok(()) => drop(known.insert(name, stamp)),
+                    Err(error) => tracing::error!(file = %file.display(), "writing an import down: {error}"),
+                }
             }
             // One bad archive must not keep the node from starting.
             Err(error) => tracing::error!(file = %file.display(), "importing an archive: {error}"),
@@ -261,6 +264,8 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     config.client_ca_file = Some(directory.pki().join("ca.crt"));
     config.cgroup_root = cgroup_root(settings);
     config.node_ips = vec![settings.advertise_address];
+    // What was imported cannot be pulled again, and the runtime may be somebody else's too.
+    config.image_gc.only_pulled = true;
     config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
     config
 }

@@ -535,12 +535,22 @@ async fn what_others_made_and_what_came_from_files() {
     node.stop_kubelet().await;
     let uid = gone["metadata"]["uid"].as_str().expect("a uid").to_owned();
     node.api.forget_pod("gone");
+    // Of three images one is needed by nobody; the runtime may not have pinned that of sandboxes.
+    node.import(oci::Image::new("localhost/spare:1").directory("/spare", 0o755)).await;
+    // Any file system is too full for these.
+    let gc = &mut node.config.image_gc;
+    (gc.high_percent, gc.low_percent, gc.min_age) = (1, 0, Duration::ZERO);
     node.start_kubelet().await;
     let dir_of = node.config.root_dir.join("pods").join(&uid);
     node.api.until("the orphan gone", |_| (!dir_of.exists()).then_some(())).await;
     let sandboxes = node.cri.list_pod_sandboxes(None).await.expect("list");
     assert!(sandboxes.iter().any(|s| s.id == foreign), "a foreign sandbox stays");
     assert!(!sandboxes.iter().any(|s| s.labels.get("io.kubernetes.pod.uid") == Some(&uid)));
+    until_event(&node, "n4", "FreeDiskSpaceFailed", "nearly full").await;
+    let images = node.cri.list_images().await.expect("list");
+    let mut tags: Vec<String> = images.into_iter().flat_map(|image| image.repo_tags).collect();
+    tags.sort();
+    assert_eq!(tags, ["localhost/busybox:1", "localhost/pause:1"]);
 
     std::fs::remove_file(dir.join("s.yaml")).expect("remove");
     node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;

@@ -135,6 +135,12 @@ impl Node {
         }
     }
 
+    pub async fn import(&self, image: oci::Image) {
+        let path = self.dir.path().join("image.tar");
+        image.write_to(&path).expect("write");
+        Images::new(&self.runtime).import(&path).await.expect("import");
+    }
+
     /// Puts a pod on this node.
     pub fn create(&self, name: &str, spec: tree::Value) {
         let mut spec = spec;

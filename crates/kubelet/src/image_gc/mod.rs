@@ -1,0 +1,192 @@
+//! Removes unused images when their file system fills up.
+//!
+//! **Invariant.** No image goes that a container has, running or dead, that a pod of the node names, or that the runtime
+//! pins or needs for sandboxes. When that cannot be found out, none goes.
+
+pub mod origins;
+pub mod plan;
+pub mod uses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::Pod;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::images::with_default_tag;
+use crate::pod::spec;
+use crate::pods::Pods;
+use origins::Origins;
+use plan::{Unused, is_named};
+
+const PERIOD: Duration = Duration::from_secs(300);
+
+/// Runs until `shutdown`; begins at once, so it must not be started before all pods are known.
+pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+    let policy = context.config.image_gc;
+    // Upstream's way to turn it off.
+    if policy.high_percent == 100 && policy.max_age.is_zero() {
+        return;
+    }
+    let mut has_failed = false;
+    while let Some(outcome) = shutdown.run_until_cancelled(once(&context, &pods)).await {
+        if let Err(error) = &outcome {
+            tracing::warn!("collecting images: {error}");
+            if has_failed {
+                context.events.node(true, "ImageGCFailed", error);
+            }
+        }
+        has_failed = outcome.is_err();
+        if shutdown.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// Removes all unused images that may go, however much room there is.
+pub async fn reclaim(context: &Context, pods: &Pods) {
+    if let Err(error) = free(context, pods, u64::MAX).await {
+        tracing::warn!("removing unused images: {error}");
+    }
+}
+
+async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
+    let info = context.runtime.client.image_fs_info().await.map_err(|e| e.to_string())?;
+    let first = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
+    let mountpoint = first.ok_or("the runtime names no file system for images")?.mountpoint;
+    let disk = linux::mount::usage(Path::new(&mountpoint)).map_err(|e| crate::kubelet::text(&e))?;
+    let wanted = context.config.image_gc.wanted(disk.capacity, disk.available);
+    let freed = free(context, pods, wanted).await?;
+    if disk.capacity == 0 {
+        let message = "invalid capacity 0 on image filesystem";
+        context.events.node(true, "InvalidDiskCapacity", message);
+        return Err(message.into());
+    }
+    if freed < wanted {
+        let message = format!(
+            "The file system of {mountpoint} is nearly full: {wanted} bytes are to be freed, and the images that could go had {freed}"
+        );
+        context.events.node(true, "FreeDiskSpaceFailed", &message);
+        return Err(message);
+    }
+    Ok(())
+}
+
+/// Answers with the bytes that were freed, as the runtime counts them.
+async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String> {
+    let (uses, begun) = (&context.images.uses, Instant::now());
+    let doomed = plan::plan(&context.config.image_gc, unused(context, pods).await?, wanted);
+    let (mut freed, mut failure) = (0_u64, None);
+    for image in doomed {
+        // A pod has come meanwhile.
+        if uses.is_used_since(&image.id, begun) {
+            continue;
+        }
+        tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
+        match context.runtime.client.remove_image(&image.id).await {
+            Ok(()) => {
+                origins::forget_pull(&context.config.root_dir, &image.id);
+                freed = freed.saturating_add(image.size);
+            }
+            Err(error) => {
+                // Others come first next time.
+                uses.touch(&image.id);
+                failure = Some(format!("removing {}: {error}", image.id));
+            }
+        }
+    }
+    failure.map_or(Ok(freed), Err)
+}
+
+/// The images that may go.
+async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
+    let (config, uses) = (&context.config, &context.images.uses);
+    let origins =
+        Origins::read(&config.root_dir).map_err(|e| format!("reading where images came from: {e}"))?;
+    let listed = Instant::now();
+    let mut images = context.runtime.client.list_images().await.map_err(|e| e.to_string())?;
+    origins.prune(&images);
+    uses.prune(&images, listed);
+    images.retain(|image| !image.pinned && (!config.image_gc.only_pulled || origins.can_be_pulled(image)));
+    if images.is_empty() {
+        return Ok(Vec::new());
+    }
+    let needed = needed(&context.runtime.client, pods).await.map_err(|e| e.to_string())?;
+    let mut out = Vec::new();
+    for image in images {
+        if is_named(&image, &needed) {
+            uses.touch(&image.id);
+        } else {
+            out.push(uses.unused(image));
+        }
+    }
+    Ok(out)
+}
+
+/// Ids and names of the images that are in use.
+async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, cri::Error> {
+    let mut out = BTreeSet::new();
+    for container in client.list_containers(None).await? {
+        // The tag of a volume's image may have moved on since it was mounted.
+        match client.container_status(&container.id).await {
+            Ok(status) => out.extend(status.mounts.into_iter().filter_map(|m| m.image).map(|i| i.image)),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
+        }
+        out.extend([container.image_ref, container.image_id, container.image.unwrap_or_default().image]);
+    }
+    let mut names: BTreeSet<String> = sandbox_image(&client.info().await?).into_iter().collect();
+    for handle in pods.list() {
+        names.extend(named_by(&handle.pod()));
+    }
+    // Only the runtime knows what a short name stands for.
+    for name in names {
+        match client.image_status(&name).await {
+            Ok(found) => out.extend(found.map(|image| image.id)),
+            // It has answered that this is no name: a pod cannot keep all images from going.
+            Err(error @ cri::Error::Call { .. }) if !error.is_unavailable() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(out)
+}
+
+/// The images of a pod's containers and volumes.
+fn named_by(pod: &Pod) -> Vec<String> {
+    let of = spec::spec(pod);
+    let containers = of.containers.iter().chain(spec::init_containers(pod)).map(|c| c.image.as_deref());
+    let ephemeral = of.ephemeral_containers.iter().flatten().map(|c| c.image.as_deref());
+    let volumes = of.volumes.iter().flatten().map(|v| v.image.as_ref()?.reference.as_deref());
+    containers.chain(ephemeral).chain(volumes).filter_map(|name| with_default_tag(name?).ok()).collect()
+}
+
+/// Older versions of containerd do not pin it, but tell their configuration.
+fn sandbox_image(info: &BTreeMap<String, String>) -> Option<String> {
+    let config: tree::Value = serde_json::from_str(info.get("config")?).ok()?;
+    config["sandboxImage"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::json;
+
+    #[test]
+    fn what_pods_and_sandboxes_need() {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": {
+            "containers": [{"name": "a", "image": "a"}, {"name": "bad", "image": "no name"}],
+            "initContainers": [{"name": "b", "image": "b:1"}],
+            "ephemeralContainers": [{"name": "c", "image": "c:1"}],
+            "volumes": [{"name": "e", "emptyDir": {}}, {"name": "d", "image": {"reference": "d:1"}}]}});
+        let pod: Pod = tree::from_value(pod).expect("a pod");
+        assert_eq!(named_by(&pod), ["a:latest", "b:1", "c:1", "d:1"]);
+
+        let told = |config: &str| sandbox_image(&BTreeMap::from([("config".to_owned(), config.to_owned())]));
+        assert_eq!(told(r#"{"sandboxImage":"pause:3"}"#).as_deref(), Some("pause:3"));
+        assert_eq!((told("{}"), told("odd")), (None, None));
+    }
+}

@@ -1,0 +1,52 @@
+//! When images were first seen and last used. As upstream's, a kubelet that starts knows neither.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use cri::v1::Image;
+use tokio::time::Instant;
+
+use super::plan::Unused;
+
+struct Times {
+    seen: Instant,
+    used: Option<Instant>,
+}
+
+/// By the images' ids.
+#[derive(Default)]
+pub struct Uses(Mutex<BTreeMap<String, Times>>);
+
+impl Uses {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Times>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// It is used now.
+    pub fn touch(&self, id: &str) {
+        let now = Instant::now();
+        self.all().entry(id.to_owned()).or_insert(Times { seen: now, used: None }).used = Some(now);
+    }
+
+    pub fn is_used_since(&self, id: &str, since: Instant) -> bool {
+        self.all().get(id).is_some_and(|times| times.used >= Some(since))
+    }
+
+    /// Forgets what a listing that was asked for at `listed` has not.
+    pub fn prune(&self, present: &[Image], listed: Instant) {
+        self.all()
+            .retain(|id, times| times.used >= Some(listed) || present.iter().any(|image| image.id == *id));
+    }
+
+    /// An image that nobody uses now.
+    pub fn unused(&self, image: Image) -> Unused {
+        let mut all = self.all();
+        let times = all.entry(image.id.clone()).or_insert(Times { seen: Instant::now(), used: None });
+        Unused {
+            id: image.id,
+            size: image.size,
+            age: times.seen.elapsed(),
+            idle: times.used.map(|at| at.elapsed()),
+        }
+    }
+}
