@@ -25,6 +25,8 @@ pub struct Config {
     /// Links to containers' logs under their legacy names; `None` for none.
     pub container_logs_dir: Option<PathBuf>,
     pub log_rotation: LogRotation,
+    /// What `/logs/` serves; `None` for nothing (`enableSystemLogHandler`).
+    pub system_log_dir: Option<PathBuf>,
     /// `unix:///…` (`containerRuntimeEndpoint`).
     pub container_runtime_endpoint: String,
     pub cluster_dns: Vec<IpAddr>,
@@ -179,6 +181,7 @@ impl Config {
             pod_logs_dir: "/var/log/pods".into(),
             container_logs_dir: Some("/var/log/containers".into()),
             log_rotation: LogRotation::default(),
+            system_log_dir: Some("/var/log".into()),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),

@@ -86,7 +86,6 @@ const UNBUILT: &[&str] = &[
     "volumePluginDir",
     "kernelMemcgNotification",
     "logging",
-    "enableSystemLogHandler",
     "enableSystemLogQuery",
     "shutdownGracePeriod",
     "shutdownGracePeriodCriticalPods",
@@ -132,6 +131,7 @@ struct File {
     container_log_max_size: Option<String>,
     container_log_max_files: Option<usize>,
     container_log_monitor_interval: Option<String>,
+    enable_system_log_handler: Option<bool>,
     resolv_conf: Option<String>,
     max_pods: Option<u32>,
     cgroup_root: Option<String>,
@@ -295,6 +295,9 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         file.container_log_monitor_interval.as_deref(),
         "containerLogMonitorInterval",
     )?;
+    if file.enable_system_log_handler == Some(false) {
+        config.system_log_dir = None;
+    }
     set(&mut config.resolver_config, file.resolv_conf);
     set(&mut config.max_pods, file.max_pods);
     set(&mut config.cgroup_root, file.cgroup_root.filter(|root| !root.is_empty()));
@@ -438,6 +441,7 @@ volumeStatsAggPeriod: 0s
         check("healthzPort: 0", Ok(|c| c.healthz.is_none()));
         check("healthzBindAddress: 0.0.0.0", Ok(|c| c.healthz == Some(([0, 0, 0, 0], 10248).into())));
         check("clusterDNS: [10.96.0.10]\nmaxPods: 7", Ok(|c| c.cluster_dns.len() == 1 && c.max_pods == 7));
+        check("enableSystemLogHandler: false", Ok(|c| c.system_log_dir.is_none()));
         check("staticPodPath: ''", Ok(|c| c.static_pod_path.is_none()));
         check("staticPodPath: m", Ok(|c| c.static_pod_path.as_deref() == Some(Path::new("/etc/k/m"))));
         check(

@@ -7,6 +7,7 @@ mod auth;
 mod logs;
 mod metrics;
 mod stream;
+mod system_logs;
 mod tls;
 mod usage;
 
@@ -167,6 +168,7 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("containerLogs", [namespace, pod, container]) if get => {
             logs::answer(&request, shared, namespace, pod, container).await
         }
+        ("logs", _) if get => system_logs::answer(shared.context.config.system_log_dir.as_deref(), &path),
         ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }

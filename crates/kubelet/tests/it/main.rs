@@ -135,7 +135,8 @@ async fn a_pod_runs_and_goes() {
     assert_eq!(get("/containerLogs/default/web/x", "good").await.0, 404);
     assert_eq!(get("/pods", "").await, (401, "Unauthorized".into()));
     assert_eq!(get("/pods", "bad").await.0, 401);
-    for absent in ["/debug/pprof/", "/logs/"] {
+    assert_eq!((get("/logs/", "").await.0, get("/logs/", "good").await.0), (401, 200));
+    for absent in ["/debug/pprof/", "/logs/..%2f..%2fetc%2fpasswd"] {
         assert_eq!(get(absent, "good").await.0, 404, "{absent}");
     }
     assert!(get("/pods", "good").await.1.contains("\"web\""));
