@@ -20,6 +20,7 @@ use crate::pod::fields::Facts;
 use crate::pod::{dns, spec};
 use crate::probe::Probes;
 use crate::runtime::Runtime;
+use crate::terminations::Terminations;
 use crate::volumes::tokens::Tokens;
 
 /// Sizes of this machine.
@@ -59,6 +60,7 @@ pub struct Context {
     pub tokens: Tokens,
     pub probes: Arc<Probes>,
     pub events: Events,
+    pub terminations: Terminations,
     pub cgroups: Option<Cgroups>,
     pub tree: Tree,
     pub services: Informer<Service>,

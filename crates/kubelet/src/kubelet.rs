@@ -125,6 +125,7 @@ impl Kubelet {
             services: Informer::<Service>::new(client.clone(), "", ListParams::default(), entropy.clone()),
             tree: Tree::new(&config.cgroup_root),
             events,
+            terminations: Default::default(),
             cgroups,
             machine,
             throttle_counters: node::throttle_counters(std::path::Path::new("/sys/devices/system/cpu")),

@@ -33,6 +33,7 @@ mod probe;
 mod runtime;
 mod server;
 mod static_pods;
+mod terminations;
 pub mod volumes;
 mod worker;
 

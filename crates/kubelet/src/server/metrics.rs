@@ -28,6 +28,7 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
         .sample(&[("container_state", "running")], running);
     Samples::gauge(&mut out, "kubelet_node_name", "1, with the node's name as a label.")
         .sample(&[("node", &shared.context.config.node_name)], 1);
+    shared.context.terminations.write(&mut out);
     full(StatusCode::OK, TEXT, out)
 }
 

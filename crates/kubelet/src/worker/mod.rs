@@ -210,6 +210,7 @@ impl Worker {
             // Before the scheduler can hear of it, and send the next pod.
             self.context.allocations.release(spec::uid(pod));
         }
+        self.context.terminations.count(&old, &shown);
         *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
         self.writer.write(shown);
         new
