@@ -314,7 +314,11 @@ impl Cgroups {
             Version::V2 => {
                 let cpu = file("cpu", "cpu.stat")?.unwrap_or_default();
                 stats.cpu_ns = keyed(&cpu, "usage_usec") * 1_000;
-                stats.memory_usage = single("memory", "memory.current")?;
+                stats.memory_usage = match single("memory", "memory.current")? {
+                    // The root has no such file.
+                    0 => keyed(&memory, "anon") + keyed(&memory, "file"),
+                    bytes => bytes,
+                };
                 let events = file("memory", "memory.events")?.unwrap_or_default();
                 stats.oom_kills = keyed(&events, "oom_kill");
                 ("inactive_file", "anon", "pgfault", "pgmajfault", file("memory", "memory.max")?)

@@ -69,7 +69,7 @@ pub fn read(shared: &Shared) -> Snapshot {
         Usage { group, stats: stats.unwrap_or_default(), rate: None }
     };
     let mut node = usage("/".into());
-    // Version 2 does not count the memory of its root.
+    // Older kernels do not count the memory of the root of version 2.
     if node.stats.memory_usage == 0
         && let Ok(memory) = linux::sysinfo::memory()
     {

@@ -121,6 +121,8 @@ fn version_2_on_plain_files() {
             ..Default::default()
         }
     );
+    put("memory.stat", "anon 600\nfile 500\ninactive_file 300\n");
+    assert_eq!(cgroups.stats("/").unwrap().memory_working_set, 800);
     assert!(cgroups.exists("k") && !cgroups.exists("other"));
     // A file that the kernel does not have is an error, not a new file.
     let error = cgroups.set("k", &Resources { cpu_shares: Some(2), ..Default::default() }).unwrap_err();
