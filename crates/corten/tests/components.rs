@@ -431,7 +431,7 @@ impl Machine {
                  containerRuntimeEndpoint: {endpoint}\n\
                  tlsCertFile: {cert}\ntlsPrivateKeyFile: {key}\n\
                  rotateCertificates: true\ncgroupDriver: cgroupfs\n\
-                 evictionHard: {{memory.available: 100Mi, nodefs.available: 1%, nodefs.inodesFree: 1%}}\n",
+                 evictionHard: {{memory.available: 100Mi}}\n",
                 address = self.address,
                 port = free_port(self.address),
                 ca = self.path("ca.crt"),

@@ -417,6 +417,19 @@ impl Client {
             .stats)
     }
 
+    /// Usage of the containers that bear these labels.
+    pub async fn container_stats_by_labels(
+        &self,
+        label_selector: std::collections::BTreeMap<String, String>,
+    ) -> Result<Vec<v1::ContainerStats>, Error> {
+        let filter = v1::ContainerStatsFilter { label_selector, ..Default::default() };
+        let request = v1::ListContainerStatsRequest { filter: Some(filter) };
+        Ok(self
+            .call("ListContainerStats", TIMEOUT, self.runtime().list_container_stats(request))
+            .await?
+            .stats)
+    }
+
     /// The stream of container events; [`Error::is_unimplemented`] with runtimes older than containerd 1.7.
     pub async fn events(&self) -> Result<Events, Error> {
         let request = v1::GetEventsRequest {};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::core::v1::Taint;
 
+pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
 pub use crate::image_gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 
@@ -64,7 +65,7 @@ pub struct Config {
     pub node_labels: BTreeMap<String, String>,
     pub register_with_taints: Vec<Taint>,
     pub provider_id: String,
-    pub eviction_hard: Eviction,
+    pub eviction: Eviction,
     /// Held back from Allocatable, by resource: quantities as text.
     pub reserved: BTreeMap<String, String>,
     pub seccomp_default: bool,
@@ -88,87 +89,6 @@ pub struct Config {
 pub enum Authorization {
     Webhook,
     AlwaysAllow,
-}
-
-/// Hard eviction thresholds; upstream's defaults.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Eviction {
-    pub memory_available: Threshold,
-    pub nodefs_available: Threshold,
-    pub nodefs_inodes_free: Threshold,
-    pub pid_available: Threshold,
-}
-
-/// A bound on what must be left.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Threshold {
-    Bytes(u64),
-    /// Of the whole, 0 to 1.
-    Share(f64),
-}
-
-impl Threshold {
-    /// How much must be left of `capacity`.
-    pub fn of(self, capacity: u64) -> u64 {
-        match self {
-            Threshold::Bytes(bytes) => bytes,
-            Threshold::Share(share) => (capacity as f64 * share) as u64,
-        }
-    }
-
-    /// Reads `100Mi` or `10%`.
-    pub fn parse(text: &str) -> Result<Threshold, String> {
-        let invalid = || format!("invalid eviction threshold {text:?}: a quantity or a percentage is wanted");
-        if let Some(percent) = text.strip_suffix('%') {
-            let share = percent.parse::<f64>().map_err(|_| invalid())? / 100.0;
-            return if (0.0..=1.0).contains(&share) { Ok(Threshold::Share(share)) } else { Err(invalid()) };
-        }
-        let quantity = apimachinery::quantity::Quantity::parse(text).map_err(|_| invalid())?;
-        u64::try_from(quantity.value()).map(Threshold::Bytes).map_err(|_| invalid())
-    }
-}
-
-impl Default for Eviction {
-    fn default() -> Eviction {
-        Eviction {
-            memory_available: Threshold::Bytes(100 << 20),
-            nodefs_available: Threshold::Share(0.10),
-            nodefs_inodes_free: Threshold::Share(0.05),
-            pid_available: Threshold::Share(0.0),
-        }
-    }
-}
-
-impl Eviction {
-    /// Sets signals as `--eviction-hard` names them: `memory.available<100Mi,nodefs.available<10%`.
-    pub fn parse(text: &str) -> Result<Eviction, String> {
-        let none = Threshold::Bytes(0);
-        let mut out = Eviction {
-            memory_available: none,
-            nodefs_available: none,
-            nodefs_inodes_free: none,
-            pid_available: none,
-        };
-        for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-            let (signal, value) = part.split_once('<').ok_or_else(|| {
-                format!("invalid eviction threshold syntax {part:?}, expected <signal><operator><value>")
-            })?;
-            let threshold = Threshold::parse(value)?;
-            match signal {
-                "memory.available" => out.memory_available = threshold,
-                "nodefs.available" => out.nodefs_available = threshold,
-                "nodefs.inodesFree" => out.nodefs_inodes_free = threshold,
-                "pid.available" => out.pid_available = threshold,
-                // One file system holds everything here.
-                "imagefs.available"
-                | "imagefs.inodesFree"
-                | "containerfs.available"
-                | "containerfs.inodesFree" => {}
-                other => return Err(format!("invalid eviction signal {other:?}")),
-            }
-        }
-        Ok(out)
-    }
 }
 
 impl Config {
@@ -205,7 +125,7 @@ impl Config {
             node_labels: BTreeMap::new(),
             register_with_taints: Vec::new(),
             provider_id: String::new(),
-            eviction_hard: Eviction::default(),
+            eviction: Eviction::default(),
             reserved: BTreeMap::new(),
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
@@ -219,22 +139,6 @@ impl Config {
             node_status_max_images: 50,
             max_dead_containers_per_container: 1,
             version: apimachinery::version::UPSTREAM.into(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn thresholds() {
-        let got = Eviction::parse("memory.available<1Gi, nodefs.available<5%").expect("thresholds");
-        assert_eq!(got.memory_available.of(u64::MAX), 1 << 30);
-        assert_eq!(got.nodefs_available.of(1000), 50);
-        assert_eq!(got.pid_available.of(1000), 0);
-        for bad in ["memory.available", "odd<1", "memory.available<x", "memory.available<200%"] {
-            assert!(Eviction::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -73,6 +73,7 @@ pub struct Context {
     pub allocations: Allocations,
     pub host_ips: Vec<String>,
     pub readiness: watch::Receiver<Readiness>,
+    pub eviction: crate::eviction::State,
 }
 
 impl Context {

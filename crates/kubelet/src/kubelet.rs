@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Signal};
 use crate::context::{Context, Machine, Readiness};
 use crate::events::Events;
 use crate::images::Images;
@@ -133,6 +133,7 @@ impl Kubelet {
             allocations: Default::default(),
             host_ips,
             readiness: ready,
+            eviction: Default::default(),
             client,
             clock,
             entropy,
@@ -155,6 +156,7 @@ impl Kubelet {
             tracing::error!("making the control groups of pods: {error}");
         }
         let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(watch_runtime(context.clone(), readiness, stop.clone()));
         tasks.spawn(node::run(context.clone(), port, stop.clone()));
         let services = context.services.clone();
@@ -214,6 +216,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
                 None => break,
             },
             synced = informer.wait_for_sync(&stop), if cleaning.is_none() => if synced && events.is_empty() {
+                context.eviction.begin();
                 tokio::spawn(crate::image_gc::run(context.clone(), pods.clone(), stop.clone()));
                 cleaning = Some(tokio::spawn(housekeeping::run(context.clone(), pods.clone(), stop.clone())));
             },
@@ -264,6 +267,8 @@ async fn watch_runtime(context: Arc<Context>, readiness: watch::Sender<Readiness
 fn ensure_tree(context: &Context) -> Result<(), String> {
     let Some(cgroups) = &context.cgroups else { return Ok(()) };
     let [cpu, memory, _] = context.allocatable;
+    // Between allocatable and this limit, pods are evicted before the kernel kills any.
+    let memory = memory + context.config.eviction.held(Signal::Memory, context.machine.memory);
     let all = Resources {
         cpu_shares: Some(resources::shares(cpu)),
         memory_limit: Some(memory),

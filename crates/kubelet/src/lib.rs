@@ -15,6 +15,7 @@ pub mod config;
 mod context;
 mod credentials;
 mod events;
+pub mod eviction;
 mod housekeeping;
 mod http_get;
 mod image_gc;

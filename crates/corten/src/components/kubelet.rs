@@ -12,6 +12,7 @@ use kubelet::{Config, Kubelet};
 
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
+use super::kubelet_eviction::EvictionFlags;
 use super::{Common, Kubeconfig, execute, kubelet_configuration, node_name};
 use crate::certificates::requested::{Purpose, Requested};
 
@@ -21,6 +22,8 @@ pub struct Flags {
     common: Common,
     #[command(flatten)]
     kubeconfig: Kubeconfig,
+    #[command(flatten)]
+    eviction: EvictionFlags,
     /// Who asks for the first client certificate when --kubeconfig is not there yet, or has run out
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
@@ -107,6 +110,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         asked = kubelet_configuration::load(path, &mut config)?;
     }
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
+    flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
             *field = given;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
-use kubelet::config::{Authorization, Eviction, LogRotation};
+use kubelet::config::{Authorization, LogRotation};
 use serde::Deserialize;
 
 use super::configuration::decode;
@@ -59,12 +59,6 @@ const UNBUILT: &[&str] = &[
     "kubeAPIQPS",
     "kubeAPIBurst",
     "maxParallelImagePulls",
-    "evictionSoft",
-    "evictionSoftGracePeriod",
-    "evictionPressureTransitionPeriod",
-    "evictionMaxPodGracePeriod",
-    "evictionMinimumReclaim",
-    "mergeDefaultEvictionSettings",
     "podsPerCore",
     "enableControllerAttachDetach",
     "protectKernelDefaults",
@@ -146,6 +140,12 @@ struct File {
     #[serde(rename = "providerID")]
     provider_id: Option<String>,
     eviction_hard: Option<BTreeMap<String, String>>,
+    eviction_soft: Option<BTreeMap<String, String>>,
+    eviction_soft_grace_period: Option<BTreeMap<String, String>>,
+    eviction_minimum_reclaim: Option<BTreeMap<String, String>>,
+    eviction_max_pod_grace_period: Option<i32>,
+    eviction_pressure_transition_period: Option<String>,
+    merge_default_eviction_settings: Option<bool>,
     seccomp_default: Option<bool>,
     allowed_unsafe_sysctls: Option<Vec<String>>,
     serialize_image_pulls: Option<bool>,
@@ -306,11 +306,24 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     set(&mut config.register_node, file.register_node);
     set(&mut config.register_with_taints, file.register_with_taints);
     set(&mut config.provider_id, file.provider_id);
-    if let Some(thresholds) = file.eviction_hard {
-        let text: Vec<String> =
-            thresholds.iter().map(|(signal, value)| format!("{signal}<{value}")).collect();
-        config.eviction_hard = Eviction::parse(&text.join(",")).map_err(anyhow::Error::msg)?;
+    let eviction = &mut config.eviction;
+    if let Some(given) = &file.eviction_hard {
+        let merge = file.merge_default_eviction_settings.unwrap_or(false);
+        eviction.set_hard(given, merge).map_err(anyhow::Error::msg)?;
     }
+    eviction.set_soft(&file.eviction_soft.unwrap_or_default()).map_err(anyhow::Error::msg)?;
+    eviction
+        .set_soft_grace(&file.eviction_soft_grace_period.unwrap_or_default())
+        .map_err(anyhow::Error::msg)?;
+    eviction
+        .set_minimum_reclaim(&file.eviction_minimum_reclaim.unwrap_or_default())
+        .map_err(anyhow::Error::msg)?;
+    set(&mut eviction.max_pod_grace, file.eviction_max_pod_grace_period.map(i64::from));
+    set_duration(
+        &mut eviction.transition,
+        file.eviction_pressure_transition_period.as_deref(),
+        "evictionPressureTransitionPeriod",
+    )?;
     set(&mut config.seccomp_default, file.seccomp_default);
     set(&mut config.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
     set(&mut config.serialize_image_pulls, file.serialize_image_pulls);
@@ -451,8 +464,23 @@ volumeStatsAggPeriod: 0s
         check("authorization: {mode: AlwaysAllow}", Ok(|c| c.authorization == Authorization::AlwaysAllow));
         check(
             "evictionHard: {memory.available: 1Gi}",
-            Ok(|c| c.eviction_hard.memory_available.of(u64::MAX) == 1 << 30),
+            Ok(|c| {
+                c.eviction.held(kubelet::config::Signal::Memory, 0) == 1 << 30 && c.eviction.hard.len() == 1
+            }),
         );
+        check(
+            "evictionHard: {memory.available: 1Gi}\nmergeDefaultEvictionSettings: true",
+            Ok(|c| c.eviction.hard.len() == 5),
+        );
+        check(
+            "evictionSoft: {memory.available: 1Gi}\nevictionSoftGracePeriod: {memory.available: 1m}",
+            Ok(|c| c.eviction.soft.len() == 1 && c.eviction.check().is_ok()),
+        );
+        check(
+            "evictionMinimumReclaim: {nodefs.available: 1Gi}\nevictionMaxPodGracePeriod: 20",
+            Ok(|c| c.eviction.minimum_reclaim.len() == 1 && c.eviction.max_pod_grace == 20),
+        );
+        check("evictionPressureTransitionPeriod: 30s", Ok(|c| c.eviction.transition.as_secs() == 30));
         check("syncFrequency: 1m30s", Ok(|c| c.sync_frequency == Duration::from_secs(90)));
         check("syncFrequency: 0s", Ok(|c| c.sync_frequency == Duration::from_secs(60)));
         // What kubeadm writes without meaning anything.

@@ -14,7 +14,7 @@ use apimachinery::quantity::Quantity;
 use client::Patch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Signal};
 use crate::context::{Context, Machine};
 use crate::pod::{admission, spec};
 
@@ -53,8 +53,8 @@ pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     let cpu = reserved("cpu").map_or(0, |q| q.milli_value());
     let memory = reserved("memory").map_or(0, |q| q.value());
     let disk = reserved("ephemeral-storage").map_or(0, |q| q.value());
-    let held = config.eviction_hard.memory_available.of(machine.memory as u64) as i64;
-    let held_disk = config.eviction_hard.nodefs_available.of(machine.disk as u64) as i64;
+    let held = config.eviction.held(Signal::Memory, machine.memory);
+    let held_disk = config.eviction.held(Signal::NodeBytes, machine.disk);
     [
         (machine.milli_cpu - cpu).max(0),
         (machine.memory - memory - held).max(0),
@@ -65,6 +65,7 @@ pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
 /// Registers the node and keeps status and lease fresh until `shutdown`.
 pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
     let mut readiness = context.readiness.clone();
+    let mut pressure = context.eviction.changes();
     let mut identity = status::Identity::read(&context, port);
     if context.config.register_node {
         // The runtime usually answers at once, and then the node begins its life ready.
@@ -96,8 +97,9 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            // A change of readiness is told at once.
+            // A change of readiness or pressure is told at once.
             changed = readiness.changed() => if changed.is_err() { return },
+            _ = pressure.changed() => {}
             () = tokio::time::sleep(context.config.node_status_update_frequency) => {}
         }
     }

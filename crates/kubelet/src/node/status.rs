@@ -11,6 +11,7 @@ use client::Patch;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
+use crate::eviction::Pressure;
 use crate::pod::status::seconds;
 use crate::pod::{resize, restart_all};
 
@@ -127,7 +128,7 @@ pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) ->
         capacity: Some(capacity),
         allocatable: Some(allocatable),
         addresses: Some(addresses),
-        conditions: Some(conditions(previous, &Pressure::measure(context), &ready(context), now)),
+        conditions: Some(conditions(previous, &context.eviction.pressure(), &ready(context), now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(identity.port) }),
         }),
@@ -142,36 +143,6 @@ pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) ->
             restart_all::FEATURE.to_owned(),
         ]),
         ..NodeStatus::default()
-    }
-}
-
-/// Which resources are short.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Pressure {
-    pub memory: bool,
-    pub disk: bool,
-    pub pids: bool,
-}
-
-impl Pressure {
-    fn measure(context: &Context) -> Pressure {
-        let limits = &context.config.eviction_hard;
-        let memory =
-            linux::sysinfo::memory().is_ok_and(|m| m.available < limits.memory_available.of(m.total));
-        let disk = linux::mount::usage(&context.config.root_dir).is_ok_and(|u| {
-            u.available < limits.nodefs_available.of(u.capacity)
-                || u.inodes_free < limits.nodefs_inodes_free.of(u.inodes)
-        });
-        let number = |path: &str, field: usize| {
-            let text = std::fs::read_to_string(path).unwrap_or_default();
-            text.split([' ', '/', '\n']).nth(field).and_then(|n| n.parse::<u64>().ok())
-        };
-        let most = number("/proc/sys/kernel/pid_max", 0);
-        let running = number("/proc/loadavg", 4);
-        let pids = most
-            .zip(running)
-            .is_some_and(|(most, running)| most.saturating_sub(running) < limits.pid_available.of(most));
-        Pressure { memory, disk, pids }
     }
 }
 

@@ -58,6 +58,23 @@ pub struct Verdict {
     pub message: String,
 }
 
+/// The condition of a pod that ends through no fault of its own. Others write it too, with other reasons.
+pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
+const BY_KUBELET: &str = "TerminationByKubelet";
+
+/// The kubelet's [`DISRUPTION_TARGET`].
+pub fn disruption(pod: &Pod, message: &str, now: Timestamp) -> PodCondition {
+    PodCondition {
+        type_: DISRUPTION_TARGET.into(),
+        status: "True".into(),
+        reason: Some(BY_KUBELET.into()),
+        message: Some(message.into()),
+        observed_generation: pod.metadata.generation,
+        last_transition_time: Some(seconds(now)),
+        ..PodCondition::default()
+    }
+}
+
 /// The API's times have whole seconds.
 pub fn seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
@@ -133,6 +150,9 @@ pub fn status(input: &Input) -> PodStatus {
     }
     if let Some(settled) = spec::status(pod).phase.as_deref().filter(|p| spec::is_terminal(Some(p))) {
         phase = settled.to_owned();
+        // Whatever the exit codes of its containers say, it is known why it ended.
+        out.reason = out.reason.or_else(|| spec::status(pod).reason.clone());
+        out.message = out.message.or_else(|| spec::status(pod).message.clone());
     }
 
     let foreign = |c: &&PodCondition| !OWNED.contains(&c.type_.as_str());
@@ -550,7 +570,10 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
 fn with_foreign(old: &PodStatus, new: &PodStatus) -> PodStatus {
     let foreign = old.conditions.iter().flatten().filter(|c| !OWNED.contains(&c.type_.as_str()));
     let own = new.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
-    let all: Vec<PodCondition> = foreign.chain(own).cloned().collect();
+    let is_ours = |c: &&PodCondition| c.type_ == DISRUPTION_TARGET && c.reason.as_deref() == Some(BY_KUBELET);
+    let evicted = new.conditions.iter().flatten().find(is_ours);
+    let foreign = foreign.filter(|c| evicted.is_none() || c.type_ != DISRUPTION_TARGET);
+    let all: Vec<PodCondition> = foreign.chain(evicted).chain(own).cloned().collect();
     PodStatus {
         conditions: (!all.is_empty()).then_some(all),
         resource_claim_statuses: old.resource_claim_statuses.clone(),

@@ -184,6 +184,27 @@ fn transition_times_stay_until_the_status_changes() {
 }
 
 #[test]
+fn an_evicted_pod_keeps_its_reason_though_its_containers_ended_well() {
+    let mut pod = pod("Never", &[], &["a"]);
+    let old =
+        PodStatus { phase: Some("Failed".into()), reason: Some("Evicted".into()), ..PodStatus::default() };
+    pod.status = Some(old.clone());
+    let got = make(&pod, &old, &observed(&["a:0"]), &Reasons::new(), true);
+    assert_eq!((got.phase.as_deref(), got.reason.as_deref()), (Some("Failed"), Some("Evicted")));
+}
+
+#[test]
+fn the_kubelet_writes_no_disruption_but_its_own() {
+    let ours = disruption(&Pod::default(), "short", Timestamp::UNIX_EPOCH);
+    let theirs = PodCondition { reason: Some("PreemptionByScheduler".into()), ..ours.clone() };
+    let of = |c: &PodCondition| PodStatus { conditions: Some(vec![c.clone()]), ..PodStatus::default() };
+    for old in [PodStatus::default(), of(&theirs), of(&ours)] {
+        assert_eq!(with_foreign(&old, &of(&ours)), of(&ours));
+        assert_eq!(with_foreign(&old, &of(&theirs)), old);
+    }
+}
+
+#[test]
 fn a_terminal_phase_is_final() {
     let mut pod = pod("Always", &[], &["a"]);
     pod.status.get_or_insert_default().phase = Some("Failed".into());

@@ -12,6 +12,7 @@ pub mod mounts;
 pub mod payload;
 pub mod remove;
 pub mod setup;
+pub mod size;
 pub mod subpath;
 pub mod tokens;
 

@@ -6,6 +6,7 @@
 
 mod admit;
 mod claims;
+mod evict;
 mod resize;
 mod sandbox;
 mod start;
@@ -23,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::context::Context;
+use crate::eviction::Notice;
 use crate::pod::backoff::Backoff;
 use crate::pod::observed::Observed;
 use crate::pod::status::{self, Reasons, Verdict};
@@ -38,17 +40,18 @@ pub struct Desired {
     pub pod: Arc<Pod>,
     /// Its source does not have it any more.
     pub removed: bool,
+    pub evicted: Option<Arc<Notice>>,
 }
 
 impl Desired {
     fn is_ending(&self) -> bool {
-        self.removed || self.pod.metadata.deletion_timestamp.is_some()
+        self.removed || self.evicted.is_some() || self.pod.metadata.deletion_timestamp.is_some()
     }
 
     /// Seconds until SIGKILL.
     fn grace(&self) -> i64 {
         // A pod deleted by force is still given what it asks for, unless the deletion said otherwise.
-        spec::grace_seconds(&self.pod)
+        spec::grace_seconds(&self.pod).min(self.evicted.as_ref().map_or(i64::MAX, |notice| notice.grace))
     }
 }
 
@@ -121,7 +124,7 @@ pub struct Worker {
 
 /// Starts a worker; `done` is called when nothing is left of the pod.
 pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 'static) -> Handle {
-    let desired = Desired { pod: pod.clone(), removed: false };
+    let desired = Desired { pod: pod.clone(), removed: false, evicted: None };
     let (sender, receiver) = watch::channel(desired);
     let wake = Arc::new(Notify::new());
     let shown = Arc::new(Mutex::new(spec::status(&pod).clone()));
@@ -157,6 +160,7 @@ impl Worker {
     async fn run(mut self) {
         loop {
             let desired = self.desired.borrow_and_update().clone();
+            self.heed_eviction(&desired);
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
                 self.stage = Stage::Terminating;
             }
@@ -205,7 +209,8 @@ impl Worker {
             resizing: self.resizing.as_ref().unwrap_or(&Resizing::default()),
             now: self.context.clock.now(),
         });
-        let shown = status::shown(pod, &old, &new, observed);
+        let mut shown = status::shown(pod, &old, &new, observed);
+        self.mark_eviction(&mut shown);
         if spec::is_terminal(shown.phase.as_deref()) {
             // Before the scheduler can hear of it, and send the next pod.
             self.context.allocations.release(spec::uid(pod));

@@ -192,7 +192,14 @@ impl Worker {
                 tracing::warn!(pod = spec::full(&pod), "cleaning up: {error}");
                 return Step::Wait(RETRY);
             }
+            if let Err(error) = self.free_if_evicted(&pod).await {
+                tracing::warn!(pod = spec::full(&pod), "removing what an evicted pod has left: {error}");
+                return Step::Wait(RETRY);
+            }
             self.cleaned = true;
+        }
+        if let Some(notice) = &desired.evicted {
+            notice.freed.cancel();
         }
         let deleted = pod.metadata.deletion_timestamp.is_some();
         if !deleted && !desired.removed {
@@ -242,7 +249,7 @@ impl Worker {
     }
 
     /// What is left of a pod in the runtime and on disk.
-    async fn remove(&self, pod: &Arc<Pod>) -> Result<(), String> {
+    pub(super) async fn remove(&self, pod: &Arc<Pod>) -> Result<(), String> {
         let uid = spec::uid(pod);
         let client = &self.context.runtime.client;
         let observed = self.context.runtime.observe(uid).await.map_err(|e| e.to_string())?;

@@ -216,6 +216,10 @@ async fn containers_end_in_their_ways() {
         "never",
         json!({"containers": [{"name": "c", "image": "localhost/none:1", "imagePullPolicy": "Never"}]}),
     );
+    let mut filler = shell(&format!("cat /bin/busybox > /d/f; {WAIT}"));
+    filler["volumeMounts"] = json!([{"name": "d", "mountPath": "/d"}]);
+    let small = json!([{"name": "d", "emptyDir": {"sizeLimit": "64Ki"}}]);
+    node.create("full", json!({"containers": [filler], "volumes": small}));
     node.create("invalid", json!({"containers": [{"name": "c", "image": "Not A Name"}]}));
     node.create("waiting", json!({"containers": [{"name": "c", "command": ["sh", "-c", WAIT], "envFrom": [{"configMapRef": {"name": "late"}}]}]}));
 
@@ -250,6 +254,17 @@ async fn containers_end_in_their_ways() {
 
     let failed = node.api.until("deadline", |api| api.pod("failed").filter(|p| phase(p) == "Failed")).await;
     assert_eq!(failed["status"]["reason"], "DeadlineExceeded");
+
+    let full = node.api.until("evicted", |api| api.pod("full").filter(|p| phase(p) == "Failed")).await;
+    assert_eq!(full["status"]["reason"], "Evicted");
+    until_event(&node, "full", "Evicted", "EmptyDir volume \"d\" exceeds the limit \"64Ki\"").await;
+    // Its logs are the last to go.
+    let uid = full["metadata"]["uid"].as_str().expect("a uid");
+    let logs = node.config.pod_logs_dir.join(format!("default_full_{uid}"));
+    node.api.until("its logs gone", |_| (!logs.exists()).then_some(())).await;
+    assert!(!node.config.root_dir.join("pods").join(uid).exists(), "its volume is gone");
+    let left = node.cri.list_containers(None).await.expect("list");
+    assert!(!left.iter().any(|c| c.labels.values().any(|label| label == "full")), "its container is gone");
     node.end().await;
 }
 

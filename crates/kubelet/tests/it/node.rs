@@ -94,7 +94,11 @@ impl Node {
             node_ips: vec![[127, 0, 0, 1].into()],
             file_check_frequency: Duration::from_millis(200),
             static_pod_path: Some(dir.path().join("manifests")),
-            eviction_hard: kubelet::config::Eviction::parse("").expect("thresholds"),
+            eviction: kubelet::config::Eviction {
+                hard: Default::default(),
+                period: Duration::from_millis(500),
+                ..Default::default()
+            },
             ..Config::new(name)
         };
         let mut node = Node {

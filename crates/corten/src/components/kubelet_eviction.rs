@@ -1,0 +1,107 @@
+//! The kubelet's flags for eviction. Each takes the place of all that the file says of the same.
+
+use std::time::Duration;
+
+use clap::Args;
+use kubelet::config::{Eviction, Statements};
+
+use super::duration;
+
+#[derive(Args)]
+pub struct EvictionFlags {
+    /// Evict pods at once when less is left; signals that are not named have no threshold [default:
+    /// memory.available<100Mi, nodefs.available<10%, imagefs.available<15%, and 5% of the inodes of both]
+    #[arg(long, value_name = "THRESHOLDS")]
+    eviction_hard: Option<String>,
+    /// Evict pods when less has been left for a grace period
+    #[arg(long, value_name = "THRESHOLDS")]
+    eviction_soft: Option<String>,
+    /// One for each soft threshold: memory.available=1m30s
+    #[arg(long, value_name = "SIGNAL=TIME")]
+    eviction_soft_grace_period: Option<String>,
+    /// The most that a pod is given to end for a soft threshold
+    #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
+    eviction_max_pod_grace_period: Option<i32>,
+    /// How much more than a threshold must be free before eviction ends: nodefs.available=1Gi
+    #[arg(long, value_name = "SIGNAL=AMOUNT")]
+    eviction_minimum_reclaim: Option<String>,
+    /// How long a condition of pressure outlasts its cause [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    eviction_pressure_transition_period: Option<Duration>,
+}
+
+/// `a<1,b<2`, with `<` for `between`.
+fn statements(text: &str, between: char) -> Result<Statements, String> {
+    let mut out = Statements::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (signal, value) =
+            part.split_once(between).ok_or_else(|| format!("{part:?}: SIGNAL{between}VALUE is wanted"))?;
+        out.insert(signal.trim().to_owned(), value.trim().to_owned());
+    }
+    Ok(out)
+}
+
+impl EvictionFlags {
+    pub fn apply(&self, eviction: &mut Eviction) -> Result<(), String> {
+        if let Some(text) = &self.eviction_hard {
+            eviction.set_hard(&statements(text, '<')?, false)?;
+        }
+        if let Some(text) = &self.eviction_soft {
+            eviction.set_soft(&statements(text, '<')?)?;
+        }
+        if let Some(text) = &self.eviction_soft_grace_period {
+            eviction.set_soft_grace(&statements(text, '=')?)?;
+        }
+        if let Some(text) = &self.eviction_minimum_reclaim {
+            eviction.set_minimum_reclaim(&statements(text, '=')?)?;
+        }
+        eviction.max_pod_grace = self.eviction_max_pod_grace_period.map_or(eviction.max_pod_grace, i64::from);
+        eviction.transition = self.eviction_pressure_transition_period.unwrap_or(eviction.transition);
+        eviction.check()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use kubelet::config::{Signal, Threshold};
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: EvictionFlags,
+    }
+
+    fn parse(line: &str) -> Result<Eviction, String> {
+        let mut eviction = Eviction::default();
+        let words = std::iter::once("kubelet").chain(line.split_whitespace());
+        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction).map(|()| eviction)
+    }
+
+    #[test]
+    fn flags_of_eviction() {
+        assert_eq!(parse(""), Ok(Eviction::default()));
+        assert!(parse("--eviction-hard=").expect("none").hard.is_empty());
+        let got = parse(
+            "--eviction-hard=memory.available<1Gi,pid.available<10 --eviction-soft=nodefs.available<2Gi \
+             --eviction-soft-grace-period=nodefs.available=1m --eviction-max-pod-grace-period=20 \
+             --eviction-minimum-reclaim=pid.available=5 --eviction-pressure-transition-period=30s",
+        );
+        let expect = Eviction {
+            hard: [(Signal::Memory, Threshold::Amount(1 << 30)), (Signal::Pids, Threshold::Amount(10))]
+                .into(),
+            soft: [(Signal::NodeBytes, Threshold::Amount(2 << 30))].into(),
+            soft_grace: [(Signal::NodeBytes, Duration::from_secs(60))].into(),
+            minimum_reclaim: [(Signal::Pids, Threshold::Amount(5))].into(),
+            max_pod_grace: 20,
+            transition: Duration::from_secs(30),
+            ..Eviction::default()
+        };
+        assert_eq!(got, Ok(expect));
+        for bad in ["--eviction-hard=memory.available", "--eviction-soft=memory.available<1Gi"] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}

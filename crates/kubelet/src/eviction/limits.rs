@@ -1,0 +1,143 @@
+//! Whether a pod has written more than it said it would: pure.
+
+use std::collections::BTreeMap;
+
+use api::core::v1::{Container, Pod, Volume};
+use apimachinery::quantity::Quantity;
+
+use crate::pod::spec;
+use crate::volumes::size::{DEEPEST, Size};
+
+const STORAGE: &str = "ephemeral-storage";
+
+/// What a pod has on the node's disks.
+#[derive(Debug, Clone, Default)]
+pub struct Written {
+    /// Those that run, by name.
+    pub containers: BTreeMap<String, OfContainer>,
+    /// By name.
+    pub volumes: BTreeMap<String, Size>,
+    /// The kubelet's files that containers can write to: `/etc/hosts`, termination messages.
+    pub files: Size,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OfContainer {
+    /// Over its image.
+    pub layer: Size,
+    pub logs: Size,
+}
+
+impl OfContainer {
+    pub fn bytes(&self) -> u64 {
+        self.layer.plus(self.logs).bytes
+    }
+}
+
+impl Written {
+    /// What lies with the images.
+    pub fn layers(&self) -> Size {
+        self.containers.values().map(|c| c.layer).fold(Size::default(), Size::plus)
+    }
+
+    /// What lies with the kubelet.
+    pub fn others(&self) -> Size {
+        let logs = self.containers.values().map(|c| c.logs);
+        logs.chain(self.volumes.values().copied()).fold(self.files, Size::plus)
+    }
+
+    pub fn all(&self) -> Size {
+        self.layers().plus(self.others())
+    }
+}
+
+/// Whether a volume lies on the node's disk, and goes with its pod.
+pub fn is_on_disk(volume: &Volume) -> bool {
+    let plain = volume.empty_dir.as_ref().is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty());
+    plain || volume.config_map.is_some()
+}
+
+/// In memory, the size of the mount holds a volume to its limit.
+pub fn of_volume(volume: &Volume) -> Option<Quantity> {
+    let limit = volume.empty_dir.as_ref()?.size_limit.as_ref()?;
+    Quantity::parse(&limit.0).ok().filter(|limit| limit.sign() > 0 && is_on_disk(volume))
+}
+
+/// As upstream: the sum of those containers that have one holds for all of the pod.
+pub fn of_pod(pod: &Pod) -> Option<Quantity> {
+    kinds::pod::resources::limits(spec::spec(pod)).remove(STORAGE)
+}
+
+fn of_container(container: &Container) -> Option<Quantity> {
+    let limit = container.resources.as_ref()?.limits.as_ref()?.get(STORAGE)?;
+    Quantity::parse(&limit.0).ok().filter(|limit| limit.sign() > 0)
+}
+
+/// The message for a pod that is over one of its limits.
+pub fn exceeded(pod: &Pod, written: &Written) -> Option<String> {
+    let mut message = first_exceeded(pod, written)?;
+    if written.all() == Size::ENDLESS {
+        message.push_str(&format!("More than {DEEPEST} levels of directories count as too much. "));
+    }
+    Some(message)
+}
+
+fn first_exceeded(pod: &Pod, written: &Written) -> Option<String> {
+    let over = |bytes: u64, limit: Option<Quantity>| {
+        limit.filter(|limit| i128::from(bytes) > i128::from(limit.value())).map(|limit| limit.canonical())
+    };
+    for volume in spec::spec(pod).volumes.iter().flatten() {
+        let name = &volume.name;
+        if let Some(limit) = over(written.volumes.get(name).map_or(0, |size| size.bytes), of_volume(volume)) {
+            return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "));
+        }
+    }
+    if let Some(limit) = over(written.all().bytes, of_pod(pod)) {
+        return Some(format!(
+            "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
+        ));
+    }
+    spec::spec(pod).containers.iter().find_map(|container| {
+        let name = &container.name;
+        let limit = over(written.containers.get(name)?.bytes(), of_container(container))?;
+        Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_then_pod_then_container() {
+        let pod: Pod = tree::from_value(tree::json!({"spec": {
+            "containers": [
+                {"name": "a", "resources": {"limits": {"ephemeral-storage": "1Ki"}}},
+                {"name": "b", "resources": {"limits": {"ephemeral-storage": "3Ki"}}}],
+            "volumes": [
+                {"name": "limited", "emptyDir": {"sizeLimit": "2Ki"}},
+                {"name": "free", "emptyDir": {"sizeLimit": "0"}}]}}))
+        .expect("a pod");
+        let volume = "Usage of EmptyDir volume \"limited\" exceeds the limit \"2Ki\". ";
+        let whole = "Pod ephemeral local storage usage exceeds the total limit of containers 4Ki. ";
+        let container = "Container a exceeded its local ephemeral storage limit \"1Ki\". ";
+        let size = |bytes: u64| Size { bytes, inodes: 1 };
+        for ([layer, logs, limited, free, files], expect) in [
+            ([1000, 24, 2048, 1000, 24], None),
+            ([1000, 24, 2049, 1000, 24], Some(volume)),
+            ([1000, 24, 2048, 1000, 25], Some(whole)),
+            ([0, 0, 0, 4097, 0], Some(whole)),
+            ([1000, 25, 0, 0, 0], Some(container)),
+        ] {
+            let written = Written {
+                containers: [("a".to_owned(), OfContainer { layer: size(layer), logs: size(logs) })].into(),
+                volumes: [("limited".to_owned(), size(limited)), ("free".to_owned(), size(free))].into(),
+                files: size(files),
+            };
+            assert_eq!(exceeded(&pod, &written).as_deref(), expect, "{written:?}");
+        }
+        let deep = Written { volumes: [("free".to_owned(), Size::ENDLESS)].into(), ..Written::default() };
+        assert!(exceeded(&pod, &deep).is_some_and(|message| message.contains("levels of directories")));
+        assert_eq!(exceeded(&Pod::default(), &deep), None);
+    }
+}

@@ -1,0 +1,209 @@
+//! Eviction: of pods that write more than their limits allow, and of one pod after the other while the node is short
+//! of something. The node's conditions of pressure come from here alone.
+//!
+//! `plan` and `limits` are pure, `observe` measures, and a pod's worker ends it on a [`Notice`].
+
+mod limits;
+mod observe;
+mod plan;
+pub(crate) mod settings;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use api::core::v1::{Pod, PodCondition};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use crate::pod::{spec, status};
+use crate::pods::Pods;
+use crate::worker::Handle;
+use observe::ImageDisk;
+use plan::{History, Shortage};
+pub use plan::{Pressure, refusal};
+
+/// Of the status and the event of a pod that is evicted, or refused for pressure.
+pub const REASON: &str = "Evicted";
+/// How long a pod is waited for beyond its grace, before the next one goes; upstream's.
+const GONE_WITHIN: Duration = Duration::from_secs(30);
+/// The longest look at one pod's files, and the longest rest after a look at all of them.
+const LONGEST: Duration = Duration::from_secs(60);
+
+/// What others see of eviction.
+#[derive(Default)]
+pub struct State {
+    pressure: watch::Sender<Pressure>,
+    begun: AtomicBool,
+}
+
+impl State {
+    /// The node's conditions as they are now.
+    pub fn pressure(&self) -> Pressure {
+        *self.pressure.borrow()
+    }
+
+    pub fn changes(&self) -> watch::Receiver<Pressure> {
+        self.pressure.subscribe()
+    }
+
+    /// All pods are known. Before that the wrong one would go, and so would images that pods need.
+    pub fn begin(&self) {
+        self.begun.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Tells a worker that its pod is evicted.
+#[derive(Debug)]
+pub struct Notice {
+    pub message: String,
+    /// The most seconds that the pod has to end.
+    pub grace: i64,
+    /// For its last status, if it is not the pod's own fault.
+    pub condition: Option<PodCondition>,
+    /// Cancelled by the worker when all that the pod had is free.
+    pub freed: CancellationToken,
+}
+
+/// Runs until `shutdown`.
+pub(crate) async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+    // Side by side: a volume of millions of files does not keep a shortage of memory waiting.
+    tokio::select! {
+        biased;
+        () = shutdown.cancelled() => {}
+        () = watch_node(&context, &pods) => {}
+        () = watch_limits(&context, &pods) => {}
+    }
+}
+
+async fn watch_node(context: &Context, pods: &Pods) {
+    let settings = &context.config.eviction;
+    let began = Instant::now();
+    let mut history = History::default();
+    let mut images: Option<ImageDisk> = None;
+    loop {
+        let answers = context.readiness.borrow().runtime.is_ok();
+        if images.is_none() && answers {
+            images = observe::image_disk(context).await;
+        }
+        let readings = observe::readings(context, images.as_ref());
+        let plan = plan::plan(settings, &readings, &history, began.elapsed());
+        history = plan.history;
+        let pressure = plan.pressure;
+        context.eviction.pressure.send_if_modified(|old| std::mem::replace(old, pressure) != pressure);
+        let evicted = match plan.shortage.filter(|_| context.eviction.begun.load(Ordering::Relaxed)) {
+            Some(shortage) => relieve(context, pods, shortage, images.as_ref()).await,
+            None => None,
+        };
+        match evicted {
+            Some(notice) => {
+                let grace = Duration::from_secs(u64::try_from(notice.grace).unwrap_or_default());
+                let _ = tokio::time::timeout(grace + GONE_WITHIN, notice.freed.cancelled()).await;
+                // Kernel and runtime take a moment to give back what was freed.
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            None => tokio::time::sleep(settings.period).await,
+        }
+    }
+}
+
+/// Evicts one pod, unless something else helps.
+async fn relieve(
+    context: &Context,
+    pods: &Pods,
+    shortage: Shortage,
+    images: Option<&ImageDisk>,
+) -> Option<Arc<Notice>> {
+    let signal = shortage.signal;
+    let attempt = format!("Attempting to reclaim {}", signal.resource());
+    context.events.node(true, "EvictionThresholdMet", &attempt);
+    let apart = images.is_some_and(|disk| disk.apart);
+    if signal.is_disk() && (signal.is_of_images() || !apart) {
+        free_disk(context, pods).await;
+        if observe::reading(context, images, signal)?.available >= shortage.enough {
+            return None;
+        }
+    }
+    let mut candidates = Vec::new();
+    for handle in evictable(pods) {
+        let candidate = observe::candidate(context, &handle, signal, apart).await;
+        candidates.push(candidate);
+    }
+    let victim = plan::victim(&context.config.eviction, &shortage, &candidates)?;
+    let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
+    evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
+}
+
+/// Frees what no pod needs: the containers and logs of pods whose end the API knows.
+async fn free_disk(context: &Context, pods: &Pods) {
+    let Ok(overview) = context.runtime.overview().await else { return };
+    for handle in pods.list() {
+        let pod = handle.pod();
+        let Some(seen) = overview.get(spec::uid(&pod)) else { continue };
+        let runs = seen.containers.values().any(|s| *s == cri::v1::ContainerState::ContainerRunning as i32);
+        if runs || !spec::is_terminal(spec::status(&pod).phase.as_deref()) {
+            continue;
+        }
+        for id in seen.containers.keys() {
+            if let Err(error) = context.runtime.client.remove_container(id).await {
+                tracing::debug!("removing a dead container: {error}");
+            }
+        }
+        let _ = std::fs::remove_dir_all(context.log_dir(&pod));
+    }
+}
+
+async fn watch_limits(context: &Context, pods: &Pods) {
+    let period = context.config.eviction.period;
+    let mut rest = period;
+    loop {
+        tokio::time::sleep(rest).await;
+        let began = Instant::now();
+        for handle in evictable(pods) {
+            let written = observe::limited(context, &handle, Instant::now() + LONGEST).await;
+            let pod = handle.pod();
+            if let Some(message) = limits::exceeded(&pod, &written) {
+                evict(context, pods, &pod, message, plan::AT_ONCE, None);
+            }
+        }
+        // Where there are many files, they are counted less often.
+        rest = (began.elapsed() * 20).min(LONGEST).max(period);
+    }
+}
+
+fn evictable(pods: &Pods) -> Vec<Handle> {
+    let mut all = pods.list();
+    all.retain(|handle| {
+        let told = handle.desired.borrow().evicted.is_some();
+        !told && !handle.has_ended() && !plan::is_critical(&handle.pod())
+    });
+    all
+}
+
+/// `None` if the pod has gone meanwhile, or is going.
+fn evict(
+    context: &Context,
+    pods: &Pods,
+    pod: &Pod,
+    message: String,
+    grace: i64,
+    condition: Option<PodCondition>,
+) -> Option<Arc<Notice>> {
+    let handle = pods.get(spec::uid(pod)).filter(|handle| !handle.has_ended())?;
+    let notice = Arc::new(Notice { message, grace, condition, freed: CancellationToken::new() });
+    let first = handle.desired.send_if_modified(|desired| {
+        let first = desired.evicted.is_none();
+        if first {
+            desired.evicted = Some(notice.clone());
+        }
+        first
+    });
+    if !first {
+        return None;
+    }
+    tracing::warn!(pod = spec::full(pod), "evicted: {}", notice.message);
+    context.events.pod(pod, true, REASON, &notice.message);
+    Some(notice)
+}

@@ -1,0 +1,182 @@
+//! What the node has left, and what pods have of it.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api::core::v1::{Pod, PodStatus, Volume};
+use tokio::time::Instant;
+
+use super::limits::{self, OfContainer, Written};
+use super::plan::{self, Candidate, Reading};
+use super::settings::Signal;
+use crate::context::Context;
+use crate::pod::{labels, spec};
+use crate::volumes::size::{self, Size};
+use crate::worker::Handle;
+
+/// A runtime that says nothing does not keep anybody from being evicted.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// A node that is short of disk looks no longer at one pod's files.
+const RANKED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Where the runtime keeps images, and what containers write over them.
+pub struct ImageDisk {
+    path: PathBuf,
+    /// Not the file system of the kubelet's directory.
+    pub apart: bool,
+}
+
+pub async fn image_disk(context: &Context) -> Option<ImageDisk> {
+    let asked = tokio::time::timeout(ANSWER_WITHIN, context.runtime.client.image_fs_info());
+    let first = asked.await.ok()?.ok()?.image_filesystems.into_iter().next()?;
+    let path = PathBuf::from(first.fs_id?.mountpoint);
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|meta| meta.dev());
+    Some(ImageDisk { apart: device(&path)? != device(&context.config.root_dir)?, path })
+}
+
+/// Of the signals that have a threshold.
+pub fn readings(context: &Context, images: Option<&ImageDisk>) -> BTreeMap<Signal, Reading> {
+    let rules = plan::rules(&context.config.eviction);
+    rules.iter().filter_map(|rule| Some((rule.signal, reading(context, images, rule.signal)?))).collect()
+}
+
+pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Reading> {
+    let left = |capacity: u64, used: u64| Reading { available: capacity.saturating_sub(used), capacity };
+    let found = match signal {
+        Signal::Memory => match stats(context, "/").map(|s| s.memory_working_set).filter(|used| *used > 0) {
+            Some(used) => left(context.machine.memory as u64, used),
+            None => {
+                let memory = linux::sysinfo::memory().ok()?;
+                Reading { available: memory.available, capacity: memory.total }
+            }
+        },
+        Signal::PodsMemory => {
+            let stats = stats(context, &context.tree.kubepods())?;
+            left(stats.memory_limit?, stats.memory_working_set)
+        }
+        Signal::NodeBytes | Signal::NodeInodes | Signal::ImageBytes | Signal::ImageInodes => {
+            let path = if signal.is_of_images() { &images?.path } else { &context.config.root_dir };
+            let disk = linux::mount::usage(path).ok()?;
+            match signal.is_bytes() {
+                true => Reading { available: disk.available, capacity: disk.capacity },
+                false => Reading { available: disk.inodes_free, capacity: disk.inodes },
+            }
+        }
+        Signal::Pids => {
+            let number = |path: &str, field: usize| -> Option<u64> {
+                let text = std::fs::read_to_string(path).ok()?;
+                text.split([' ', '/', '\n']).nth(field)?.parse().ok()
+            };
+            let threads = number("/proc/sys/kernel/threads-max", 0).unwrap_or(u64::MAX);
+            left(number("/proc/sys/kernel/pid_max", 0)?.min(threads), number("/proc/loadavg", 4)?)
+        }
+    };
+    // Some file systems do not count inodes.
+    (found.capacity > 0).then_some(found)
+}
+
+fn stats(context: &Context, group: &str) -> Option<linux::cgroup::Stats> {
+    context.cgroups.as_ref()?.stats(group).ok()
+}
+
+/// Names and ids of the containers that run.
+fn running(status: &PodStatus) -> Vec<(String, String)> {
+    let all = status.init_container_statuses.iter().chain(&status.container_statuses);
+    let all = all.chain(&status.ephemeral_container_statuses).flatten();
+    all.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()))
+        .filter_map(|s| Some((s.name.clone(), s.container_id.as_deref()?.rsplit('/').next()?.to_owned())))
+        .collect()
+}
+
+/// What a pod has of what is short. `apart`: see [`ImageDisk`].
+pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart: bool) -> Candidate {
+    let pod = handle.pod();
+    let mut containers = Vec::new();
+    let group = context.tree.pod(&pod);
+    let used = if signal.is_disk() {
+        let written = written(context, handle, Instant::now() + RANKED_WITHIN).await;
+        let size = match (apart, signal.is_of_images()) {
+            (false, _) => written.all(),
+            (true, true) => written.layers(),
+            (true, false) => written.others(),
+        };
+        if signal.is_bytes() {
+            containers.extend(written.containers.into_iter().map(|(name, c)| (name, c.bytes())));
+        }
+        Some(if signal.is_bytes() { size.bytes } else { size.inodes })
+    } else if signal.is_memory() {
+        let of = |group: &str| stats(context, group).map(|s| s.memory_working_set);
+        for (name, id) in running(&handle.status()) {
+            containers.extend(of(&format!("{group}/{id}")).map(|used| (name, used)));
+        }
+        of(&group)
+    } else {
+        stats(context, &group).map(|s| s.pids)
+    };
+    Candidate { pod, used, containers }
+}
+
+/// As much of what a pod has written as its limits are about: for most pods nothing is read.
+pub async fn limited(context: &Context, handle: &Handle, until: Instant) -> Written {
+    let pod = handle.pod();
+    if limits::of_pod(&pod).is_some() {
+        return written(context, handle, until).await;
+    }
+    let volumes = volumes(context, &pod, |volume| limits::of_volume(volume).is_some(), until).await;
+    Written { volumes, ..Written::default() }
+}
+
+async fn written(context: &Context, handle: &Handle, until: Instant) -> Written {
+    let pod = handle.pod();
+    let layers = layers(context, &pod).await;
+    let (dir, log_dir) = (context.pod_dir(spec::uid(&pod)), context.log_dir(&pod));
+    let mut out = Written::default();
+    let containers = running(&handle.status());
+    for (name, id) in containers {
+        let logs = size::of(&log_dir.join(&name), until).await;
+        out.containers
+            .insert(name, OfContainer { layer: layers.get(&id).copied().unwrap_or_default(), logs });
+    }
+    for part in ["etc-hosts", "containers"] {
+        let more = size::of(&dir.join(part), until).await;
+        out.files = out.files.plus(more);
+    }
+    out.volumes = volumes(context, &pod, limits::is_on_disk, until).await;
+    out
+}
+
+async fn volumes(
+    context: &Context,
+    pod: &Pod,
+    wanted: fn(&Volume) -> bool,
+    until: Instant,
+) -> BTreeMap<String, Size> {
+    let mut out = BTreeMap::new();
+    for volume in spec::spec(pod).volumes.as_deref().unwrap_or_default() {
+        if wanted(volume)
+            && let Some(path) = crate::volumes::path(&context.config.root_dir, pod, volume)
+        {
+            let found = size::of(&path, until).await;
+            out.insert(volume.name.clone(), found);
+        }
+    }
+    out
+}
+
+/// What a pod's containers have written over their images, by id, as the runtime has last counted it.
+async fn layers(context: &Context, pod: &Pod) -> BTreeMap<String, Size> {
+    let selector = BTreeMap::from([(labels::POD_UID.to_owned(), spec::uid(pod).to_owned())]);
+    let asked = context.runtime.client.container_stats_by_labels(selector);
+    let Ok(Ok(all)) = tokio::time::timeout(ANSWER_WITHIN, asked).await else {
+        tracing::warn!(pod = spec::full(pod), "the runtime does not say what containers have written");
+        return BTreeMap::new();
+    };
+    let layer = |stats: cri::v1::ContainerStats| {
+        let layer = stats.writable_layer?;
+        let (bytes, inodes) = (layer.used_bytes?.value, layer.inodes_used.map_or(0, |n| n.value));
+        Some((stats.attributes?.id, Size { bytes, inodes }))
+    };
+    all.into_iter().filter_map(layer).collect()
+}

@@ -1,0 +1,219 @@
+//! What the node is short of, and who goes for it: pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::{Pod, Taint};
+use apimachinery::quantity::{Format, Quantity};
+
+use super::settings::{Eviction, Signal, Threshold};
+use crate::pod::{resources, spec};
+
+/// Of `system-cluster-critical`; `system-node-critical` is above it.
+const CRITICAL: i32 = 2_000_000_000;
+/// Seconds for a pod that is to go at once.
+pub const AT_ONCE: i64 = 1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reading {
+    pub available: u64,
+    pub capacity: u64,
+}
+
+/// The node's conditions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Pressure {
+    pub memory: bool,
+    pub disk: bool,
+    pub pids: bool,
+}
+
+/// One threshold. A hard one has no grace.
+pub struct Rule {
+    pub signal: Signal,
+    threshold: Threshold,
+    grace: Duration,
+    reclaim: Option<Threshold>,
+}
+
+/// All thresholds, the most urgent first: memory, and then what is hard.
+pub fn rules(settings: &Eviction) -> Vec<Rule> {
+    let rule = |signal: Signal, threshold: Threshold, grace: Duration| Rule {
+        signal,
+        threshold,
+        grace,
+        reclaim: settings.minimum_reclaim.get(&signal).copied(),
+    };
+    let mut out = Vec::new();
+    for (&signal, &threshold) in &settings.hard {
+        out.push(rule(signal, threshold, Duration::ZERO));
+        if signal == Signal::Memory {
+            out.push(Rule { signal: Signal::PodsMemory, ..rule(signal, threshold, Duration::ZERO) });
+        }
+    }
+    for (&signal, &threshold) in &settings.soft {
+        out.push(rule(signal, threshold, settings.soft_grace.get(&signal).copied().unwrap_or_default()));
+    }
+    out.sort_by_key(|rule| !rule.signal.is_memory());
+    out
+}
+
+/// What earlier looks have seen. Times count from any fixed moment.
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    /// The rules that are broken, by their place: since when, and whether their grace is over.
+    broken: BTreeMap<usize, (Duration, bool)>,
+    /// When each signal was last short.
+    last: BTreeMap<Signal, Duration>,
+}
+
+/// A reason to evict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shortage {
+    pub signal: Signal,
+    pub hard: bool,
+    pub available: u64,
+    pub threshold: u64,
+    /// It is over when so much is available.
+    pub enough: u64,
+}
+
+pub struct Plan {
+    pub pressure: Pressure,
+    pub shortage: Option<Shortage>,
+    /// For the next look.
+    pub history: History,
+}
+
+/// A signal without a reading is not short.
+pub fn plan(
+    settings: &Eviction,
+    readings: &BTreeMap<Signal, Reading>,
+    before: &History,
+    now: Duration,
+) -> Plan {
+    let mut history = History { broken: BTreeMap::new(), last: before.last.clone() };
+    history.last.retain(|_, at| now.saturating_sub(*at) < settings.transition);
+    let mut shortage = None;
+    for (place, rule) in rules(settings).into_iter().enumerate() {
+        let Some(&Reading { available, capacity }) = readings.get(&rule.signal) else { continue };
+        let (since, was_due) = before.broken.get(&place).copied().unwrap_or((now, false));
+        let threshold = rule.threshold.of(capacity);
+        let enough = threshold.saturating_add(rule.reclaim.map_or(0, |more| more.of(capacity)));
+        let wanted = if was_due { enough } else { threshold };
+        if available >= wanted {
+            continue;
+        }
+        let due = now.saturating_sub(since) >= rule.grace;
+        history.broken.insert(place, (since, due));
+        history.last.insert(rule.signal, now);
+        if due && shortage.is_none() {
+            let hard = rule.grace.is_zero();
+            shortage = Some(Shortage { signal: rule.signal, hard, available, threshold, enough });
+        }
+    }
+    let pressure = Pressure {
+        memory: history.last.keys().any(|signal| signal.is_memory()),
+        disk: history.last.keys().any(|signal| signal.is_disk()),
+        pids: history.last.contains_key(&Signal::Pids),
+    };
+    Plan { pressure, shortage, history }
+}
+
+/// What a pod has of what is short.
+pub struct Candidate {
+    pub pod: Arc<Pod>,
+    /// `None`: not known.
+    pub used: Option<u64>,
+    /// Its containers' parts, by name, for the message.
+    pub containers: Vec<(String, u64)>,
+}
+
+/// Who is to go.
+pub struct Victim<'a> {
+    pub pod: &'a Pod,
+    pub message: String,
+    /// Seconds.
+    pub grace: i64,
+}
+
+fn priority(pod: &Pod) -> i32 {
+    spec::spec(pod).priority.unwrap_or_default()
+}
+
+/// Such a pod is never evicted, and never refused for pressure.
+pub fn is_critical(pod: &Pod) -> bool {
+    spec::is_static(pod) || spec::is_mirror(pod) || priority(pod) >= CRITICAL
+}
+
+/// First who has more than it asked for, then the lowest priority, then who has most beyond it. As upstream, a pod of
+/// which nothing is known comes before the others.
+pub fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
+    let signal = shortage.signal;
+    let chosen = all.iter().filter(|c| !is_critical(&c.pod)).min_by_key(|c| {
+        let requests = kinds::pod::resources::requests(spec::spec(&c.pod));
+        let asked = requests.get(signal.resource()).map_or(0, |amount| amount.value());
+        let beyond = c.used.map(|used| i128::from(used) - i128::from(asked));
+        // Nobody asks for processes.
+        let within = beyond.filter(|_| signal != Signal::Pids).map(|beyond| beyond <= 0);
+        (within, priority(&c.pod), beyond.map(Reverse))
+    })?;
+    let own = spec::spec(&chosen.pod).termination_grace_period_seconds.unwrap_or(i64::MAX);
+    let grace = if shortage.hard { AT_ONCE } else { settings.max_pod_grace.min(own).max(AT_ONCE) };
+    Some(Victim { pod: &chosen.pod, message: message(shortage, chosen), grace })
+}
+
+fn message(shortage: &Shortage, chosen: &Candidate) -> String {
+    let resource = shortage.signal.resource();
+    let format = if shortage.signal.is_bytes() { Format::BinarySI } else { Format::DecimalSI };
+    let text = |amount: u64| Quantity::new(i64::try_from(amount).unwrap_or(i64::MAX), format).canonical();
+    let (threshold, available) = (text(shortage.threshold), text(shortage.available));
+    let mut out = format!(
+        "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
+    );
+    for (name, used) in &chosen.containers {
+        let asked = spec::container(&chosen.pod, name).map_or(0, |c| resources::request(&c, resource));
+        let asked = u64::try_from(asked).unwrap_or_default();
+        if *used > asked {
+            let (used, asked) = (text(*used), text(asked));
+            out.push_str(&format!(
+                "Container {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
+            ));
+        }
+    }
+    out
+}
+
+/// Why a node under pressure does not take a pod; the reason to go with it is [`super::REASON`]. One that a kubelet
+/// has taken before is not refused: it is ranked with the others.
+pub fn refusal(pod: &Pod, pressure: Pressure) -> Option<String> {
+    if pressure == Pressure::default() || is_critical(pod) || spec::status(pod).start_time.is_some() {
+        return None;
+    }
+    if !pressure.disk && !pressure.pids {
+        let taint = Taint {
+            key: "node.kubernetes.io/memory-pressure".into(),
+            effect: "NoSchedule".into(),
+            ..Taint::default()
+        };
+        let mut tolerations = spec::spec(pod).tolerations.iter().flatten();
+        if resources::qos_class(pod) != "BestEffort"
+            || tolerations.any(|toleration| kinds::pod::scheduling::tolerates(toleration, &taint))
+        {
+            return None;
+        }
+    }
+    let all = [
+        (pressure.memory, "MemoryPressure"),
+        (pressure.disk, "DiskPressure"),
+        (pressure.pids, "PIDPressure"),
+    ];
+    let names: Vec<&str> = all.into_iter().filter(|(holds, _)| *holds).map(|(_, name)| name).collect();
+    Some(format!("The node had condition: [{}]. ", names.join(" ")))
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

@@ -1,0 +1,148 @@
+use tree::{Value, json};
+
+use super::*;
+
+fn pod(name: &str, pod_spec: Value) -> Pod {
+    tree::from_value(json!({"metadata": {"name": name}, "spec": pod_spec})).expect("a pod")
+}
+
+fn readings(all: &[(Signal, u64)]) -> BTreeMap<Signal, Reading> {
+    all.iter().map(|&(signal, available)| (signal, Reading { available, capacity: 1000 })).collect()
+}
+
+#[test]
+fn grace_reclaim_and_transition() {
+    let disk = Signal::NodeBytes;
+    let settings = Eviction {
+        hard: BTreeMap::from([(disk, Threshold::Share(0.1))]),
+        soft: BTreeMap::from([(disk, Threshold::Amount(300))]),
+        soft_grace: BTreeMap::from([(disk, Duration::from_secs(30))]),
+        minimum_reclaim: BTreeMap::from([(disk, Threshold::Amount(50))]),
+        transition: Duration::from_secs(60),
+        ..Eviction::default()
+    };
+    let mut history = History::default();
+    // Seconds, what is available, the condition, and whether the shortage is hard.
+    for (now, available, pressure, hard) in [
+        (0, 300, false, None),
+        (10, 299, true, None),
+        // The grace begins anew, and no more is asked for before it is over.
+        (20, 300, true, None),
+        (30, 299, true, None),
+        (50, 299, true, None),
+        (60, 299, true, Some(false)),
+        (70, 349, true, Some(false)),
+        (80, 350, true, None),
+        (129, 320, true, None),
+        (130, 320, false, None),
+        (140, 99, true, Some(true)),
+        (150, 149, true, Some(true)),
+        (160, 150, true, None),
+    ] {
+        let got = plan(&settings, &readings(&[(disk, available)]), &history, Duration::from_secs(now));
+        assert_eq!(got.pressure, Pressure { disk: pressure, ..Pressure::default() }, "at {now}");
+        assert_eq!(got.shortage.map(|shortage| shortage.hard), hard, "at {now}");
+        history = got.history;
+    }
+}
+
+#[test]
+fn memory_comes_first_and_counts_for_the_pods_too() {
+    let ten = Threshold::Amount(10);
+    let hard = BTreeMap::from([(Signal::Memory, ten), (Signal::ImageInodes, ten), (Signal::Pids, ten)]);
+    let settings = Eviction { hard, ..Eviction::default() };
+    let look = |all: &[(Signal, u64)]| {
+        let got = plan(&settings, &readings(all), &History::default(), Duration::ZERO);
+        let Pressure { memory, disk, pids } = got.pressure;
+        (got.shortage.map(|shortage| shortage.signal), [memory, disk, pids])
+    };
+    assert_eq!(look(&[(Signal::NodeBytes, 0)]), (None, [false; 3]));
+    assert_eq!(look(&[(Signal::Pids, 9)]), (Some(Signal::Pids), [false, false, true]));
+    let both = [(Signal::ImageInodes, 9), (Signal::Memory, 10), (Signal::PodsMemory, 9)];
+    assert_eq!(look(&both), (Some(Signal::PodsMemory), [true, true, false]));
+}
+
+fn candidate(name: &str, priority: i32, asks: &str, used: Option<u64>) -> Candidate {
+    let container = json!({"name": "c", "resources": {"requests": {"memory": asks}}});
+    let pod_spec =
+        json!({"priority": priority, "terminationGracePeriodSeconds": 20, "containers": [container]});
+    let containers = used.map(|used| ("c".to_owned(), used)).into_iter().collect();
+    Candidate { pod: Arc::new(pod(name, pod_spec)), used, containers }
+}
+
+fn shortage(signal: Signal, hard: bool) -> Shortage {
+    Shortage { signal, hard, available: 50 << 20, threshold: 100 << 20, enough: 100 << 20 }
+}
+
+#[test]
+fn the_order_of_going() {
+    for (signal, expect) in [
+        (Signal::Memory, "unknown far near high within"),
+        (Signal::NodeInodes, "unknown within near far high"),
+        (Signal::Pids, "within near far unknown high"),
+    ] {
+        let mut all = vec![
+            candidate("critical", CRITICAL, "0", Some(9000)),
+            candidate("within", -1, "500", Some(500)),
+            candidate("high", 5, "0", Some(900)),
+            candidate("near", 0, "390", Some(400)),
+            candidate("far", 0, "100", Some(300)),
+            candidate("unknown", 5, "0", None),
+            candidate("static", -9, "0", Some(9000)),
+        ];
+        let annotations = Arc::make_mut(&mut all[6].pod).metadata.annotations.get_or_insert_default();
+        annotations.insert(spec::CONFIG_SOURCE.into(), "file".into());
+        let (settings, short) = (Eviction::default(), shortage(signal, true));
+        let mut order: Vec<String> = Vec::new();
+        while let Some(name) = next(&settings, &short, &all) {
+            all.retain(|c| spec::name(&c.pod) != name);
+            order.push(name);
+        }
+        assert_eq!(order.join(" "), expect, "{signal:?}");
+    }
+}
+
+fn next(settings: &Eviction, short: &Shortage, all: &[Candidate]) -> Option<String> {
+    victim(settings, short, all).map(|chosen| spec::name(chosen.pod).to_owned())
+}
+
+#[test]
+fn what_a_victim_is_told() {
+    let all = [candidate("p", 0, "1Mi", Some(3 << 20))];
+    for (hard, max_pod_grace, grace) in [(true, 10, 1), (false, 10, 10), (false, 60, 20), (false, 0, 1)] {
+        let settings = Eviction { max_pod_grace, ..Eviction::default() };
+        let got = victim(&settings, &shortage(Signal::Memory, hard), &all).expect("a victim");
+        assert_eq!(got.grace, grace, "{hard} {max_pod_grace}");
+        assert_eq!(
+            got.message,
+            "The node was low on resource: memory. Threshold quantity: 100Mi, available: 50Mi. \
+             Container c was using 3Mi, request is 1Mi, has larger consumption of memory. "
+        );
+    }
+}
+
+#[test]
+fn who_is_taken_under_pressure() {
+    let memory = Pressure { memory: true, ..Pressure::default() };
+    let both = Pressure { disk: true, ..memory };
+    let plain = pod("plain", json!({"containers": [{"name": "c"}]}));
+    let asking =
+        pod("asking", json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}));
+    let tolerant =
+        pod("tolerant", json!({"containers": [{"name": "c"}], "tolerations": [{"operator": "Exists"}]}));
+    let critical = pod("critical", json!({"containers": [{"name": "c"}], "priority": CRITICAL}));
+    let mut begun = pod("begun", json!({"containers": [{"name": "c"}]}));
+    begun.status.get_or_insert_default().start_time = Some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
+    for (pod, expect) in [
+        (&plain, [true, false, false]),
+        (&asking, [true, true, false]),
+        (&tolerant, [true, true, false]),
+        (&critical, [true; 3]),
+        (&begun, [true; 3]),
+    ] {
+        let taken = [Pressure::default(), memory, both].map(|pressure| refusal(pod, pressure).is_none());
+        assert_eq!(taken, expect, "{}", spec::name(pod));
+    }
+    let said = refusal(&plain, both);
+    assert_eq!(said.as_deref(), Some("The node had condition: [MemoryPressure DiskPressure]. "));
+}

@@ -1,0 +1,253 @@
+//! When pods are evicted, in the words of upstream's flags and `KubeletConfiguration`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use apimachinery::quantity::Quantity;
+
+/// What can run short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Signal {
+    Memory,
+    /// Of what pods may have together.
+    PodsMemory,
+    /// The file system of the kubelet's directory.
+    NodeBytes,
+    NodeInodes,
+    /// The file system of images and of what containers write over them.
+    ImageBytes,
+    ImageInodes,
+    Pids,
+}
+
+impl Signal {
+    /// `None` for those of `containerfs`, which upstream takes and overrides too.
+    fn parse(name: &str) -> Result<Option<Signal>, String> {
+        Ok(Some(match name {
+            "memory.available" => Signal::Memory,
+            "allocatableMemory.available" => Signal::PodsMemory,
+            "nodefs.available" => Signal::NodeBytes,
+            "nodefs.inodesFree" => Signal::NodeInodes,
+            "imagefs.available" => Signal::ImageBytes,
+            "imagefs.inodesFree" => Signal::ImageInodes,
+            "pid.available" => Signal::Pids,
+            "containerfs.available" | "containerfs.inodesFree" => return Ok(None),
+            other => return Err(format!("unsupported eviction signal {other:?}")),
+        }))
+    }
+
+    /// As messages and pods' requests name it.
+    pub fn resource(self) -> &'static str {
+        match self {
+            Signal::Memory | Signal::PodsMemory => "memory",
+            Signal::NodeBytes | Signal::ImageBytes => "ephemeral-storage",
+            Signal::NodeInodes | Signal::ImageInodes => "inodes",
+            Signal::Pids => "pids",
+        }
+    }
+
+    pub fn is_memory(self) -> bool {
+        matches!(self, Signal::Memory | Signal::PodsMemory)
+    }
+
+    pub fn is_disk(self) -> bool {
+        !self.is_memory() && self != Signal::Pids
+    }
+
+    pub fn is_of_images(self) -> bool {
+        matches!(self, Signal::ImageBytes | Signal::ImageInodes)
+    }
+
+    /// Whether it counts bytes, and not things.
+    pub fn is_bytes(self) -> bool {
+        self.is_memory() || matches!(self, Signal::NodeBytes | Signal::ImageBytes)
+    }
+}
+
+/// A bound on what must be left.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Threshold {
+    Amount(u64),
+    /// Of the whole, 0 to 1.
+    Share(f64),
+}
+
+impl Threshold {
+    /// How much must be left of `capacity`.
+    pub fn of(self, capacity: u64) -> u64 {
+        match self {
+            Threshold::Amount(amount) => amount,
+            Threshold::Share(share) => (capacity as f64 * share) as u64,
+        }
+    }
+
+    /// Reads `100Mi` or `10%`.
+    fn parse(text: &str) -> Result<Threshold, String> {
+        let invalid = || format!("invalid eviction threshold {text:?}: a quantity or a percentage is wanted");
+        if let Some(percent) = text.strip_suffix('%') {
+            let share = percent.parse::<f64>().map_err(|_| invalid())? / 100.0;
+            return if (0.0..=1.0).contains(&share) { Ok(Threshold::Share(share)) } else { Err(invalid()) };
+        }
+        let quantity = Quantity::parse(text).map_err(|_| invalid())?;
+        u64::try_from(quantity.value()).map(Threshold::Amount).map_err(|_| invalid())
+    }
+}
+
+/// Values by the names of signals, as they were given.
+pub type Statements = BTreeMap<String, String>;
+
+/// The default is upstream's.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Eviction {
+    /// Below these, pods are evicted at once.
+    pub hard: BTreeMap<Signal, Threshold>,
+    /// Below these, after `soft_grace`.
+    pub soft: BTreeMap<Signal, Threshold>,
+    pub soft_grace: BTreeMap<Signal, Duration>,
+    /// Once eviction has begun, it goes on until so much more than the threshold is free.
+    pub minimum_reclaim: BTreeMap<Signal, Threshold>,
+    /// The most seconds that a pod is given to end for a soft threshold.
+    pub max_pod_grace: i64,
+    /// How long a condition outlasts its cause.
+    pub transition: Duration,
+    /// Between two looks.
+    pub period: Duration,
+}
+
+impl Default for Eviction {
+    fn default() -> Eviction {
+        Eviction {
+            hard: BTreeMap::from([
+                (Signal::Memory, Threshold::Amount(100 << 20)),
+                (Signal::NodeBytes, Threshold::Share(0.10)),
+                (Signal::NodeInodes, Threshold::Share(0.05)),
+                (Signal::ImageBytes, Threshold::Share(0.15)),
+                (Signal::ImageInodes, Threshold::Share(0.05)),
+            ]),
+            soft: BTreeMap::new(),
+            soft_grace: BTreeMap::new(),
+            minimum_reclaim: BTreeMap::new(),
+            max_pod_grace: 0,
+            transition: Duration::from_secs(300),
+            period: Duration::from_secs(10),
+        }
+    }
+}
+
+impl Eviction {
+    /// Signals that are not named have no threshold, or with `merge` the default one.
+    pub fn set_hard(&mut self, given: &Statements, merge: bool) -> Result<(), String> {
+        let below = if merge { Eviction::default().hard } else { BTreeMap::new() };
+        self.hard = thresholds(given, below)?;
+        Ok(())
+    }
+
+    pub fn set_soft(&mut self, given: &Statements) -> Result<(), String> {
+        self.soft = thresholds(given, BTreeMap::new())?;
+        Ok(())
+    }
+
+    pub fn set_soft_grace(&mut self, given: &Statements) -> Result<(), String> {
+        self.soft_grace = by_signal(given, |text| {
+            let nanos = apimachinery::time::parse_duration(text).ok().and_then(|n| u64::try_from(n).ok());
+            nanos.map(Duration::from_nanos).ok_or_else(|| format!("invalid eviction grace period {text:?}"))
+        })?;
+        Ok(())
+    }
+
+    pub fn set_minimum_reclaim(&mut self, given: &Statements) -> Result<(), String> {
+        self.minimum_reclaim = by_signal(given, Threshold::parse)?;
+        Ok(())
+    }
+
+    /// For when file and flags have both had their say.
+    pub fn check(&self) -> Result<(), String> {
+        match self.soft.keys().find(|signal| !self.soft_grace.contains_key(*signal)) {
+            Some(signal) => {
+                Err(format!("the soft eviction threshold for {} needs a grace period", signal.resource()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// What a hard threshold keeps from pods.
+    pub fn held(&self, signal: Signal, capacity: i64) -> i64 {
+        self.hard.get(&signal).map_or(0, |threshold| threshold.of(capacity as u64) as i64)
+    }
+}
+
+fn by_signal<T>(
+    given: &Statements,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<BTreeMap<Signal, T>, String> {
+    let mut out = BTreeMap::new();
+    for (name, text) in given {
+        let value = parse(text)?;
+        if let Some(signal) = Signal::parse(name)? {
+            out.insert(signal, value);
+        }
+    }
+    Ok(out)
+}
+
+/// `given` over `out`. `0%` and `100%` turn a signal off.
+fn thresholds(
+    given: &Statements,
+    mut out: BTreeMap<Signal, Threshold>,
+) -> Result<BTreeMap<Signal, Threshold>, String> {
+    let parse = |text: &str| -> Result<Option<Threshold>, String> {
+        match Threshold::parse(text)? {
+            Threshold::Amount(0) => Err(format!("the eviction threshold {text:?} must be positive")),
+            threshold => Ok((!matches!(text, "0%" | "100%")).then_some(threshold)),
+        }
+    };
+    for (signal, threshold) in by_signal(given, parse)? {
+        match threshold {
+            Some(threshold) => out.insert(signal, threshold),
+            None => out.remove(&signal),
+        };
+    }
+    Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one(name: &str, text: &str) -> Statements {
+        Statements::from([(name.to_owned(), text.to_owned())])
+    }
+
+    #[test]
+    fn thresholds_are_read() {
+        // What is held of a thousand bytes of memory and of disk.
+        for (name, text, merge, expect) in [
+            ("memory.available", "1Gi", false, Some((1 << 30, 0))),
+            ("memory.available", "1Gi", true, Some((1 << 30, 100))),
+            ("nodefs.available", "5%", false, Some((0, 50))),
+            ("nodefs.available", "0%", true, Some((100 << 20, 0))),
+            ("nodefs.available", "100%", false, Some((0, 0))),
+            ("containerfs.available", "5%", false, Some((0, 0))),
+            ("odd", "1", false, None),
+            ("memory.available", "x", false, None),
+            ("memory.available", "0", false, None),
+            ("memory.available", "-1", false, None),
+            ("memory.available", "200%", false, None),
+        ] {
+            let mut all = Eviction::default();
+            let set = all.set_hard(&one(name, text), merge).ok();
+            let held = (all.held(Signal::Memory, 1000), all.held(Signal::NodeBytes, 1000));
+            assert_eq!(set.map(|()| held), expect, "{name} {text} {merge}");
+        }
+    }
+
+    #[test]
+    fn a_soft_threshold_needs_a_grace_period() {
+        let mut all = Eviction::default();
+        all.set_soft(&one("pid.available", "10%")).expect("a threshold");
+        assert!(all.check().is_err());
+        assert!(all.set_soft_grace(&one("pid.available", "-1s")).is_err());
+        all.set_soft_grace(&one("pid.available", "1m30s")).expect("a period");
+        assert_eq!((all.check(), all.soft_grace[&Signal::Pids]), (Ok(()), Duration::from_secs(90)));
+    }
+}
