@@ -10,6 +10,7 @@ use api::discovery::v1::EndpointSlice;
 use client::{Access, Backoff, Client, HttpTransport, Informer, ListParams, SharedInformers};
 use cri::containerd::{Containerd, Images, Mirror};
 use kubelet::Kubelet;
+use kubelet::config::{Signal, Threshold};
 use linux::cgroup::Cgroups;
 use linux::netlink::Prefix;
 use network::{cni, dns, proxy, routes};
@@ -266,6 +267,14 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     config.node_ips = vec![settings.advertise_address];
     // What was imported cannot be pulled again, and the runtime may be somebody else's too.
     config.image_gc.only_pulled = true;
+    // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, every pod would be evicted.
+    let (bytes, inodes) = (Threshold::Amount(500 << 20), Threshold::Amount(10_000));
+    config.eviction.hard.extend([
+        (Signal::NodeBytes, bytes),
+        (Signal::NodeInodes, inodes),
+        (Signal::ImageBytes, bytes),
+        (Signal::ImageInodes, inodes),
+    ]);
     config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
     config
 }

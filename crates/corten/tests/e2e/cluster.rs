@@ -244,9 +244,9 @@ pub fn able() -> bool {
     if !nix::unistd::geteuid().is_root() {
         missing.push("root");
     }
-    // The kubelet's threshold for DiskPressure: its node would take no pods.
-    if linux::mount::usage(Path::new("/tmp")).is_ok_and(|disk| disk.available < disk.capacity / 10) {
-        missing.push("a tenth of its disk free");
+    // Below half of it the node has DiskPressure, and evicts its pods.
+    if linux::mount::usage(Path::new("/tmp")).is_ok_and(|disk| disk.available < 1 << 30) {
+        missing.push("a gibibyte of its disk free");
     }
     assert!(missing.is_empty() || std::env::var_os("CI").is_none(), "this machine lacks {missing:?}");
     if !missing.is_empty() {
