@@ -168,6 +168,7 @@ async fn ready_only_when_all_is_there() {
         "kubernetes_healthcheck{name=\"shutdown\",type=\"readyz\"} 0\n",
         "kubernetes_healthchecks_total{name=\"shutdown\",status=\"error\",type=\"readyz\"} 1\n",
         "kubernetes_healthcheck{name=\"ping\",type=\"livez\"} 1\n",
+        "\nprocess_start_time_seconds ",
     ] {
         assert!(indicators.contains(line), "{line}{indicators}");
     }

@@ -280,6 +280,7 @@ impl Metrics {
                 family.sample(&[("name", name), ("status", status), ("type", page)], count);
             }
         }
+        process::write_start(&mut out);
         out
     }
 }
