@@ -267,7 +267,9 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     config.node_ips = vec![settings.advertise_address];
     // What was imported cannot be pulled again, and the runtime may be somebody else's too.
     config.image_gc.only_pulled = true;
-    // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, every pod would be evicted.
+    // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, no image would stay and every
+    // pod would be evicted.
+    (config.image_gc.high_percent, config.image_gc.low_percent) = (95, 90);
     let (bytes, inodes) = (Threshold::Amount(500 << 20), Threshold::Amount(10_000));
     config.eviction.hard.extend([
         (Signal::NodeBytes, bytes),

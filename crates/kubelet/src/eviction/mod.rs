@@ -136,7 +136,7 @@ async fn relieve(
     evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
 }
 
-/// Frees what no pod needs: the containers and logs of pods whose end the API knows.
+/// Frees what no pod needs: the containers and logs of pods whose end the API knows, and unused images.
 async fn free_disk(context: &Context, pods: &Pods) {
     let Ok(overview) = context.runtime.overview().await else { return };
     for handle in pods.list() {
@@ -153,6 +153,7 @@ async fn free_disk(context: &Context, pods: &Pods) {
         }
         let _ = std::fs::remove_dir_all(context.log_dir(&pod));
     }
+    crate::image_gc::reclaim(context, pods).await;
 }
 
 async fn watch_limits(context: &Context, pods: &Pods) {
@@ -177,7 +178,7 @@ fn evictable(pods: &Pods) -> Vec<Handle> {
     let mut all = pods.list();
     all.retain(|handle| {
         let told = handle.desired.borrow().evicted.is_some();
-        !told && !handle.has_ended() && !plan::is_critical(&handle.pod())
+        !told && !handle.has_ended() && !spec::is_critical(&handle.pod())
     });
     all
 }

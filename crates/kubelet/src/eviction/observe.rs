@@ -45,16 +45,17 @@ pub fn readings(context: &Context, images: Option<&ImageDisk>) -> BTreeMap<Signa
 pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Reading> {
     let left = |capacity: u64, used: u64| Reading { available: capacity.saturating_sub(used), capacity };
     let found = match signal {
-        Signal::Memory => match stats(context, "/").map(|s| s.memory_working_set).filter(|used| *used > 0) {
-            Some(used) => left(context.machine.memory as u64, used),
-            None => {
-                let memory = linux::sysinfo::memory().ok()?;
-                Reading { available: memory.available, capacity: memory.total }
-            }
-        },
+        // Upstream takes the working set, which has the files that were read twice in it: there a build or a database
+        // gets pods evicted for memory that the kernel would give back (kubernetes/kubernetes#43916).
+        Signal::Memory => {
+            let memory = linux::sysinfo::memory().ok()?;
+            Reading { available: memory.available, capacity: memory.total }
+        }
         Signal::PodsMemory => {
             let stats = stats(context, &context.tree.kubepods())?;
-            left(stats.memory_limit?, stats.memory_working_set)
+            // With nothing reserved, the machine's reading says it better.
+            let limit = stats.memory_limit.filter(|limit| *limit < context.machine.memory as u64)?;
+            left(limit, stats.memory_working_set)
         }
         Signal::NodeBytes | Signal::NodeInodes | Signal::ImageBytes | Signal::ImageInodes => {
             let path = if signal.is_of_images() { &images?.path } else { &context.config.root_dir };

@@ -11,8 +11,6 @@ use apimachinery::quantity::{Format, Quantity};
 use super::settings::{Eviction, Signal, Threshold};
 use crate::pod::{resources, spec};
 
-/// Of `system-cluster-critical`; `system-node-critical` is above it.
-const CRITICAL: i32 = 2_000_000_000;
 /// Seconds for a pod that is to go at once.
 pub const AT_ONCE: i64 = 1;
 
@@ -143,16 +141,11 @@ fn priority(pod: &Pod) -> i32 {
     spec::spec(pod).priority.unwrap_or_default()
 }
 
-/// Such a pod is never evicted, and never refused for pressure.
-pub fn is_critical(pod: &Pod) -> bool {
-    spec::is_static(pod) || spec::is_mirror(pod) || priority(pod) >= CRITICAL
-}
-
 /// First who has more than it asked for, then the lowest priority, then who has most beyond it. As upstream, a pod of
 /// which nothing is known comes before the others.
 pub fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
     let signal = shortage.signal;
-    let chosen = all.iter().filter(|c| !is_critical(&c.pod)).min_by_key(|c| {
+    let chosen = all.iter().filter(|c| !spec::is_critical(&c.pod)).min_by_key(|c| {
         let requests = kinds::pod::resources::requests(spec::spec(&c.pod));
         let asked = requests.get(signal.resource()).map_or(0, |amount| amount.value());
         let beyond = c.used.map(|used| i128::from(used) - i128::from(asked));
@@ -189,7 +182,7 @@ fn message(shortage: &Shortage, chosen: &Candidate) -> String {
 /// Why a node under pressure does not take a pod; the reason to go with it is [`super::REASON`]. One that a kubelet
 /// has taken before is not refused: it is ranked with the others.
 pub fn refusal(pod: &Pod, pressure: Pressure) -> Option<String> {
-    if pressure == Pressure::default() || is_critical(pod) || spec::status(pod).start_time.is_some() {
+    if pressure == Pressure::default() || spec::is_critical(pod) || spec::status(pod).start_time.is_some() {
         return None;
     }
     if !pressure.disk && !pressure.pids {

@@ -82,7 +82,7 @@ fn the_order_of_going() {
         (Signal::Pids, "within near far unknown high"),
     ] {
         let mut all = vec![
-            candidate("critical", CRITICAL, "0", Some(9000)),
+            candidate("critical", spec::CRITICAL, "0", Some(9000)),
             candidate("within", -1, "500", Some(500)),
             candidate("high", 5, "0", Some(900)),
             candidate("near", 0, "390", Some(400)),
@@ -130,7 +130,7 @@ fn who_is_taken_under_pressure() {
         pod("asking", json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}));
     let tolerant =
         pod("tolerant", json!({"containers": [{"name": "c"}], "tolerations": [{"operator": "Exists"}]}));
-    let critical = pod("critical", json!({"containers": [{"name": "c"}], "priority": CRITICAL}));
+    let critical = pod("critical", json!({"containers": [{"name": "c"}], "priority": spec::CRITICAL}));
     let mut begun = pod("begun", json!({"containers": [{"name": "c"}]}));
     begun.status.get_or_insert_default().start_time = Some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
     for (pod, expect) in [

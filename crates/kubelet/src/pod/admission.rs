@@ -15,8 +15,6 @@ use super::resize::{self, Resizing};
 use super::spec;
 use super::status::Verdict;
 
-/// The priority of `system-cluster-critical`.
-const CRITICAL: i32 = 2_000_000_000;
 /// What is told first when several resources are short.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
 
@@ -144,8 +142,7 @@ fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result
         Err(Verdict { reason: reason.into(), message: format!("Predicate {reason} failed: node(s) {why}") })
     };
     // Upstream ends other pods to make room for a critical one. Here it runs beside them.
-    let critical = spec::is_static(pod) || pod_spec.priority.is_some_and(|priority| priority >= CRITICAL);
-    if !critical {
+    if !spec::is_critical(pod) {
         let rest = wants.requests.keys().map(String::as_str).filter(|name| !ORDER.contains(name));
         for name in ORDER.into_iter().chain(rest) {
             let Some(&capacity) = node.allocatable.get(name) else { continue };

@@ -62,8 +62,8 @@ fn a_pod_needs_room() {
         (and(cpu("1"), "initContainers", init(Value::Null)), ""),
         (and(cpu("1"), "initContainers", init(json!("Always"))), "OutOfcpu"),
         (and(cpu("1"), "resources", json!({"requests": {"cpu": "2"}})), "OutOfcpu"),
-        (and(cpu("2"), "priority", json!(CRITICAL - 1)), "OutOfcpu"),
-        (and(cpu("2"), "priority", json!(CRITICAL)), ""),
+        (and(cpu("2"), "priority", json!(spec::CRITICAL - 1)), "OutOfcpu"),
+        (and(cpu("2"), "priority", json!(spec::CRITICAL)), ""),
     ] {
         assert_eq!(reason(&pod(pod_spec.clone()), &node, &[&other]), expect, "{pod_spec}");
     }

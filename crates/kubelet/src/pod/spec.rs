@@ -61,6 +61,14 @@ pub fn is_mirror(pod: &Pod) -> bool {
     annotation(pod, CONFIG_MIRROR).is_some()
 }
 
+/// The priority of `system-cluster-critical`; `system-node-critical` is above it.
+pub const CRITICAL: i32 = 2_000_000_000;
+
+/// Such a pod is never evicted, and never rejected for want of room.
+pub fn is_critical(pod: &Pod) -> bool {
+    is_static(pod) || is_mirror(pod) || spec(pod).priority.is_some_and(|priority| priority >= CRITICAL)
+}
+
 pub fn host_network(pod: &Pod) -> bool {
     spec(pod).host_network == Some(true)
 }
