@@ -7,8 +7,7 @@
 //!
 //! Beside it, [`local_path`] makes persistent volumes of this node's directories.
 //!
-//! What it does not do yet: CSI, image collection, eviction (it reports pressure), preemption for critical
-//! pods, device plugins, log rotation, and user namespaces.
+//! What it does not do yet: CSI, preemption for critical pods, device plugins, and user namespaces.
 
 mod allocations;
 pub mod config;
