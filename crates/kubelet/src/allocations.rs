@@ -46,6 +46,13 @@ impl Table {
             *seat = Seat { holds, turn: None };
         }
     }
+
+    fn free(&mut self, uid: &str) {
+        self.waiting.remove(uid);
+        if self.seats.remove(uid).is_some() {
+            self.waiting.values().for_each(|wake| wake.notify_one());
+        }
+    }
 }
 
 #[derive(Default)]
@@ -82,7 +89,7 @@ impl Allocations {
         match decision {
             Decision::Take => table.take(uid, wants),
             Decision::Later => {}
-            Decision::Reject(_) => drop(table.seats.remove(uid)),
+            Decision::Reject(_) => table.free(uid),
         }
         decision
     }
@@ -103,9 +110,10 @@ impl Allocations {
         wake: &Arc<Notify>,
     ) -> Result<(), String> {
         let mut table = self.table();
-        let taken = table.others(uid, |turn| turn.is_none());
+        // Also pods that are yet to be judged: a resize can wait, and a pod that is rejected is lost.
+        let others = table.others(uid, |_| true);
         let fits = (0..NAMES.len())
-            .try_for_each(|at| admission::room(NAMES[at], requests[at], capacity[at], &taken));
+            .try_for_each(|at| admission::room(NAMES[at], requests[at], capacity[at], &others));
         if fits.is_err() {
             table.waiting.insert(uid.to_owned(), wake.clone());
             return fits;
@@ -125,11 +133,7 @@ impl Allocations {
 
     /// A pod is over, and what it had is free.
     pub fn release(&self, uid: &str) {
-        let mut table = self.table();
-        table.waiting.remove(uid);
-        if table.seats.remove(uid).is_some() {
-            table.waiting.values().for_each(|wake| wake.notify_one());
-        }
+        self.table().free(uid);
     }
 }
 
@@ -183,6 +187,24 @@ mod tests {
         assert_eq!(all.change("gone", [900, 10], [1000, 100], &Arc::default()), Ok(()));
         all.arrive(&next);
         assert_eq!(all.admit(&next, &node()), Decision::Take);
+    }
+
+    #[test]
+    fn a_resize_leaves_room_for_a_pod_that_is_yet_to_be_judged() {
+        use futures::FutureExt as _;
+
+        let (all, wake) = (Allocations::default(), Arc::new(Notify::new()));
+        let (placed, huge) = (pod("placed", 2002, 500, None), pod("huge", 2003, 9000, None));
+        all.arrive(&pod("runs", 2001, 400, Some("Running")));
+        all.arrive(&placed);
+        assert!(all.change("runs", [600, 10], [1000, 100], &wake).is_err());
+        assert_eq!(all.admit(&placed, &node()), Decision::Take);
+
+        all.arrive(&huge);
+        assert!(all.change("runs", [500, 10], [1000, 100], &wake).is_err());
+        assert!(matches!(all.admit(&huge, &node()), Decision::Reject(_)));
+        assert!(wake.notified().now_or_never().is_some());
+        assert_eq!(all.change("runs", [500, 10], [1000, 100], &wake), Ok(()));
     }
 
     #[tokio::test]
