@@ -29,7 +29,8 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
             }
         }
         for (uid, pod) in &found {
-            if !known.contains_key(uid) {
+            // A file that comes back while its pod is ending waits for the end: a worker never goes back.
+            if pods.get(uid).is_none() {
                 pods.put(pod.clone());
             }
         }

@@ -568,6 +568,16 @@ async fn what_others_made_and_what_came_from_files() {
     tags.sort();
     assert_eq!(tags, ["localhost/busybox:1", "localhost/pause:1"]);
 
+    // The file is back while its container, which ignores the signal, is still being stopped.
+    std::fs::remove_file(dir.join("s.yaml")).expect("remove");
+    node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;
+    std::fs::write(dir.join("s.yaml"), manifest.to_string()).expect("write");
+    let first = &container(&mirror, "c")["containerID"];
+    let is_other = |pod: &Value| container(pod, "c")["containerID"] != *first;
+    node.api
+        .until("the static pod anew", |api| api.pod("s-n4").filter(|pod| ready(pod) && is_other(pod)))
+        .await;
+
     std::fs::remove_file(dir.join("s.yaml")).expect("remove");
     node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;
     node.end().await;
