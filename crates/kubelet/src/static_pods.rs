@@ -183,6 +183,51 @@ mod tests {
         }
     }
 
+    /// The four that kubeadm writes have this form.
+    #[test]
+    fn kubeadms_manifest_is_taken() {
+        let text = "\
+apiVersion: v1
+kind: Pod
+metadata:
+  annotations: {kubeadm.kubernetes.io/etcd.advertise-client-urls: 'https://192.0.2.1:2379'}
+  creationTimestamp: null
+  labels: {component: etcd, tier: control-plane}
+  name: etcd
+  namespace: kube-system
+spec:
+  containers:
+  - command: [etcd, --data-dir=/var/lib/etcd]
+    image: registry.k8s.io/etcd:3.6.4-0
+    imagePullPolicy: IfNotPresent
+    livenessProbe:
+      failureThreshold: 8
+      httpGet: {host: 127.0.0.1, path: /livez, port: probe-port, scheme: HTTP}
+      initialDelaySeconds: 10
+      periodSeconds: 10
+      timeoutSeconds: 15
+    name: etcd
+    ports:
+    - {containerPort: 2381, name: probe-port, protocol: TCP}
+    resources:
+      requests: {cpu: 100m, memory: 100Mi}
+    volumeMounts:
+    - {mountPath: /var/lib/etcd, name: etcd-data}
+  hostNetwork: true
+  priority: 2000001000
+  priorityClassName: system-node-critical
+  securityContext:
+    seccompProfile: {type: RuntimeDefault}
+  volumes:
+  - hostPath: {path: /var/lib/etcd, type: DirectoryOrCreate}
+    name: etcd-data
+status: {}
+";
+        let pod = parse(text, "n").expect("a pod");
+        assert_eq!((spec::namespace(&pod), spec::name(&pod)), ("kube-system", "etcd-n"));
+        assert_eq!(crate::pod::resources::qos_class(&pod), "Burstable");
+    }
+
     #[test]
     fn a_bad_file_stops_no_other() {
         let dir = tempfile::tempdir().expect("tempdir");
