@@ -1,6 +1,6 @@
 //! Removes unused images when their file system fills up.
 //!
-//! **Invariant.** No image goes that a container has, running or dead, that a pod of the node names, or that the runtime
+//! **Invariant.** No image goes that a container has, running or dead, that a pod of the node names until it ends, or that the runtime
 //! pins or needs for sandboxes. When that cannot be found out, none goes.
 
 pub mod origins;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::core::v1::Pod;
+use api::core::v1::{Pod, PodStatus};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -141,7 +141,7 @@ async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, c
     }
     let mut names: BTreeSet<String> = sandbox_image(&client.info().await?).into_iter().collect();
     for handle in pods.list() {
-        names.extend(named_by(&handle.pod()));
+        names.extend(named_by(&handle.pod(), &handle.status()));
     }
     // Only the runtime knows what a short name stands for.
     for name in names {
@@ -155,8 +155,12 @@ async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, c
     Ok(out)
 }
 
-/// The images of a pod's containers and volumes.
-fn named_by(pod: &Pod) -> Vec<String> {
+/// The images of a pod's containers and volumes. One that has ended needs none: an evicted pod stays in the API, and
+/// its images may be what has filled the disk.
+fn named_by(pod: &Pod, status: &PodStatus) -> Vec<String> {
+    if spec::is_terminal(status.phase.as_deref()) {
+        return Vec::new();
+    }
     let of = spec::spec(pod);
     let containers = of.containers.iter().chain(spec::init_containers(pod)).map(|c| c.image.as_deref());
     let ephemeral = of.ephemeral_containers.iter().flatten().map(|c| c.image.as_deref());
@@ -183,7 +187,9 @@ mod tests {
             "ephemeralContainers": [{"name": "c", "image": "c:1"}],
             "volumes": [{"name": "e", "emptyDir": {}}, {"name": "d", "image": {"reference": "d:1"}}]}});
         let pod: Pod = tree::from_value(pod).expect("a pod");
-        assert_eq!(named_by(&pod), ["a:latest", "b:1", "c:1", "d:1"]);
+        assert_eq!(named_by(&pod, &PodStatus::default()), ["a:latest", "b:1", "c:1", "d:1"]);
+        let evicted = PodStatus { phase: Some("Failed".into()), ..PodStatus::default() };
+        assert!(named_by(&pod, &evicted).is_empty());
 
         let told = |config: &str| sandbox_image(&BTreeMap::from([("config".to_owned(), config.to_owned())]));
         assert_eq!(told(r#"{"sandboxImage":"pause:3"}"#).as_deref(), Some("pause:3"));
