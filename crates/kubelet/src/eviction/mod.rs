@@ -65,6 +65,21 @@ pub struct Notice {
     pub condition: Option<PodCondition>,
     /// Cancelled by the worker when all that the pod had is free.
     pub freed: CancellationToken,
+    /// After this, nobody waits for that.
+    until: Instant,
+}
+
+impl Notice {
+    fn new(message: String, grace: i64, condition: Option<PodCondition>) -> Notice {
+        let seconds = u64::from(u32::try_from(grace).unwrap_or(u32::MAX));
+        let until = Instant::now() + Duration::from_secs(seconds) + GONE_WITHIN;
+        Notice { message, grace, condition, freed: CancellationToken::new(), until }
+    }
+
+    /// Whether what the pod has is about to be free.
+    fn is_awaited(&self) -> bool {
+        !self.freed.is_cancelled() && Instant::now() < self.until
+    }
 }
 
 /// Runs until `shutdown`.
@@ -99,8 +114,7 @@ async fn watch_node(context: &Context, pods: &Pods) {
         };
         match evicted {
             Some(notice) => {
-                let grace = Duration::from_secs(u64::try_from(notice.grace).unwrap_or_default());
-                let _ = tokio::time::timeout(grace + GONE_WITHIN, notice.freed.cancelled()).await;
+                let _ = tokio::time::timeout_at(notice.until, notice.freed.cancelled()).await;
                 // Kernel and runtime take a moment to give back what was freed.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -109,7 +123,7 @@ async fn watch_node(context: &Context, pods: &Pods) {
     }
 }
 
-/// Evicts one pod, unless something else helps.
+/// Evicts one pod, unless something else helps. Answers with the eviction that is to be waited for.
 async fn relieve(
     context: &Context,
     pods: &Pods,
@@ -131,6 +145,18 @@ async fn relieve(
         let candidate = observe::candidate(context, &handle, signal, apart).await;
         candidates.push(candidate);
     }
+    // A pod that is going for its limits is no candidate, and may well be the one that has filled the disk.
+    if signal.is_disk()
+        && let Some(notice) = awaited(pods)
+    {
+        return Some(notice);
+    }
+    // Counting files takes its time.
+    let available = observe::reading(context, images, signal)?.available;
+    if available >= shortage.enough {
+        return None;
+    }
+    let shortage = Shortage { available, ..shortage };
     let victim = plan::victim(&context.config.eviction, &shortage, &candidates)?;
     let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
     evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
@@ -174,6 +200,11 @@ async fn watch_limits(context: &Context, pods: &Pods) {
     }
 }
 
+fn awaited(pods: &Pods) -> Option<Arc<Notice>> {
+    let all = pods.list();
+    all.iter().find_map(|handle| handle.desired.borrow().evicted.clone().filter(|notice| notice.is_awaited()))
+}
+
 fn evictable(pods: &Pods) -> Vec<Handle> {
     let mut all = pods.list();
     all.retain(|handle| {
@@ -193,7 +224,7 @@ fn evict(
     condition: Option<PodCondition>,
 ) -> Option<Arc<Notice>> {
     let handle = pods.get(spec::uid(pod)).filter(|handle| !handle.has_ended())?;
-    let notice = Arc::new(Notice { message, grace, condition, freed: CancellationToken::new() });
+    let notice = Arc::new(Notice::new(message, grace, condition));
     let first = handle.desired.send_if_modified(|desired| {
         let first = desired.evicted.is_none();
         if first {
@@ -207,4 +238,19 @@ fn evict(
     tracing::warn!(pod = spec::full(pod), "evicted: {}", notice.message);
     context.events.pod(pod, true, REASON, &notice.message);
     Some(notice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_that_is_going_is_waited_for_but_not_for_ever() {
+        let notice = || Notice::new(String::new(), plan::AT_ONCE, None);
+        let (gone, stuck) = (notice(), notice());
+        gone.freed.cancel();
+        assert!(!gone.is_awaited() && stuck.is_awaited());
+        tokio::time::sleep(GONE_WITHIN * 2).await;
+        assert!(!stuck.is_awaited());
+    }
 }
