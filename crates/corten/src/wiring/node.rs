@@ -277,6 +277,8 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
         (Signal::ImageBytes, bytes),
         (Signal::ImageInodes, inodes),
     ]);
+    // A download that fills the disk is no reason to end every pod, one after the other.
+    config.eviction.only_if_it_helps = true;
     config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
     config
 }

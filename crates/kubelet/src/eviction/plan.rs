@@ -145,7 +145,12 @@ fn priority(pod: &Pod) -> i32 {
 /// which nothing is known comes before the others.
 pub fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
     let signal = shortage.signal;
-    let chosen = all.iter().filter(|c| !spec::is_critical(&c.pod)).min_by_key(|c| {
+    let evictable = || all.iter().filter(|c| !spec::is_critical(&c.pod));
+    let to_be_had = evictable().filter_map(|c| c.used).fold(shortage.available, u64::saturating_add);
+    if settings.only_if_it_helps && to_be_had < shortage.threshold {
+        return None;
+    }
+    let chosen = evictable().min_by_key(|c| {
         let requests = kinds::pod::resources::requests(spec::spec(&c.pod));
         let asked = requests.get(signal.resource()).map_or(0, |amount| amount.value());
         let beyond = c.used.map(|used| i128::from(used) - i128::from(asked));

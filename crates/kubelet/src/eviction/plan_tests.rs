@@ -107,6 +107,22 @@ fn next(settings: &Eviction, short: &Shortage, all: &[Candidate]) -> Option<Stri
 }
 
 #[test]
+fn nobody_goes_for_what_others_have_taken() {
+    // 50 MiB are missing.
+    for (only_if_it_helps, each, expect) in [(true, 24, false), (true, 25, true), (false, 24, true)] {
+        let all = [
+            candidate("a", 0, "0", Some(each << 20)),
+            candidate("b", 0, "0", Some(each << 20)),
+            candidate("unknown", 0, "0", None),
+            candidate("critical", spec::CRITICAL, "0", Some(1 << 30)),
+        ];
+        let settings = Eviction { only_if_it_helps, ..Eviction::default() };
+        let got = next(&settings, &shortage(Signal::NodeBytes, true), &all);
+        assert_eq!(got.is_some(), expect, "{only_if_it_helps} {each}");
+    }
+}
+
+#[test]
 fn what_a_victim_is_told() {
     let all = [candidate("p", 0, "1Mi", Some(3 << 20))];
     for (hard, max_pod_grace, grace) in [(true, 10, 1), (false, 10, 10), (false, 60, 20), (false, 0, 1)] {

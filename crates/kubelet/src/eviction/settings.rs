@@ -112,6 +112,8 @@ pub struct Eviction {
     pub transition: Duration,
     /// Between two looks.
     pub period: Duration,
+    /// Nobody is evicted while all pods together have less than is missing: then others have taken it.
+    pub only_if_it_helps: bool,
 }
 
 impl Default for Eviction {
@@ -130,6 +132,7 @@ impl Default for Eviction {
             max_pod_grace: 0,
             transition: Duration::from_secs(300),
             period: Duration::from_secs(10),
+            only_if_it_helps: false,
         }
     }
 }
