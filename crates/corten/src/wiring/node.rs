@@ -268,9 +268,9 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     // What was imported cannot be pulled again, and the runtime may be somebody else's too.
     config.image_gc.only_pulled = true;
     // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, no image would stay and every
-    // pod would be evicted.
+    // pod would be evicted. Of a small disk no more is asked than upstream asks.
     (config.image_gc.high_percent, config.image_gc.low_percent) = (95, 90);
-    let (bytes, inodes) = (Threshold::Amount(500 << 20), Threshold::Amount(10_000));
+    let (bytes, inodes) = (Threshold::Lesser(500 << 20, 0.10), Threshold::Lesser(10_000, 0.05));
     config.eviction.hard.extend([
         (Signal::NodeBytes, bytes),
         (Signal::NodeInodes, inodes),

@@ -70,6 +70,8 @@ pub enum Threshold {
     Amount(u64),
     /// Of the whole, 0 to 1.
     Share(f64),
+    /// An amount or a share, whichever is less.
+    Lesser(u64, f64),
 }
 
 impl Threshold {
@@ -78,6 +80,7 @@ impl Threshold {
         match self {
             Threshold::Amount(amount) => amount,
             Threshold::Share(share) => (capacity as f64 * share) as u64,
+            Threshold::Lesser(amount, share) => amount.min(Threshold::Share(share).of(capacity)),
         }
     }
 
@@ -242,6 +245,12 @@ mod tests {
             let held = (all.held(Signal::Memory, 1000), all.held(Signal::NodeBytes, 1000));
             assert_eq!(set.map(|()| held), expect, "{name} {text} {merge}");
         }
+    }
+
+    #[test]
+    fn a_small_disk_is_not_always_short() {
+        let threshold = Threshold::Lesser(500, 0.25);
+        assert_eq!((threshold.of(400), threshold.of(100_000)), (100, 500));
     }
 
     #[test]
