@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::log_rotation::files;
 use crate::pod::cgroups;
 use crate::pods::Pods;
 
@@ -98,9 +99,10 @@ fn dangling(links: &Path, logs: &Path) {
     let Ok(entries) = std::fs::read_dir(links) else { return };
     for entry in entries.flatten() {
         let link = entry.path();
-        let ours = std::fs::read_link(&link).is_ok_and(|target| target.starts_with(logs));
-        // `exists` follows the link.
-        if ours && link.extension().is_some_and(|end| end == "log") && !link.exists() {
+        let Ok(target) = std::fs::read_link(&link) else { continue };
+        let ours = target.starts_with(logs) && link.extension().is_some_and(|end| end == "log");
+        // For a moment of its rotation a log has only older files.
+        if ours && !target.exists() && files::older(&target).is_empty() {
             let _ = std::fs::remove_file(&link);
         }
     }
@@ -136,6 +138,8 @@ mod tests {
             std::os::unix::fs::symlink(to, links.join(name)).expect("link");
         };
         link("stays.log", logs.join("a/0.log"));
+        std::fs::write(logs.join("a/1.log.20240101-120000"), "").expect("log");
+        link("turning.log", logs.join("a/1.log"));
         link("gone.log", logs.join("b/0.log"));
         link("odd", logs.join("b/0.log"));
         link("foreign.log", temporary.path().join("elsewhere/0.log"));
@@ -143,6 +147,6 @@ mod tests {
         let mut left: Vec<_> =
             std::fs::read_dir(&links).expect("links").flatten().map(|e| e.file_name()).collect();
         left.sort();
-        assert_eq!(left, ["foreign.log", "odd", "stays.log"]);
+        assert_eq!(left, ["foreign.log", "odd", "stays.log", "turning.log"]);
     }
 }
