@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::core::v1::Taint;
 
 pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
+pub use crate::image_access::plan::Verification;
 pub use crate::image_gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 
@@ -73,6 +74,7 @@ pub struct Config {
     pub allowed_unsafe_sysctls: Vec<String>,
     pub serialize_image_pulls: bool,
     pub image_gc: ImageGc,
+    pub image_verification: Verification,
     pub node_status_update_frequency: Duration,
     pub node_status_report_frequency: Duration,
     pub node_lease_duration: Duration,
@@ -131,6 +133,7 @@ impl Config {
             allowed_unsafe_sysctls: Vec::new(),
             serialize_image_pulls: true,
             image_gc: ImageGc::default(),
+            image_verification: Verification::default(),
             node_status_update_frequency: Duration::from_secs(10),
             node_status_report_frequency: Duration::from_secs(300),
             node_lease_duration: Duration::from_secs(40),

@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use api::core::v1::Secret;
 use cri::v1;
+use sha2::{Digest, Sha256};
+
+use crate::image_gc::origins::Grant;
 
 /// Where Docker's configuration keeps what is for `docker.io`.
 const DOCKER_HUB: &str = "index.docker.io";
 
 /// The credentials in pull secrets that fit an image, those of the longest address first.
-pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<v1::AuthConfig> {
+pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<(v1::AuthConfig, Grant)> {
     let image = location(image);
-    let mut found: Vec<(String, v1::AuthConfig)> = Vec::new();
+    let mut found: Vec<(String, v1::AuthConfig, Grant)> = Vec::new();
     for secret in secrets {
         let data = secret.data.as_ref();
         let parse = |key: &str| {
@@ -38,22 +41,42 @@ pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<v1::AuthConfig> 
                 identity_token: text("identitytoken"),
                 registry_token: text("registrytoken"),
             };
-            found.push((address, auth));
+            let grant = grant(secret, &auth);
+            found.push((address, auth, grant));
         }
     }
     // Stable: secrets keep their order among equals.
     found.sort_by(|a, b| b.0.cmp(&a.0));
-    found.into_iter().map(|(_, auth)| auth).collect()
+    found.into_iter().map(|(_, auth, grant)| (auth, grant)).collect()
+}
+
+fn grant(secret: &Secret, auth: &v1::AuthConfig) -> Grant {
+    let mut hasher = Sha256::new();
+    for part in [&auth.username, &auth.password, &auth.auth, &auth.identity_token, &auth.registry_token] {
+        hasher.update(format!("{}:{part}", part.len()));
+    }
+    let meta = &secret.metadata;
+    Grant {
+        secret: [&meta.namespace, &meta.name, &meta.uid]
+            .map(|part| part.as_deref().unwrap_or_default())
+            .join("/"),
+        hash: hasher.finalize().iter().map(|b| format!("{b:02x}")).collect(),
+    }
+}
+
+/// An image's name without tag and digest.
+pub fn repository(image: &str) -> &str {
+    let image = image.split('@').next().unwrap_or_default();
+    let slash = image.rfind('/').map_or(0, |at| at + 1);
+    match image[slash..].rfind(':') {
+        Some(colon) => &image[..slash + colon],
+        None => image,
+    }
 }
 
 /// An image's registry and repository: `index.docker.io/library/busybox` for `busybox`.
-fn location(image: &str) -> String {
-    let image = image.split('@').next().unwrap_or_default();
-    let slash = image.rfind('/').map_or(0, |at| at + 1);
-    let name = match image[slash..].rfind(':') {
-        Some(colon) => &image[..slash + colon],
-        None => image,
-    };
+pub fn location(image: &str) -> String {
+    let name = repository(image);
     let (host, path) = match name.split_once('/') {
         Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
         _ => (DOCKER_HUB, name),
@@ -149,11 +172,26 @@ mod tests {
                 ("localhost/a", ""),
             ] {
                 let got = credentials(image, &secrets);
-                let names: Vec<&str> = got.iter().map(|a| a.username.as_str()).collect();
+                let names: Vec<&str> = got.iter().map(|(a, _)| a.username.as_str()).collect();
                 assert_eq!(names.join(" "), expect, "{image}");
-                assert!(got.iter().all(|a| a.server_address.is_empty()));
+                assert!(got.iter().all(|(a, _)| a.server_address.is_empty()));
             }
         }
+    }
+
+    #[test]
+    fn a_grant_tells_credentials_apart() {
+        let hash = |username: &str, password: &str| {
+            let auth = v1::AuthConfig {
+                username: username.into(),
+                password: password.into(),
+                ..v1::AuthConfig::default()
+            };
+            grant(&Secret::default(), &auth).hash
+        };
+        assert_eq!(hash("a", "bc"), hash("a", "bc"));
+        assert_ne!(hash("a", "bc"), hash("a", "bd"));
+        assert_ne!(hash("a", "bc"), hash("ab", "c"));
     }
 
     #[test]

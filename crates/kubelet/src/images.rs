@@ -1,7 +1,6 @@
 //! Images: present, to be pulled, or not to be had.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::{Container, Pod, Secret};
@@ -11,9 +10,12 @@ use cri::v1;
 use crate::config::Config;
 use crate::credentials::credentials;
 use crate::events::Events;
-use crate::image_gc::origins;
+use crate::image_access::plan::{Claim, Verdict};
+use crate::image_access::{Access, Pulling};
+use crate::image_gc::origins::Grant;
 use crate::image_gc::uses::Uses;
 use crate::pod::backoff::Backoff;
+use crate::pod::observed::Observed;
 use crate::pod::spec;
 use crate::pod::start_error::{Reason, StartError};
 
@@ -26,8 +28,9 @@ pub struct Images {
     /// Held while pulling, when pulls are to come one after the other.
     turn: Option<tokio::sync::Mutex<()>>,
     pub uses: Uses,
-    /// Where pulls are written down, if only what was pulled may be collected.
-    root_dir: Option<PathBuf>,
+    access: Access,
+    /// Only what was pulled may be collected.
+    only_pulled: bool,
 }
 
 struct State {
@@ -40,21 +43,32 @@ impl Images {
     pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, config: &Config) -> Images {
         let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
         let turn = config.serialize_image_pulls.then(|| tokio::sync::Mutex::new(()));
-        let root_dir = config.image_gc.only_pulled.then(|| config.root_dir.clone());
-        Images { client, clock, events, state: Mutex::new(state), turn, uses: Uses::default(), root_dir }
+        let access = Access::new(&config.root_dir, config.image_verification.clone());
+        let only_pulled = config.image_gc.only_pulled;
+        Images {
+            client,
+            clock,
+            events,
+            state: Mutex::new(state),
+            turn,
+            uses: Uses::default(),
+            access,
+            only_pulled,
+        }
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees to it that a container's image is there, and answers with the runtime's name for it.
+    /// Sees to it that a container's image is there and the pod may use it, and answers with the runtime's name for it.
     pub async fn ensure(
         &self,
         pod: &Pod,
         container: &Container,
         secrets: &[Arc<Secret>],
         sandbox: &v1::PodSandboxConfig,
+        observed: &Observed,
     ) -> Result<String, StartError> {
         let asked = container.image.as_deref().unwrap_or_default();
         let image = with_default_tag(asked).map_err(|e| {
@@ -70,7 +84,17 @@ impl Images {
                 self.events.container(pod, &container.name, true, "InspectFailed", &message);
                 StartError::new(Reason::ImageInspectError, message)
             })?;
-            if let Some(found) = found {
+            let grants: Vec<Grant> =
+                credentials(&image, secrets).into_iter().map(|(_, grant)| grant).collect();
+            let is_of = |found: &v1::Image, reference: &str| {
+                found.id == reference || found.repo_digests.iter().any(|name| name == reference)
+            };
+            let has_run = found
+                .as_ref()
+                .is_some_and(|found| observed.containers.iter().any(|c| is_of(found, &c.image_ref)));
+            let claim = Claim { name: &image, grants: &grants, has_run, may_pull: policy != "Never" };
+            let verdict = found.as_ref().map_or(claim.denied(), |found| self.access.judge(found, &claim));
+            if let (Some(found), Verdict::Use) = (found, verdict) {
                 let message = format!(
                     "Container image {asked:?} already present on machine and can be accessed by the pod"
                 );
@@ -78,7 +102,7 @@ impl Images {
                 self.uses.touch(&found.id);
                 return Ok(found.id);
             }
-            if policy == "Never" {
+            if verdict == Verdict::Refuse {
                 let message = format!("Container image {asked:?} is not present with pull policy of Never");
                 self.events.container(pod, &container.name, true, "ErrImageNeverPull", &message);
                 return Err(StartError::new(Reason::ErrImageNeverPull, message));
@@ -94,6 +118,7 @@ impl Images {
         container: &Container,
         secrets: &[Arc<Secret>],
         sandbox: &v1::PodSandboxConfig,
+        observed: &Observed,
     ) -> Result<BTreeMap<String, v1::ImageSpec>, StartError> {
         let mut images = BTreeMap::new();
         let mounted = |name: &str| container.volume_mounts.iter().flatten().any(|mount| mount.name == name);
@@ -105,7 +130,7 @@ impl Images {
                 image_pull_policy: source.pull_policy.clone(),
                 ..Container::default()
             };
-            let image = self.ensure(pod, &asked, secrets, sandbox).await?;
+            let image = self.ensure(pod, &asked, secrets, sandbox, observed).await?;
             let user_specified_image = source.reference.clone().unwrap_or_default();
             let spec = v1::ImageSpec { image, user_specified_image, ..v1::ImageSpec::default() };
             images.insert(volume.name.clone(), spec);
@@ -138,21 +163,28 @@ impl Images {
             Some(turn) => Some(turn.lock().await),
             None => None,
         };
-        let before = if self.root_dir.is_some() { self.client.list_images().await.ok() } else { None };
+        let mut credentials: Vec<(Option<v1::AuthConfig>, Option<Grant>)> =
+            credentials(image, secrets).into_iter().map(|(auth, grant)| (Some(auth), Some(grant))).collect();
+        let (before, pulling) = if credentials.is_empty() {
+            credentials.push((None, None));
+            (if self.only_pulled { self.client.list_images().await.ok() } else { None }, None)
+        } else {
+            let (before, pulling) =
+                self.announce(image).await.map_err(|e| self.failed(pod, container, key.clone(), e))?;
+            (Some(before), Some(pulling))
+        };
         let begun = tokio::time::Instant::now();
         let mut last = None;
-        let mut credentials: Vec<Option<v1::AuthConfig>> =
-            credentials(image, secrets).into_iter().map(Some).collect();
-        if credentials.is_empty() {
-            credentials.push(None);
-        }
-        for auth in credentials {
+        for (auth, grant) in credentials {
             match self.client.pull_image(image, auth, Some(sandbox.clone())).await {
                 Ok(reference) => {
                     let (pulled, waited) = (begun.elapsed(), asked_at.elapsed());
                     let found = self.client.image_status(&reference).await.ok().flatten();
                     if let Some(found) = &found {
-                        self.note(before.as_deref(), found);
+                        self.uses.touch(&found.id);
+                        if let Err(error) = self.access.pulled(pulling, before.as_deref(), found, grant) {
+                            tracing::warn!(image = found.id, "writing a pull down: {error}");
+                        }
                     }
                     drop(turn);
                     let size = found.map(|i| i.size);
@@ -168,23 +200,43 @@ impl Images {
                 Err(error) => last = Some(error),
             }
         }
-        let error = last.map(|e| describe(&e)).unwrap_or_default();
+        if let Some(pulling) = pulling {
+            // At once: the image may be preloaded next.
+            drop(pulling);
+            self.settle().await;
+        }
+        Err(self.failed(pod, container, key, last.map(|e| describe(&e)).unwrap_or_default()))
+    }
+
+    /// Tells of a failed pull, and begins the back-off of `key`.
+    fn failed(&self, pod: &Pod, container: &Container, key: String, error: String) -> StartError {
+        let asked = container.image.as_deref().unwrap_or_default();
         let message = format!("Failed to pull image {asked:?}: {error}");
         self.events.container(pod, &container.name, true, "Failed", &message);
         let mut state = self.state();
         let now = self.clock.now();
         state.backoff.next(&key, now, now);
         state.errors.insert(key, format!("ErrImagePull: {error}"));
-        Err(StartError::new(Reason::ErrImagePull, error))
+        StartError::new(Reason::ErrImagePull, error)
     }
 
-    /// Tells the collection of images about a pull; `before` is what the runtime had, if that is known.
-    fn note(&self, before: Option<&[v1::Image]>, image: &v1::Image) {
-        self.uses.touch(&image.id);
-        if let (Some(root_dir), Some(before)) = (&self.root_dir, before)
-            && let Err(error) = origins::note_pull(root_dir, before, image)
+    /// Writes down that a pull with a secret begins, and answers with what the runtime has so far.
+    async fn announce(&self, image: &str) -> Result<(Vec<v1::Image>, Pulling), String> {
+        self.settle().await;
+        let before = self.client.list_images().await.map_err(|e| describe(&e))?;
+        let pulling =
+            self.access.announce(image, &before).map_err(|e| format!("writing the pull down: {e}"))?;
+        Ok((before, pulling))
+    }
+
+    /// Finds out what pulls that were cut short have left. Until that succeeds, their intents keep it closed.
+    pub async fn settle(&self) {
+        let abandoned = self.access.abandoned().unwrap_or_default();
+        if !abandoned.is_empty()
+            && let Ok(present) = self.client.list_images().await
+            && let Err(error) = self.access.settle(&abandoned, &present)
         {
-            tracing::warn!(image = image.id, "writing a pull down, without which the image stays: {error}");
+            tracing::warn!("writing down what unfinished pulls have left: {error}");
         }
     }
 }

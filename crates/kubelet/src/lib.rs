@@ -17,6 +17,7 @@ mod events;
 pub mod eviction;
 mod housekeeping;
 mod http_get;
+mod image_access;
 mod image_gc;
 mod images;
 mod kubelet;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
-use kubelet::config::{Authorization, LogRotation};
+use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
 use super::configuration::decode;
@@ -28,8 +28,6 @@ const UNBUILT: &[&str] = &[
     "serverTLSBootstrap",
     "registryPullQPS",
     "registryBurst",
-    "imagePullCredentialsVerificationPolicy",
-    "preloadedImagesVerificationAllowlist",
     "eventRecordQPS",
     "eventBurst",
     "enableDebuggingHandlers",
@@ -149,6 +147,8 @@ struct File {
     seccomp_default: Option<bool>,
     allowed_unsafe_sysctls: Option<Vec<String>>,
     serialize_image_pulls: Option<bool>,
+    image_pull_credentials_verification_policy: Option<String>,
+    preloaded_images_verification_allowlist: Option<Vec<String>>,
     #[serde(rename = "imageGCHighThresholdPercent")]
     image_gc_high: Option<u32>,
     #[serde(rename = "imageGCLowThresholdPercent")]
@@ -327,6 +327,11 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     set(&mut config.seccomp_default, file.seccomp_default);
     set(&mut config.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
     set(&mut config.serialize_image_pulls, file.serialize_image_pulls);
+    config.image_verification = Verification::parse(
+        &file.image_pull_credentials_verification_policy.unwrap_or_default(),
+        file.preloaded_images_verification_allowlist.unwrap_or_default(),
+    )
+    .map_err(anyhow::Error::msg)?;
     let images = &mut config.image_gc;
     set(&mut images.high_percent, file.image_gc_high);
     set(&mut images.low_percent, file.image_gc_low);
@@ -434,6 +439,27 @@ volumeStatsAggPeriod: 0s
         check("imageMinimumGCAge: 0s", Ok(|c| c.image_gc.min_age.as_secs() == 120));
         check("imageMaximumGCAge: 12h", Ok(|c| c.image_gc.max_age.as_secs() == 12 * 3600));
         check("imageMaximumGCAge: -1h", Err("imageMaximumGCAge"));
+    }
+
+    #[test]
+    fn verification_of_pull_credentials() {
+        let with = |policy: &str, list: &str| {
+            format!(
+                "imagePullCredentialsVerificationPolicy: {policy}\npreloadedImagesVerificationAllowlist: [{list}]"
+            )
+        };
+        let listed = "NeverVerifyAllowlistedImages";
+        check("", Ok(|c| c.image_verification == Verification::NeverVerifyPreloadedImages));
+        check(&with("AlwaysVerify", ""), Ok(|c| c.image_verification == Verification::AlwaysVerify));
+        check(
+            &with(listed, "'r.io/*', 'r.io:5000/a'"),
+            Ok(|c| c.image_verification != Verification::default()),
+        );
+        check(&with("Sometimes", ""), Err("no such policy"));
+        check(&with("AlwaysVerify", "a"), Err("needs the policy"));
+        for bad in ["'a:1'", "'a*'", "'/*'", "''"] {
+            check(&with(listed, bad), Err("without tag and digest"));
+        }
     }
 
     #[test]

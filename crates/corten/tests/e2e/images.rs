@@ -47,7 +47,8 @@ fn images() {
     let (at, guarded_at) = (plain.address, guarded.address);
     plain.push("team/app", "1", &image());
     plain.push("library/small", "latest", &image());
-    guarded.push("private/app", "1", &image());
+    // Not the same image as the public ones, which would be for all.
+    guarded.push("private/app", "1", &image().env("PRIVATE", "1"));
 
     step("a plain registry on loopback");
     let name = format!("{at}/team/app:1");
@@ -121,6 +122,11 @@ fn images() {
     c.kubectl(&[&secret[..], &["--docker-password=secret"]].concat()).ok();
     c.apply(&pod("let-in", &name, "  imagePullSecrets: [{name: pull}]\n"));
     runs(&c, "let-in");
+    step("that the image is there now lets no other pod in");
+    c.apply(&pod("stranger", &name, ""));
+    told(&c, "stranger", "Warning Failed", &["Failed to pull image", "authoriz"]);
+    c.apply(&pod("friend", &name, "  imagePullSecrets: [{name: pull}]\n"));
+    told(&c, "friend", "Normal Pulled", &["already present on machine"]);
     let events = c.kubectl(&["get", "events", "-o", "json"]).ok().out;
     assert!(!events.contains("cmVhZGVyOnNlY3JldA"), "a password is in the events");
 }

@@ -28,6 +28,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 /// Runs until `shutdown`; begins at once, so it must not be started before all pods are known.
 pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
     let policy = context.config.image_gc;
+    shutdown.run_until_cancelled(context.images.settle()).await;
     // Upstream's way to turn it off.
     if policy.high_percent == 100 && policy.max_age.is_zero() {
         return;
@@ -55,6 +56,7 @@ pub async fn reclaim(context: &Context, pods: &Pods) {
 }
 
 async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
+    context.images.settle().await;
     let info = context.runtime.client.image_fs_info().await.map_err(|e| e.to_string())?;
     let first = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
     let mountpoint = first.ok_or("the runtime names no file system for images")?.mountpoint;
@@ -109,7 +111,7 @@ async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
         Origins::read(&config.root_dir).map_err(|e| format!("reading where images came from: {e}"))?;
     let listed = Instant::now();
     let mut images = context.runtime.client.list_images().await.map_err(|e| e.to_string())?;
-    origins.prune(&images);
+    origins.prune(&images, |id| uses.is_used_since(id, listed));
     uses.prune(&images, listed);
     images.retain(|image| !image.pinned && (!config.image_gc.only_pulled || origins.can_be_pulled(image)));
     if images.is_empty() {

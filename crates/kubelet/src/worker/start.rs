@@ -202,12 +202,15 @@ impl Worker {
             context.events.container(pod, name, true, "Failed", &format!("Error: {error}"));
             StartError::new(reason, error)
         };
-        let image_ref =
-            context.images.ensure(pod, container, &secrets, &site.sandbox).await.inspect_err(|e| {
+        let image_ref = context
+            .images
+            .ensure(pod, container, &secrets, &site.sandbox, observed)
+            .await
+            .inspect_err(|e| {
                 context.events.container(pod, name, true, "Failed", &format!("Error: {}", e.reason.as_str()));
             })?;
 
-        let images = context.images.volumes(pod, container, &secrets, &site.sandbox).await?;
+        let images = context.images.volumes(pod, container, &secrets, &site.sandbox, observed).await?;
         let target = spec::spec(pod).ephemeral_containers.iter().flatten().find(|c| &c.name == name);
         let target = target
             .and_then(|c| observed.container(c.target_container_name.as_deref()?))
