@@ -9,8 +9,8 @@ use std::time::Duration;
 use api::core::v1::Taint;
 
 pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
-pub use crate::image_access::plan::Verification;
-pub use crate::image_gc::plan::ImageGc;
+pub use crate::images::access::plan::Verification;
+pub use crate::images::gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 
 /// Everything about one kubelet.

@@ -217,7 +217,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
             },
             synced = informer.wait_for_sync(&stop), if cleaning.is_none() => if synced && events.is_empty() {
                 context.eviction.begin();
-                tokio::spawn(crate::image_gc::run(context.clone(), pods.clone(), stop.clone()));
+                tokio::spawn(crate::images::gc::run(context.clone(), pods.clone(), stop.clone()));
                 cleaning = Some(tokio::spawn(housekeeping::run(context.clone(), pods.clone(), stop.clone())));
             },
             () = pods.changed.notified() => class_shares(&context, &pods),

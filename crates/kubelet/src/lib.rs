@@ -12,13 +12,10 @@
 mod allocations;
 pub mod config;
 mod context;
-mod credentials;
 mod events;
 pub mod eviction;
 mod housekeeping;
 mod http_get;
-mod image_access;
-mod image_gc;
 mod images;
 mod kubelet;
 mod lifecycle;
@@ -39,6 +36,6 @@ pub mod volumes;
 mod worker;
 
 pub use config::Config;
-pub use image_gc::origins::note_import;
+pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet};
 pub use server::{TlsError, log_options, query};

@@ -179,7 +179,7 @@ async fn free_disk(context: &Context, pods: &Pods) {
         }
         let _ = std::fs::remove_dir_all(context.log_dir(&pod));
     }
-    crate::image_gc::reclaim(context, pods).await;
+    crate::images::gc::reclaim(context, pods).await;
 }
 
 async fn watch_limits(context: &Context, pods: &Pods) {

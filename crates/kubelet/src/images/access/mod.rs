@@ -14,8 +14,8 @@ use std::{fs, io};
 use cri::v1::Image;
 use serde::{Deserialize, Serialize};
 
-use crate::credentials::location;
-use crate::image_gc::origins::{self, Grant, Record, names};
+use crate::images::credentials::location;
+use crate::images::origins::{self, Grant, Record, names};
 use plan::{Claim, Verdict, Verification};
 
 const PULLING: &str = "images/pulling";

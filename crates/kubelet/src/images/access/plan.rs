@@ -1,7 +1,7 @@
 //! Whether a pod may use an image that is on the node.
 
-use crate::credentials::repository;
-use crate::image_gc::origins::{Grant, Record, Source};
+use crate::images::credentials::repository;
+use crate::images::origins::{Grant, Record, Source};
 use crate::images::with_default_tag;
 
 /// For which images a pod must show that it could have pulled them (`imagePullCredentialsVerificationPolicy`).

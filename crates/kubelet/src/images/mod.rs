@@ -1,5 +1,10 @@
 //! Images: present, to be pulled, or not to be had.
 
+pub mod access;
+pub mod credentials;
+pub mod gc;
+pub mod origins;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,13 +12,13 @@ use api::core::v1::{Container, Pod, Secret};
 use apimachinery::clock::Clock;
 use cri::v1;
 
+use self::access::plan::{Claim, Verdict};
+use self::access::{Access, Pulling};
+use self::credentials::credentials;
+use self::gc::uses::Uses;
+use self::origins::Grant;
 use crate::config::Config;
-use crate::credentials::credentials;
 use crate::events::Events;
-use crate::image_access::plan::{Claim, Verdict};
-use crate::image_access::{Access, Pulling};
-use crate::image_gc::origins::Grant;
-use crate::image_gc::uses::Uses;
 use crate::pod::backoff::Backoff;
 use crate::pod::observed::Observed;
 use crate::pod::spec;

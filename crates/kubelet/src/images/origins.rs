@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use cri::v1::Image;
 use serde::{Deserialize, Serialize};
 
-use super::plan::is_named;
+use super::gc::plan::is_named;
 
 const PULLED: &str = "images/pulled";
 const IMPORTED: &str = "images/imported";

@@ -3,7 +3,6 @@
 //! **Invariant.** No image goes that a container has, running or dead, that a pod of the node names until it ends, or that the runtime
 //! pins or needs for sandboxes. When that cannot be found out, none goes.
 
-pub mod origins;
 pub mod plan;
 pub mod uses;
 
@@ -16,11 +15,11 @@ use api::core::v1::{Pod, PodStatus};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::origins::{self, Origins};
 use crate::context::Context;
 use crate::images::with_default_tag;
 use crate::pod::spec;
 use crate::pods::Pods;
-use origins::Origins;
 use plan::{Unused, is_named};
 
 const PERIOD: Duration = Duration::from_secs(300);

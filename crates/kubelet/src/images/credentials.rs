@@ -6,7 +6,7 @@ use api::core::v1::Secret;
 use cri::v1;
 use sha2::{Digest, Sha256};
 
-use crate::image_gc::origins::Grant;
+use crate::images::origins::Grant;
 
 /// Where Docker's configuration keeps what is for `docker.io`.
 const DOCKER_HUB: &str = "index.docker.io";
