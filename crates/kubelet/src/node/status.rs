@@ -223,26 +223,43 @@ fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     still(a) != still(b)
 }
 
-/// Writes the status when it has changed, or when it has not been written for long.
+/// Whether somebody has written over a condition: the node controller does, when a node has been silent for a while.
+fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
+    let there = there.conditions.as_deref().unwrap_or_default();
+    let stands = |own: &NodeCondition| there.iter().any(|c| c.type_ == own.type_ && c.status == own.status);
+    !said.conditions.iter().flatten().all(stands)
+}
+
+/// Extended resources are advertised by writing them into `capacity`, and all of them is allocatable. These are not yet as
+/// they should be; `None`: it is gone.
+fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
+    let (capacity, allocatable) = (there.capacity.as_ref(), there.allocatable.as_ref());
+    let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
+    names
+        .filter(|name| kinds::core::resources::is_extended(name))
+        .map(|name| (name.as_str(), capacity.and_then(|all| all.get(name))))
+        .filter(|(name, wanted)| allocatable.and_then(|all| all.get(*name)) != *wanted)
+        .collect()
+}
+
+/// Writes the status when it has changed, here or in the API, or when it has not been written for long.
 pub async fn report(
     context: &Context,
     identity: &Identity,
     reported: &mut Option<(NodeStatus, Timestamp)>,
 ) -> Result<(), String> {
     let name = &context.config.node_name;
-    let old = match reported {
-        Some((old, _)) => old.clone(),
-        None => {
-            let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
-            node.status.unwrap_or_default()
-        }
-    };
+    let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
+    let there = node.status.unwrap_or_default();
+    reported.take_if(|(said, _)| is_contradicted(said, &there));
+    let old = reported.as_ref().map_or(&there, |(said, _)| said).clone();
+    let extended = extended_changes(&there);
     let new = status(context, identity, &old).await;
     let now = context.clock.now();
     if let Some((_, at)) = reported {
         let longest =
             SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
-        if !differs(&old, &new) && now.duration_since(*at) < longest {
+        if !differs(&old, &new) && extended.is_empty() && now.duration_since(*at) < longest {
             return Ok(());
         }
     }
@@ -259,6 +276,9 @@ pub async fn report(
         if let Some(tree::Value::Array(list)) = patch.get_mut("addresses") {
             list.push(tree::json!({"$patch": "replace"}));
         }
+    }
+    for (name, amount) in extended {
+        patch["allocatable"][name] = tree::json!(amount.map(|amount| amount.0.as_str()));
     }
     let patch = Patch::Strategic(tree::json!({"status": patch}));
     match context.client.patch_status::<Node>("", name, &patch).await {

@@ -351,7 +351,9 @@ fn merge(object: &mut Value, patch: &Value) {
                 }
                 object[key] = Value::Array(list);
             }
-            (Value::Object(_), _) if matches!(key.as_str(), "metadata" | "status" | "labels") => {
+            (Value::Object(_), _)
+                if matches!(key.as_str(), "metadata" | "status" | "labels" | "allocatable") =>
+            {
                 if object[key].is_null() {
                     object[key] = json!({});
                 }

@@ -361,6 +361,35 @@ async fn a_variable_comes_from_what_an_init_container_wrote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_answers_what_others_write_into_its_status() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("answers").await;
+    let is_ready = |c: &Value| c["type"] == "Ready" && c["status"] == "True";
+    let until = async |what: &str, dongles: Value| {
+        let as_wanted = |own: &Value| {
+            own["status"]["conditions"].as_array().is_some_and(|all| all.iter().any(is_ready))
+                && own["status"]["allocatable"]["example.com/dongle"] == dongles
+        };
+        node.api.until(what, |api| api.get("api/v1", "nodes", "", "answers").filter(as_wanted)).await
+    };
+    // As the node controller does with a node that was cut off.
+    let mut own = until("ready", Value::Null).await;
+    own["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
+    node.api.put("api/v1", "nodes", own);
+    let mut own = until("ready again", Value::Null).await;
+
+    own["status"]["capacity"]["example.com/dongle"] = json!("4");
+    node.api.put("api/v1", "nodes", own);
+    let mut own = until("allocatable", json!("4")).await;
+    own["status"]["capacity"].as_object_mut().expect("capacity").remove("example.com/dongle");
+    node.api.put("api/v1", "nodes", own);
+    until("gone", Value::Null).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_starts_only_on_a_node_that_it_selects() {
     if !node::possible() {
         return;

@@ -93,6 +93,7 @@ impl Node {
             cgroup_root: format!("/corten-test-{pid}"),
             node_ips: vec![[127, 0, 0, 1].into()],
             file_check_frequency: Duration::from_millis(200),
+            node_status_update_frequency: Duration::from_secs(1),
             static_pod_path: Some(dir.path().join("manifests")),
             eviction: kubelet::config::Eviction {
                 hard: Default::default(),
