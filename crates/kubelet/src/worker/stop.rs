@@ -1,7 +1,7 @@
 //! The end of a pod: containers are stopped, then volumes and groups go, then what the runtime has, and last the
 //! pod in the API.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use api::core::v1::Pod;
@@ -187,6 +187,10 @@ impl Worker {
     /// One step of a pod that has ended: clean up, and go when nobody wants it any more.
     pub(super) async fn finish(&mut self, desired: &Desired) -> Step {
         let pod = desired.pod.clone();
+        if !spec::is_terminal(spec::status(&pod).phase.as_deref()) {
+            // A store that was put back to a snapshot has forgotten the end, and nothing else would tell it again.
+            self.writer.write(self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        }
         if !self.cleaned {
             if let Err(error) = self.clean(&pod) {
                 tracing::warn!(pod = spec::full(&pod), "cleaning up: {error}");

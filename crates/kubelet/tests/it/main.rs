@@ -265,6 +265,17 @@ async fn containers_end_in_their_ways() {
     assert!(!node.config.root_dir.join("pods").join(uid).exists(), "its volume is gone");
     let left = node.cri.list_containers(None).await.expect("list");
     assert!(!left.iter().any(|c| c.labels.values().any(|label| label == "full")), "its container is gone");
+
+    // As the node controller does with the pods of a silent node.
+    let mut unready = until_ready(&node, "waiting").await;
+    unready["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
+    node.api.put("api/v1", "pods", unready);
+    until_ready(&node, "waiting").await;
+    // As a snapshot from before its end has it.
+    let mut earlier = done;
+    earlier["status"] = json!({"phase": "Running"});
+    node.api.put("api/v1", "pods", earlier);
+    node.api.until("done again", |api| api.pod("done").filter(|p| phase(p) == "Succeeded")).await;
     node.end().await;
 }
 
