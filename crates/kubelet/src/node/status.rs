@@ -224,7 +224,11 @@ fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Whether somebody has written over a condition: the node controller does, when a node has been silent for a while.
+/// Or over the way to this kubelet: an older snapshot may have another.
 fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
+    if said.addresses != there.addresses || said.daemon_endpoints != there.daemon_endpoints {
+        return true;
+    }
     let there = there.conditions.as_deref().unwrap_or_default();
     let stands = |own: &NodeCondition| there.iter().any(|c| c.type_ == own.type_ && c.status == own.status);
     !said.conditions.iter().flatten().all(stands)
@@ -270,8 +274,8 @@ pub async fn report(
     }
     tell(context, &old, &new);
     let mut patch = tree::to_value(&new).map_err(|e| e.to_string())?;
-    if let (Some(patch), Ok(tree::Value::Object(old))) = (patch.as_object_mut(), tree::to_value(&old)) {
-        patch.retain(|key, value| old.get(key) != Some(value));
+    if let (Some(patch), Ok(tree::Value::Object(has))) = (patch.as_object_mut(), tree::to_value(&there)) {
+        patch.retain(|key, value| has.get(key) != Some(value));
         // Else addresses that are no longer there would stay: the list is merged.
         if let Some(tree::Value::Array(list)) = patch.get_mut("addresses") {
             list.push(tree::json!({"$patch": "replace"}));

@@ -396,7 +396,14 @@ async fn a_node_answers_what_others_write_into_its_status() {
     let mut own = until("allocatable", json!("4")).await;
     own["status"]["capacity"].as_object_mut().expect("capacity").remove("example.com/dongle");
     node.api.put("api/v1", "nodes", own);
-    until("gone", Value::Null).await;
+    let mut own = until("gone", Value::Null).await;
+
+    // As an older snapshot has it.
+    let endpoints = own["status"]["daemonEndpoints"].clone();
+    own["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 1}});
+    node.api.put("api/v1", "nodes", own);
+    let is_right = |own: &Value| own["status"]["daemonEndpoints"] == endpoints;
+    node.api.until("its port", |api| api.get("api/v1", "nodes", "", "answers").filter(is_right)).await;
     node.end().await;
 }
 
