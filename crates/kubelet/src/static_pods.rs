@@ -113,7 +113,9 @@ async fn mirror(context: &Context, pods: &Pods, known: &BTreeMap<String, Arc<Pod
     let client = &context.client;
     for mirror in pods.mirrors() {
         let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
-        if known.values().any(|p| spec::annotation(p, spec::CONFIG_HASH) == Some(hash)) {
+        // No worker ends a mirror that somebody has deleted with grace. It goes here, and is made anew.
+        let waits = mirror.metadata.deletion_grace_period_seconds.is_some_and(|grace| grace > 0);
+        if !waits && known.values().any(|p| spec::annotation(p, spec::CONFIG_HASH) == Some(hash)) {
             continue;
         }
         let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };

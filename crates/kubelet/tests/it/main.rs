@@ -615,6 +615,12 @@ async fn what_others_made_and_what_came_from_files() {
     tags.sort();
     assert_eq!(tags, ["localhost/busybox:1", "localhost/pause:1"]);
 
+    // A mirror that is deleted comes anew, and its pod goes on.
+    node.api.delete_pod("s-n4", 30);
+    let is_new = |pod: &Value| ready(pod) && pod["metadata"]["deletionTimestamp"].is_null();
+    let anew = node.api.until("a new mirror", |api| api.pod("s-n4").filter(is_new)).await;
+    assert_eq!(container(&anew, "c")["containerID"], container(&mirror, "c")["containerID"]);
+
     // The file is back while its container, which ignores the signal, is still being stopped.
     std::fs::remove_file(dir.join("s.yaml")).expect("remove");
     node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;
