@@ -16,6 +16,8 @@ use crate::pods::Pods;
 const SOURCE: &str = "file";
 /// How soon a mirror shows a change of its pod.
 const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
+/// An API that says nothing does not keep a pod from starting: it may be the one that the API needs.
+const MIRRORED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
 pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
@@ -28,16 +30,11 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
                 pods.remove(pod);
             }
         }
-        for (uid, pod) in &found {
-            // A file that comes back while its pod is ending waits for the end: a worker never goes back.
-            if pods.get(uid).is_none() {
-                pods.put(pod.clone());
-            }
-        }
         known = found;
         let read_again = tokio::time::Instant::now() + context.config.file_check_frequency;
         loop {
-            mirror(&context, &pods, &known).await;
+            start(&pods, &known);
+            let _ = tokio::time::timeout(MIRRORED_WITHIN, mirror(&context, &pods, &known)).await;
             // Statuses are compared in memory: only a change costs a request.
             let quick = if known.is_empty() && pods.mirrors().is_empty() {
                 read_again
@@ -52,6 +49,21 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
             if tokio::time::Instant::now() >= read_again {
                 break;
             }
+        }
+    }
+}
+
+/// Starts the pods that have no worker. One whose file has changed waits for the end of the former, which has its ports
+/// and its files. So does one whose file has come back: a worker never goes back.
+fn start(pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
+    for (uid, pod) in known {
+        let is_former = |other: &Pod| {
+            spec::is_static(other)
+                && !known.contains_key(spec::uid(other))
+                && (spec::namespace(other), spec::name(other)) == (spec::namespace(pod), spec::name(pod))
+        };
+        if pods.get(uid).is_none() && !pods.list().iter().any(|handle| is_former(&handle.pod())) {
+            pods.put(pod.clone());
         }
     }
 }

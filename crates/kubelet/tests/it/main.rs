@@ -627,9 +627,24 @@ async fn what_others_made_and_what_came_from_files() {
     std::fs::write(dir.join("s.yaml"), manifest.to_string()).expect("write");
     let first = &container(&mirror, "c")["containerID"];
     let is_other = |pod: &Value| container(pod, "c")["containerID"] != *first;
-    node.api
+    let second = node
+        .api
         .until("the static pod anew", |api| api.pod("s-n4").filter(|pod| ready(pod) && is_other(pod)))
         .await;
+
+    // The pod of a changed file begins when the former has gone.
+    let logs_of = |pod: &Value| {
+        let uid = pod["metadata"]["annotations"]["kubernetes.io/config.hash"].as_str().expect("a hash");
+        node.config.pod_logs_dir.join(format!("default_s-n4_{uid}"))
+    };
+    let former = logs_of(&second);
+    assert!(former.exists());
+    std::fs::write(dir.join(".next"), format!("{manifest}\n")).expect("write");
+    std::fs::rename(dir.join(".next"), dir.join("s.yaml")).expect("rename");
+    let has_begun = |pod: &Value| logs_of(pod) != former && logs_of(pod).exists();
+    node.api.until("the changed pod", |api| api.pod("s-n4").filter(has_begun)).await;
+    assert!(!former.exists(), "the former has gone");
+    until_ready(&node, "s-n4").await;
 
     std::fs::remove_file(dir.join("s.yaml")).expect("remove");
     node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;
