@@ -88,6 +88,15 @@ fn phases() {
     }
 }
 
+/// The kubelet was restarted after an eviction had removed the containers, and before the API had heard of it.
+#[test]
+fn a_pod_that_runs_once_has_failed_when_the_runtime_has_nothing_of_it() {
+    let pod = pod("Never", &[], &["a", "b"]);
+    let old = make(&pod, &PodStatus::default(), &observed(&["a", "b:0"]), &Reasons::new(), false);
+    let new = make(&pod, &old, &Observed::default(), &Reasons::new(), false);
+    assert_eq!((old.phase.as_deref(), new.phase.as_deref()), (Some("Running"), Some("Failed")));
+}
+
 fn conditions(status: &PodStatus) -> String {
     let word = |c: &PodCondition| {
         format!("{}={}{}", c.type_, c.status, c.reason.as_ref().map_or(String::new(), |r| format!("({r})")))
