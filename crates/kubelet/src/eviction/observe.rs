@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::core::v1::{Pod, PodStatus, Volume};
+use api::core::v1::{Pod, Volume};
 use tokio::time::Instant;
 
 use super::limits::{self, OfContainer, Written};
@@ -82,15 +82,6 @@ fn stats(context: &Context, group: &str) -> Option<linux::cgroup::Stats> {
     context.cgroups.as_ref()?.stats(group).ok()
 }
 
-/// Names and ids of the containers that run.
-fn running(status: &PodStatus) -> Vec<(String, String)> {
-    let all = status.init_container_statuses.iter().chain(&status.container_statuses);
-    let all = all.chain(&status.ephemeral_container_statuses).flatten();
-    all.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()))
-        .filter_map(|s| Some((s.name.clone(), s.container_id.as_deref()?.rsplit('/').next()?.to_owned())))
-        .collect()
-}
-
 /// What a pod has of what is short. `apart`: see [`ImageDisk`].
 pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart: bool) -> Candidate {
     let pod = handle.pod();
@@ -109,8 +100,8 @@ pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart
         Some(if signal.is_bytes() { size.bytes } else { size.inodes })
     } else if signal.is_memory() {
         let of = |group: &str| stats(context, group).map(|s| s.memory_working_set);
-        for (name, id) in running(&handle.status()) {
-            containers.extend(of(&format!("{group}/{id}")).map(|used| (name, used)));
+        for (container, id) in spec::running(&handle.status()) {
+            containers.extend(of(&format!("{group}/{id}")).map(|used| (container.name.clone(), used)));
         }
         of(&group)
     } else {
@@ -134,11 +125,12 @@ async fn written(context: &Context, handle: &Handle, until: Instant) -> Written 
     let layers = layers(context, &pod).await;
     let (dir, log_dir) = (context.pod_dir(spec::uid(&pod)), context.log_dir(&pod));
     let mut out = Written::default();
-    let containers = running(&handle.status());
-    for (name, id) in containers {
-        let logs = size::of(&log_dir.join(&name), until).await;
-        out.containers
-            .insert(name, OfContainer { layer: layers.get(&id).copied().unwrap_or_default(), logs });
+    let status = handle.status();
+    let containers: Vec<_> = spec::running(&status).collect();
+    for (container, id) in containers {
+        let logs = size::of(&log_dir.join(&container.name), until).await;
+        let layer = layers.get(id).copied().unwrap_or_default();
+        out.containers.insert(container.name.clone(), OfContainer { layer, logs });
     }
     for part in ["etc-hosts", "containers"] {
         let more = size::of(&dir.join(part), until).await;

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::pod::observed::{State, state};
+use crate::pod::spec;
 use crate::pods::Pods;
 
 /// Runs until `shutdown`. What that breaks off, the next kubelet mends.
@@ -59,14 +60,9 @@ fn due(context: &Context, pods: &Pods) -> Vec<String> {
     let mut ids = Vec::new();
     for handle in pods.list() {
         let (dir, status) = (context.log_dir(&handle.pod()), handle.status());
-        let lists =
-            [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
-        for one in lists.into_iter().flatten().flatten() {
+        for (one, id) in spec::running(&status) {
             let log = dir.join(&one.name).join(format!("{}.log", one.restart_count));
-            if one.state.is_some_and(|state| state.running.is_some())
-                && size(&log).is_none_or(|size| context.config.log_rotation.is_due(size))
-                && let Some((_, id)) = one.container_id.as_deref().and_then(|id| id.split_once("://"))
-            {
+            if size(&log).is_none_or(|size| context.config.log_rotation.is_due(size)) {
                 ids.push(id.to_owned());
             }
         }

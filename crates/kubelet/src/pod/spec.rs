@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use api::core::v1::{Container, Pod, PodSpec, PodStatus};
+use api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 static NO_STATUS: LazyLock<PodStatus> = LazyLock::new(PodStatus::default);
@@ -59,6 +59,14 @@ pub fn from_api(mut pod: Arc<Pod>) -> Arc<Pod> {
 
 pub fn is_mirror(pod: &Pod) -> bool {
     annotation(pod, CONFIG_MIRROR).is_some()
+}
+
+/// The containers of every sort that a status shows as running, each with the runtime's id for it.
+pub fn running(status: &PodStatus) -> impl Iterator<Item = (&ContainerStatus, &str)> {
+    let all = status.init_container_statuses.iter().chain(&status.container_statuses);
+    let all = all.chain(&status.ephemeral_container_statuses).flatten();
+    all.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()))
+        .filter_map(|s| Some((s, s.container_id.as_deref()?.rsplit('/').next()?)))
 }
 
 /// The priority of `system-cluster-critical`; `system-node-critical` is above it.

@@ -11,6 +11,7 @@ use linux::cgroup::Stats;
 use tokio::time::Instant;
 
 use super::Shared;
+use crate::pod::spec;
 
 /// A rate is taken over at least this long, and not over longer than that.
 const SHORTEST: Duration = Duration::from_secs(5);
@@ -80,12 +81,9 @@ pub fn read(shared: &Shared) -> Snapshot {
     for handle in shared.pods.list() {
         let (pod, status) = (handle.pod(), handle.status());
         let parent = context.tree.pod(&pod);
-        let all = status.init_container_statuses.iter().chain(&status.container_statuses);
-        let all = all.chain(&status.ephemeral_container_statuses).flatten();
-        let mut containers: Vec<ContainerUsage> = all
-            .filter_map(|container| {
+        let mut containers: Vec<ContainerUsage> = spec::running(&status)
+            .filter_map(|(container, id)| {
                 let running = container.state.as_ref()?.running.as_ref()?;
-                let id = container.container_id.as_deref()?.rsplit('/').next()?;
                 Some(ContainerUsage {
                     name: container.name.clone(),
                     started: running.started_at.as_ref().map(|at| at.0),
