@@ -149,6 +149,13 @@ impl Runtime {
         Ok(self.client.status().await?.features.is_some_and(|f| f.supplemental_groups_policy))
     }
 
+    /// Where the file system of images is mounted.
+    pub async fn image_fs(&self) -> Result<PathBuf, String> {
+        let info = self.client.image_fs_info().await.map_err(|e| e.to_string())?;
+        let first = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
+        Ok(PathBuf::from(first.ok_or("the runtime names no file system for images")?.mountpoint))
+    }
+
     /// The user that an image asks for.
     pub async fn image_user(&self, image: &str) -> Result<crate::pod::security::ImageUser, cri::Error> {
         let image = self.client.image_status(image).await?.unwrap_or_default();

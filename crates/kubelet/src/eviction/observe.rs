@@ -29,9 +29,7 @@ pub struct ImageDisk {
 }
 
 pub async fn image_disk(context: &Context) -> Option<ImageDisk> {
-    let asked = tokio::time::timeout(ANSWER_WITHIN, context.runtime.client.image_fs_info());
-    let first = asked.await.ok()?.ok()?.image_filesystems.into_iter().next()?;
-    let path = PathBuf::from(first.fs_id?.mountpoint);
+    let path = tokio::time::timeout(ANSWER_WITHIN, context.runtime.image_fs()).await.ok()?.ok()?;
     let device = |path: &Path| std::fs::metadata(path).ok().map(|meta| meta.dev());
     Some(ImageDisk { apart: device(&path)? != device(&context.config.root_dir)?, path })
 }

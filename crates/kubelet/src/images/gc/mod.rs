@@ -7,7 +7,6 @@ pub mod plan;
 pub mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +55,8 @@ pub async fn reclaim(context: &Context, pods: &Pods) {
 
 async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
     context.images.settle().await;
-    let info = context.runtime.client.image_fs_info().await.map_err(|e| e.to_string())?;
-    let first = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
-    let mountpoint = first.ok_or("the runtime names no file system for images")?.mountpoint;
-    let disk = linux::mount::usage(Path::new(&mountpoint)).map_err(|e| crate::kubelet::text(&e))?;
+    let mountpoint = context.runtime.image_fs().await?;
+    let disk = linux::mount::usage(&mountpoint).map_err(|e| crate::kubelet::text(&e))?;
     let wanted = context.config.image_gc.wanted(disk.capacity, disk.available);
     let freed = free(context, pods, wanted).await?;
     if disk.capacity == 0 {
@@ -69,7 +66,8 @@ async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
     }
     if freed < wanted {
         let message = format!(
-            "The file system of {mountpoint} is nearly full: {wanted} bytes are to be freed, and the images that could go had {freed}"
+            "The file system of {} is nearly full: {wanted} bytes are to be freed, and the images that could go had {freed}",
+            mountpoint.display()
         );
         context.events.node(true, "FreeDiskSpaceFailed", &message);
         return Err(message);
