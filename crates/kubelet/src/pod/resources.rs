@@ -131,6 +131,8 @@ pub struct Total {
 }
 
 /// The pod's own amounts, or else its containers' together; overhead last (upstream's `PodRequests` and `PodLimits`).
+/// Not the sums of `kinds`: there a container without a limit adds nothing, and here it leaves the pod without one. And
+/// each container counts with what the kernel is told: rounded, and with its limit where it has no request.
 pub fn total(pod: &Pod) -> Total {
     let pod_spec = spec::spec(pod);
     let pod_level = |limits: bool, name: &str| {
