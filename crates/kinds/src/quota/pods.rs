@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Amounts, Scope, whole};
 use crate::core::pod::qos_class_of;
+use crate::core::resources::{is_extended, is_native};
 use crate::pod::resources;
 
 const COUNT: &str = "count/pods";
@@ -25,16 +26,6 @@ pub fn is_counted(name: &str) -> bool {
 /// `requests.` and an extended resource, or a device class.
 pub fn is_extended_request(name: &str) -> bool {
     name.strip_prefix(REQUESTS).is_some_and(|rest| rest.starts_with(DEVICE_CLASS) || !is_native(name))
-}
-
-/// Kubernetes' own resources: no domain, or one of its domains.
-fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
-
-/// Extended resources and those of device classes, of which requests are counted under their own names.
-fn is_extended(name: &str) -> bool {
-    name.starts_with(DEVICE_CLASS) || !is_native(name) && !name.starts_with(REQUESTS)
 }
 
 pub fn is_terminating(pod: &Pod) -> bool {
@@ -112,7 +103,7 @@ fn named(requests: &Amounts, limits: &Amounts) -> Amounts {
         if own_name {
             usage.insert(name.clone(), amount.clone());
         }
-        if own_name || is_extended(name) {
+        if own_name || is_extended(name) || name.starts_with(DEVICE_CLASS) {
             usage.insert(format!("{REQUESTS}{name}"), amount.clone());
         }
     }

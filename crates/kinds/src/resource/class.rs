@@ -1,12 +1,12 @@
 //! DeviceClass.
 
 use apimachinery::field::{Error, ErrorList, Path};
-use apimachinery::names;
 use tree::Value;
 
 use super::claim::MOST_CONFIG;
 use super::parts::{configuration, list, selectors};
 use crate::check::{items, present};
+use crate::core::resources::is_extended;
 use crate::meta::same;
 
 pub fn class(class: &Value, old: Option<&Value>, errors: &mut ErrorList) {
@@ -24,14 +24,6 @@ pub fn class(class: &Value, old: Option<&Value>, errors: &mut ErrorList) {
         let why = "must be a valid extended resource name";
         errors.push(Error::invalid(&path.child("extendedResourceName"), name, why));
     }
-}
-
-/// With a domain that is not Kubernetes' own, and good for a quota's name too.
-fn is_extended(name: &str) -> bool {
-    name.contains('/')
-        && !name.contains("kubernetes.io/")
-        && !name.starts_with("requests.")
-        && names::is_qualified_name(&format!("requests.{name}")).is_empty()
 }
 
 #[cfg(test)]

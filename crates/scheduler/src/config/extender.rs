@@ -8,6 +8,7 @@ use api::ByteString;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names::is_qualified_name;
 use apimachinery::time::parse_duration;
+use kinds::core::resources::is_extended;
 use serde::{Deserialize, Deserializer};
 
 /// An extender; a verb that is empty is none of its business.
@@ -91,10 +92,4 @@ pub(super) fn validate(extenders: &[Extender], path: &Path<'_>, errors: &mut Err
         let found = format!("found {binders} extenders implementing bind");
         errors.push(Error::invalid(path, found, "only one extender can implement bind"));
     }
-}
-
-/// Whether it is a resource that Kubernetes does not know by itself.
-fn is_extended(name: &str) -> bool {
-    let foreign = name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.");
-    foreign && is_qualified_name(&format!("requests.{name}")).is_empty()
 }
