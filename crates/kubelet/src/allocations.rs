@@ -10,6 +10,7 @@ use api::core::v1::Pod;
 use jiff::Timestamp;
 use tokio::sync::Notify;
 
+use crate::eviction::Pressure;
 use crate::pod::admission::{self, Decision, Holding, Node, Standing};
 use crate::pod::spec;
 
@@ -79,13 +80,13 @@ impl Allocations {
     }
 
     /// Judges a new pod, and gives it what it wants if it is taken.
-    pub fn admit(&self, pod: &Arc<Pod>, node: &Node) -> Decision {
+    pub fn admit(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Decision {
         let (uid, wants) = (spec::uid(pod), Holding::of(pod));
         let mut table = self.table();
         let own = table.seats.get(uid).and_then(|seat| seat.turn);
         let taken = table.others(uid, |turn| turn.is_none());
         let ahead = table.others(uid, |turn| turn.is_some() && turn < own);
-        let decision = admission::decide(pod, &wants, node, &taken, &ahead);
+        let decision = admission::decide(pod, &wants, node, pressure, &taken, &ahead);
         match decision {
             Decision::Take => table.take(uid, wants),
             Decision::Later => {}
@@ -143,6 +144,8 @@ mod tests {
 
     use super::*;
 
+    const CALM: Pressure = Pressure { memory: false, disk: false, pids: false };
+
     /// Made in the year `made`; with a phase it has been taken before.
     fn pod(uid: &str, made: i32, milli_cpu: i64, phase: Option<&str>) -> Arc<Pod> {
         let requests = json!({"cpu": format!("{milli_cpu}m"), "memory": "10"});
@@ -169,11 +172,11 @@ mod tests {
         for pod in [&young, &old, &huge, &runs, &ended] {
             all.arrive(pod);
         }
-        assert_eq!(all.admit(&old, &node()), Decision::Later);
-        assert!(matches!(all.admit(&huge, &node()), Decision::Reject(_)));
-        assert_eq!(all.admit(&young, &node()), Decision::Later);
-        assert_eq!(all.admit(&old, &node()), Decision::Take);
-        assert!(matches!(all.admit(&young, &node()), Decision::Reject(_)));
+        assert_eq!(all.admit(&old, &node(), CALM), Decision::Later);
+        assert!(matches!(all.admit(&huge, &node(), CALM), Decision::Reject(_)));
+        assert_eq!(all.admit(&young, &node(), CALM), Decision::Later);
+        assert_eq!(all.admit(&old, &node(), CALM), Decision::Take);
+        assert!(matches!(all.admit(&young, &node(), CALM), Decision::Reject(_)));
     }
 
     #[test]
@@ -182,11 +185,11 @@ mod tests {
         let (gone, next) = (pod("gone", 2001, 1000, None), pod("next", 2002, 1000, None));
         all.arrive(&gone);
         all.release("gone");
-        all.admit(&gone, &node());
+        all.admit(&gone, &node(), CALM);
         all.keep(&gone);
         assert_eq!(all.change("gone", [900, 10], [1000, 100], &Arc::default()), Ok(()));
         all.arrive(&next);
-        assert_eq!(all.admit(&next, &node()), Decision::Take);
+        assert_eq!(all.admit(&next, &node(), CALM), Decision::Take);
     }
 
     #[test]
@@ -198,11 +201,11 @@ mod tests {
         all.arrive(&pod("runs", 2001, 400, Some("Running")));
         all.arrive(&placed);
         assert!(all.change("runs", [600, 10], [1000, 100], &wake).is_err());
-        assert_eq!(all.admit(&placed, &node()), Decision::Take);
+        assert_eq!(all.admit(&placed, &node(), CALM), Decision::Take);
 
         all.arrive(&huge);
         assert!(all.change("runs", [500, 10], [1000, 100], &wake).is_err());
-        assert!(matches!(all.admit(&huge, &node()), Decision::Reject(_)));
+        assert!(matches!(all.admit(&huge, &node(), CALM), Decision::Reject(_)));
         assert!(wake.notified().now_or_never().is_some());
         assert_eq!(all.change("runs", [500, 10], [1000, 100], &wake), Ok(()));
     }

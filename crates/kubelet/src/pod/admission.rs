@@ -14,6 +14,7 @@ use kinds::pod::scheduling::{self, Labels};
 use super::resize::{self, Resizing};
 use super::spec;
 use super::status::Verdict;
+use crate::eviction::{self, Pressure};
 
 /// What is told first when several resources are short.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
@@ -127,7 +128,17 @@ pub enum Decision {
 }
 
 /// `taken` is what the node's pods hold, `ahead` what older ones want that have not been judged yet.
-pub fn decide(pod: &Pod, wants: &Holding, node: &Node, taken: &[&Holding], ahead: &[&Holding]) -> Decision {
+pub fn decide(
+    pod: &Pod,
+    wants: &Holding,
+    node: &Node,
+    pressure: Pressure,
+    taken: &[&Holding],
+    ahead: &[&Holding],
+) -> Decision {
+    if let Some(message) = eviction::refusal(pod, pressure) {
+        return Decision::Reject(Verdict { reason: eviction::REASON.into(), message });
+    }
     match judge(pod, wants, node, taken) {
         Err(verdict) => Decision::Reject(verdict),
         Ok(()) if judge(pod, wants, node, &[taken, ahead].concat()).is_err() => Decision::Later,

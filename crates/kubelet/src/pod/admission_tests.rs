@@ -76,13 +76,23 @@ fn a_pod_needs_room() {
 
 #[test]
 fn older_pods_come_first() {
+    let calm = Pressure::default();
     let (node, pod) = (node("NoSchedule"), pod(asks(json!({"cpu": "1"}))));
     let (one, two) = (Holding::of(&pod), held(asks(json!({"cpu": "2"}))));
-    assert_eq!(decide(&pod, &one, &node, &[], &[&one]), Decision::Take);
-    assert_eq!(decide(&pod, &one, &node, &[], &[&two]), Decision::Later);
+    assert_eq!(decide(&pod, &one, &node, calm, &[], &[&one]), Decision::Take);
+    assert_eq!(decide(&pod, &one, &node, calm, &[], &[&two]), Decision::Later);
     let message = "Node didn't have enough resource: cpu, requested: 1000, used: 2000, capacity: 2000".into();
     let verdict = Verdict { reason: "OutOfcpu".into(), message };
-    assert_eq!(decide(&pod, &one, &node, &[&two], &[&one]), Decision::Reject(verdict));
+    assert_eq!(decide(&pod, &one, &node, calm, &[&two], &[&one]), Decision::Reject(verdict));
+}
+
+#[test]
+fn pressure_is_told_before_all_else() {
+    let (node, pod) = (node("NoExecute"), pod(asks(json!({"cpu": "9"}))));
+    let pressure = Pressure { disk: true, ..Pressure::default() };
+    let message = "The node had condition: [DiskPressure]. ".into();
+    let verdict = Verdict { reason: "Evicted".into(), message };
+    assert_eq!(decide(&pod, &Holding::of(&pod), &node, pressure, &[], &[]), Decision::Reject(verdict));
 }
 
 #[test]

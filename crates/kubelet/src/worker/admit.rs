@@ -7,7 +7,6 @@ use std::time::Duration;
 use api::core::v1::Pod;
 
 use super::{RETRY, Step, Worker};
-use crate::eviction;
 use crate::images::describe;
 use crate::pod::admission::{self, Decision, Standing};
 use crate::pod::observed::Observed;
@@ -37,16 +36,11 @@ impl Worker {
                 }
             }
             Standing::New => {
-                if let Some(message) = eviction::refusal(pod, context.eviction.pressure()) {
-                    context.allocations.release(spec::uid(pod));
-                    self.reject(pod, eviction::REASON, &message);
-                    return Err(Step::Again);
-                }
                 let node = crate::node::for_admission(&context, pod).await.map_err(|error| {
                     tracing::warn!(pod = spec::full(pod), "{error}");
                     Step::Wait(RETRY)
                 })?;
-                match context.allocations.admit(pod, &node) {
+                match context.allocations.admit(pod, &node, context.eviction.pressure()) {
                     Decision::Take => {}
                     Decision::Later => return Err(Step::Wait(TURN)),
                     Decision::Reject(verdict) => {
