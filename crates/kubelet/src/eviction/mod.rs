@@ -22,7 +22,7 @@ use crate::pod::{spec, status};
 use crate::pods::Pods;
 use crate::worker::Handle;
 use observe::ImageDisk;
-use plan::{History, Shortage};
+use plan::{History, Relief, Shortage};
 pub use plan::{Pressure, refusal};
 
 /// Of the status and the event of a pod that is evicted, or refused for pressure.
@@ -127,39 +127,31 @@ async fn watch_node(context: &Context, pods: &Pods) {
 async fn relieve(
     context: &Context,
     pods: &Pods,
-    shortage: Shortage,
+    mut shortage: Shortage,
     images: Option<&ImageDisk>,
 ) -> Option<Arc<Notice>> {
     let signal = shortage.signal;
     let attempt = format!("Attempting to reclaim {}", signal.resource());
     context.events.node(true, "EvictionThresholdMet", &attempt);
     let apart = images.is_some_and(|disk| disk.apart);
-    if signal.is_disk() && (signal.is_of_images() || !apart) {
+    if shortage.cleans_first(apart) {
         free_disk(context, pods).await;
-        if observe::reading(context, images, signal)?.available >= shortage.enough {
-            return None;
-        }
+        shortage = shortage.after(observe::reading(context, images, signal))?;
     }
     let mut candidates = Vec::new();
     for handle in evictable(pods) {
         let candidate = observe::candidate(context, &handle, signal, apart).await;
         candidates.push(candidate);
     }
-    // A pod that is going for its limits is no candidate, and may well be the one that has filled the disk.
-    if signal.is_disk()
-        && let Some(notice) = awaited(pods)
-    {
-        return Some(notice);
+    let (going, reading) = (awaited(pods), observe::reading(context, images, signal));
+    match plan::relief(&context.config.eviction, shortage, reading, going.is_some(), &candidates) {
+        Relief::Nothing => None,
+        Relief::Wait => going,
+        Relief::Evict(victim) => {
+            let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
+            evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
+        }
     }
-    // Counting files takes its time.
-    let available = observe::reading(context, images, signal)?.available;
-    if available >= shortage.enough {
-        return None;
-    }
-    let shortage = Shortage { available, ..shortage };
-    let victim = plan::victim(&context.config.eviction, &shortage, &candidates)?;
-    let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
-    evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
 }
 
 /// Frees what no pod needs: the containers and logs of pods whose end the API knows, and unused images.

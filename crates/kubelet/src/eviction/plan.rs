@@ -78,6 +78,19 @@ pub struct Shortage {
     pub enough: u64,
 }
 
+impl Shortage {
+    /// Whether dead containers and unused images go before any pod. `apart`: images have a disk of their own.
+    pub fn cleans_first(self, apart: bool) -> bool {
+        self.signal.is_disk() && (self.signal.is_of_images() || !apart)
+    }
+
+    /// As a later reading has it; `None` if it is over, or nothing is known.
+    pub fn after(self, reading: Option<Reading>) -> Option<Shortage> {
+        let available = reading?.available;
+        (available < self.enough).then_some(Shortage { available, ..self })
+    }
+}
+
 pub struct Plan {
     pub pressure: Pressure,
     pub shortage: Option<Shortage>,
@@ -137,13 +150,37 @@ pub struct Victim<'a> {
     pub grace: i64,
 }
 
+/// What is done about a shortage once the pods have been measured.
+pub enum Relief<'a> {
+    Nothing,
+    /// For the pod that is going already.
+    Wait,
+    Evict(Victim<'a>),
+}
+
+/// `reading` is from after the measuring, which takes its time. `one_is_going`: an evicted pod is about to be gone.
+pub fn relief<'a>(
+    settings: &Eviction,
+    shortage: Shortage,
+    reading: Option<Reading>,
+    one_is_going: bool,
+    all: &'a [Candidate],
+) -> Relief<'a> {
+    // A pod that is going for its limits is no candidate, and may well be the one that has filled the disk.
+    if one_is_going && shortage.signal.is_disk() {
+        return Relief::Wait;
+    }
+    let chosen = shortage.after(reading).and_then(|shortage| victim(settings, &shortage, all));
+    chosen.map_or(Relief::Nothing, Relief::Evict)
+}
+
 fn priority(pod: &Pod) -> i32 {
     spec::spec(pod).priority.unwrap_or_default()
 }
 
 /// First who has more than it asked for, then the lowest priority, then who has most beyond it. As upstream, a pod of
 /// which nothing is known comes before the others.
-pub fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
+fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
     let signal = shortage.signal;
     let evictable = || all.iter().filter(|c| !spec::is_critical(&c.pod));
     let to_be_had = evictable().filter_map(|c| c.used).fold(shortage.available, u64::saturating_add);

@@ -123,6 +123,42 @@ fn nobody_goes_for_what_others_have_taken() {
 }
 
 #[test]
+fn cleaning_comes_first_where_it_frees_what_is_short() {
+    // With images on the node's disk, and on one of their own.
+    for (signal, expect) in [
+        (Signal::NodeBytes, [true, false]),
+        (Signal::ImageInodes, [true, true]),
+        (Signal::Memory, [false, false]),
+        (Signal::Pids, [false, false]),
+    ] {
+        let cleans = [false, true].map(|apart| shortage(signal, true).cleans_first(apart));
+        assert_eq!(cleans, expect, "{signal:?}");
+    }
+}
+
+#[test]
+fn the_last_reading_decides() {
+    let all = [candidate("p", 0, "0", Some(1))];
+    // MiB that are left after the measuring, and whether a pod is going already.
+    for (signal, left, one_is_going, expect) in [
+        (Signal::NodeBytes, Some(109_u64), false, "available: 109Mi"),
+        (Signal::NodeBytes, Some(110), false, "nothing"),
+        (Signal::NodeBytes, None, false, "nothing"),
+        (Signal::NodeBytes, Some(7), true, "wait"),
+        (Signal::Memory, Some(7), true, "available: 7Mi"),
+    ] {
+        let short = Shortage { enough: 110 << 20, ..shortage(signal, true) };
+        let reading = left.map(|left| Reading { available: left << 20, capacity: 1 << 30 });
+        let got = match relief(&Eviction::default(), short, reading, one_is_going, &all) {
+            Relief::Nothing => "nothing".to_owned(),
+            Relief::Wait => "wait".to_owned(),
+            Relief::Evict(victim) => victim.message,
+        };
+        assert!(got.contains(expect), "{signal:?} {left:?} {one_is_going}: {got}");
+    }
+}
+
+#[test]
 fn what_a_victim_is_told() {
     let all = [candidate("p", 0, "1Mi", Some(3 << 20))];
     for (hard, max_pod_grace, grace) in [(true, 10, 1), (false, 10, 10), (false, 60, 20), (false, 0, 1)] {
