@@ -80,9 +80,8 @@ pub fn replace(root_dir: &Path, path: &Path, bytes: &[u8], durable: bool) -> io:
 pub enum Source {
     #[default]
     Pulled,
-    /// Pulled when it was not yet written down for whom.
-    Earlier,
-    /// There before any pull, as far as is known.
+    /// There before any pull, as far as is known. The alias is in records that were written over a blank one.
+    #[serde(alias = "Earlier")]
     Found,
 }
 
@@ -119,12 +118,12 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
-        if text.starts_with('{') {
-            // A damaged one is mended by the next pull.
-            return Ok(Some(serde_json::from_str(&text).unwrap_or_default()));
+        // A loss of power may leave a record blank, but only one that was for all: see `write`.
+        if !text.starts_with('{') {
+            return Ok(Some(Record::found()));
         }
-        let tags = text.lines().map(str::to_owned).collect();
-        Ok(Some(Record { source: Source::Earlier, tags, ..Record::default() }))
+        // A damaged one is mended by the next pull.
+        Ok(Some(serde_json::from_str(&text).unwrap_or_default()))
     }
 
     /// Waits for the disk only if the record's loss would let somebody in.
@@ -263,6 +262,12 @@ mod tests {
         assert!(may_go("3", &[]));
         read().prune(&[], |_| false);
         assert!(!may_go("3", &[]));
+    }
+
+    #[test]
+    fn a_record_that_was_written_over_a_blank_one_is_read() {
+        let record: Record = serde_json::from_str(r#"{"source":"Earlier","open":true}"#).expect("a record");
+        assert_eq!(record, Record { open: true, ..Record::found() });
     }
 
     #[test]

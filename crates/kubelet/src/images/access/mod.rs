@@ -218,8 +218,8 @@ mod tests {
         pull(root, &[], &third, Some(grant("a", "1")));
         assert!(!may_use(root, &third, &[]));
 
-        // Records once had tags only.
-        fs::write(root.join("images/pulled/sha256:4"), "\nr.io/app:4").expect("written");
+        // A loss of power has left the record of a public image blank.
+        fs::write(root.join("images/pulled/sha256:4"), "").expect("written");
         assert!(may_use(root, &image("4", "r.io/app:4"), &[]));
     }
 

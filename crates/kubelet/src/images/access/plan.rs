@@ -105,7 +105,6 @@ mod tests {
         let private = Record { grants: same.to_vec(), ..Record::default() };
         let public = Record { open: true, ..Record::default() };
         let found = Record { source: Source::Found, ..Record::default() };
-        let earlier = Record { source: Source::Earlier, ..Record::default() };
         let bare = Claim { name: "r.io/team/app:1", grants: &[], has_run: false, may_pull: true };
         let (usual, always) = (Verification::default(), Verification::AlwaysVerify);
         let listed = |pattern: &str| Verification::NeverVerifyAllowlistedImages(vec![pattern.to_owned()]);
@@ -118,8 +117,7 @@ mod tests {
             (usual.clone(), &private, Claim { grants: &rotated, ..bare }, Use),
             (usual.clone(), &private, Claim { has_run: true, ..bare }, Use),
             (usual.clone(), &public, bare, Use),
-            (usual.clone(), &found, bare, Use),
-            (usual, &earlier, bare, Use),
+            (usual, &found, bare, Use),
             (always.clone(), &public, bare, Use),
             (always, &found, bare, Pull),
             (Verification::NeverVerify, &private, bare, Use),
