@@ -8,8 +8,9 @@ mod observe;
 mod plan;
 pub(crate) mod settings;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::core::v1::{Pod, PodCondition};
@@ -22,8 +23,9 @@ use crate::pod::{spec, status};
 use crate::pods::Pods;
 use crate::worker::Handle;
 use observe::ImageDisk;
-use plan::{History, Relief, Shortage};
+use plan::{History, Part, Reading, Relief, Shortage};
 pub use plan::{Pressure, refusal};
+use settings::{Eviction, Signal};
 
 /// Of the status and the event of a pod that is evicted, or refused for pressure.
 pub const REASON: &str = "Evicted";
@@ -94,22 +96,59 @@ pub(crate) async fn run(context: Arc<Context>, pods: Pods, shutdown: Cancellatio
 }
 
 async fn watch_node(context: &Context, pods: &Pods) {
-    let settings = &context.config.eviction;
+    let images = &OnceLock::<ImageDisk>::new();
+    let look = move |part: Part| async move {
+        let answers = context.readiness.borrow().runtime.is_ok();
+        let asks = part == Part::Disk && answers && images.get().is_none();
+        if asks && let Some(found) = observe::image_disk(context).await {
+            let _ = images.set(found);
+        }
+        observe::readings(context, images.get(), part)
+    };
+    let act = move |shortage: Shortage| relieve(context, pods, shortage, images.get());
+    rounds(&context.config.eviction, &context.eviction, look, act).await;
+}
+
+/// Looks and acts for ever. The disk has rounds of its own: they remove images and count files, and memory cannot wait
+/// for that.
+async fn rounds<L, A>(
+    settings: &Eviction,
+    state: &State,
+    look: impl Fn(Part) -> L,
+    act: impl Fn(Shortage) -> A,
+) where
+    L: Future<Output = BTreeMap<Signal, Reading>>,
+    A: Future<Output = Option<Arc<Notice>>>,
+{
+    tokio::join!(
+        rounds_of(Part::MemoryAndPids, settings, state, &look, &act),
+        rounds_of(Part::Disk, settings, state, &look, &act),
+    );
+}
+
+async fn rounds_of<L, A>(
+    part: Part,
+    settings: &Eviction,
+    state: &State,
+    look: &impl Fn(Part) -> L,
+    act: &impl Fn(Shortage) -> A,
+) where
+    L: Future<Output = BTreeMap<Signal, Reading>>,
+    A: Future<Output = Option<Arc<Notice>>>,
+{
     let began = Instant::now();
     let mut history = History::default();
-    let mut images: Option<ImageDisk> = None;
     loop {
-        let answers = context.readiness.borrow().runtime.is_ok();
-        if images.is_none() && answers {
-            images = observe::image_disk(context).await;
-        }
-        let readings = observe::readings(context, images.as_ref());
+        let readings = look(part).await;
         let plan = plan::plan(settings, &readings, &history, began.elapsed());
         history = plan.history;
-        let pressure = plan.pressure;
-        context.eviction.pressure.send_if_modified(|old| std::mem::replace(old, pressure) != pressure);
-        let evicted = match plan.shortage.filter(|_| context.eviction.begun.load(Ordering::Relaxed)) {
-            Some(shortage) => relieve(context, pods, shortage, images.as_ref()).await,
+        let seen = plan.pressure;
+        state.pressure.send_if_modified(|old| {
+            let new = part.pressure(seen, *old);
+            std::mem::replace(old, new) != new
+        });
+        let evicted = match plan.shortage.filter(|_| state.begun.load(Ordering::Relaxed)) {
+            Some(shortage) => act(shortage).await,
             None => None,
         };
         match evicted {
@@ -234,7 +273,39 @@ fn evict(
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn memory_and_pids_are_watched_while_a_round_for_the_disk_runs() {
+        for signal in [Signal::Memory, Signal::Pids] {
+            let ten = settings::Threshold::Amount(10);
+            let hard = BTreeMap::from([(Signal::NodeBytes, ten), (signal, ten)]);
+            let (given, state) = (Eviction { hard, ..Eviction::default() }, State::default());
+            state.begin();
+            // The round for the disk never ends, and only once it has begun is anything else short.
+            let (counting, relieved) = (&Cell::new(false), &Cell::new(None));
+            let look = move |part: Part| {
+                let all = [(Signal::NodeBytes, 0), (signal, if counting.get() { 0 } else { 10 })];
+                let own = all.into_iter().filter(|(signal, _)| part.has(*signal));
+                let own = own.map(|(signal, available)| (signal, Reading { available, capacity: 100 }));
+                std::future::ready(own.collect::<BTreeMap<_, _>>())
+            };
+            let act = move |shortage: Shortage| async move {
+                if shortage.signal.is_disk() {
+                    counting.set(true);
+                    std::future::pending::<()>().await;
+                }
+                relieved.set(Some(shortage.signal));
+                None::<Arc<Notice>>
+            };
+            let _ = tokio::time::timeout(given.period * 3, rounds(&given, &state, look, act)).await;
+            assert_eq!(relieved.get(), Some(signal));
+            let memory = signal.is_memory();
+            assert_eq!(state.pressure(), Pressure { memory, disk: true, pids: !memory });
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_pod_that_is_going_is_waited_for_but_not_for_ever() {

@@ -9,7 +9,7 @@ use api::core::v1::{Pod, Volume};
 use tokio::time::Instant;
 
 use super::limits::{self, OfContainer, Written};
-use super::plan::{self, Candidate, Reading};
+use super::plan::{self, Candidate, Part, Reading};
 use super::settings::Signal;
 use crate::context::Context;
 use crate::pod::{labels, spec};
@@ -34,10 +34,11 @@ pub async fn image_disk(context: &Context) -> Option<ImageDisk> {
     Some(ImageDisk { apart: device(&path)? != device(&context.config.root_dir)?, path })
 }
 
-/// Of the signals that have a threshold.
-pub fn readings(context: &Context, images: Option<&ImageDisk>) -> BTreeMap<Signal, Reading> {
-    let rules = plan::rules(&context.config.eviction);
-    rules.iter().filter_map(|rule| Some((rule.signal, reading(context, images, rule.signal)?))).collect()
+/// Of those signals of `part` that have a threshold.
+pub fn readings(context: &Context, images: Option<&ImageDisk>, part: Part) -> BTreeMap<Signal, Reading> {
+    let signals = plan::rules(&context.config.eviction).into_iter().map(|rule| rule.signal);
+    let own = signals.filter(|signal| part.has(*signal));
+    own.filter_map(|signal| Some((signal, reading(context, images, signal)?))).collect()
 }
 
 pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Reading> {

@@ -28,6 +28,27 @@ pub struct Pressure {
     pub pids: bool,
 }
 
+/// Signals that are watched together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    MemoryAndPids,
+    Disk,
+}
+
+impl Part {
+    pub fn has(self, signal: Signal) -> bool {
+        signal.is_disk() == (self == Part::Disk)
+    }
+
+    /// Its own conditions as it has `seen` them, and the others as they were.
+    pub fn pressure(self, seen: Pressure, old: Pressure) -> Pressure {
+        match self {
+            Part::MemoryAndPids => Pressure { disk: old.disk, ..seen },
+            Part::Disk => Pressure { disk: seen.disk, ..old },
+        }
+    }
+}
+
 /// One threshold. A hard one has no grace.
 pub struct Rule {
     pub signal: Signal,
