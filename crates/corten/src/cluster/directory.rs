@@ -11,6 +11,7 @@ use super::invitation::Told;
 use super::ranges::Ranges;
 use crate::certificates::store::write_file;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::components::kubelet_eviction::EvictionFlags;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
@@ -44,6 +45,8 @@ pub struct Settings {
     /// What pods on this node may set beside the safe sysctls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_unsafe_sysctls: Vec<String>,
+    #[serde(default, skip_serializing_if = "EvictionFlags::is_empty")]
+    pub eviction: EvictionFlags,
     #[serde(default = "default_domain")]
     pub cluster_domain: String,
     #[serde(default = "yes")]

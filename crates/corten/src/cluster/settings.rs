@@ -11,6 +11,7 @@ use super::directory::{Directory, FORMAT, Settings, default_domain};
 use super::ranges::{self, Range};
 use crate::commands::up::Flags;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::components::kubelet_eviction::EvictionFlags;
 
 pub const SECURE_PORT: u16 = 6443;
 pub const KUBELET_PORT: u16 = 10250;
@@ -61,6 +62,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         container_runtime_endpoint: flags.container_runtime_endpoint.clone(),
         registry_mirrors: mirrors(flags)?.unwrap_or_default(),
         allowed_unsafe_sysctls: list(&flags.allowed_unsafe_sysctls).unwrap_or_default(),
+        eviction: eviction(flags, EvictionFlags::default())?,
         cluster_domain: flags.cluster_domain.clone().unwrap_or_else(default_domain),
         anonymous_auth: flags.anonymous_auth.unwrap_or(true),
         certificate_validity: validity(flags),
@@ -100,6 +102,13 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
         .then(check)
         .transpose()
         .with_context(|| format!("--encryption-provider-config {given}"))
+}
+
+/// The flags of eviction. They are tried here already, so that wrong ones are not kept.
+fn eviction(flags: &Flags, kept: EvictionFlags) -> Result<EvictionFlags> {
+    let all = flags.eviction.clone().or(kept);
+    all.apply(&mut Default::default(), true).map_err(anyhow::Error::msg)?;
+    Ok(all)
 }
 
 /// What a flag lists; `None` when it is not given. An empty one lists nothing.
@@ -157,6 +166,7 @@ fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
     settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
     settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
     settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
+    settings.eviction = eviction(flags, kept.eviction.clone())?;
     settings.etcd = etcd(flags, kept.etcd.clone())?;
     settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;
     if let Some(mirrors) = mirrors(flags)? {

@@ -9,6 +9,7 @@ use clap::Args;
 use super::{Which, process, up};
 use crate::certificates::store::write_file;
 use crate::cluster::{invitation, settings};
+use crate::components::kubelet_eviction::EvictionFlags;
 
 #[derive(Args)]
 pub struct Flags {
@@ -31,6 +32,8 @@ pub struct Flags {
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     v: u8,
+    #[command(flatten, next_help_heading = "Eviction, kept once given")]
+    eviction: EvictionFlags,
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
@@ -57,6 +60,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         container_runtime_endpoint: flags.container_runtime_endpoint,
         registry_mirror: flags.registry_mirror,
         allowed_unsafe_sysctls: flags.allowed_unsafe_sysctls,
+        eviction: flags.eviction,
         v: flags.v,
         which: flags.which,
         // Nothing listens there: the API server is elsewhere.

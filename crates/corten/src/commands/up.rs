@@ -14,6 +14,7 @@ use super::{Which, process};
 use crate::cluster::ranges::Range;
 use crate::cluster::{Directory, preflight, settings};
 use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::components::kubelet_eviction::EvictionFlags;
 use crate::{logging, wiring};
 
 /// Clusters of one machine start one after the other: two that look for free ports and address ranges at the same
@@ -90,6 +91,8 @@ pub struct Flags {
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
+    #[command(flatten, next_help_heading = "Eviction, kept once given")]
+    pub eviction: EvictionFlags,
 }
 
 /// From what a renewal takes on a busy machine up to the life of the authority that signs.

@@ -1,16 +1,20 @@
-//! The kubelet's flags for eviction. Each takes the place of all that the file says of the same.
+//! The flags for eviction, of the kubelet and of `up` and `join`. Each takes the place of all that a file or an earlier
+//! start has said of the same.
 
 use std::time::Duration;
 
 use clap::Args;
 use kubelet::config::{Eviction, Statements};
+use serde::{Deserialize, Serialize};
 
 use super::duration;
 
-#[derive(Args)]
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct EvictionFlags {
-    /// Evict pods at once when less is left; signals that are not named have no threshold [default:
-    /// memory.available<100Mi, nodefs.available<10%, imagefs.available<15%, and 5% of the inodes of both]
+    /// Evict pods at once when less is left; 0% for never. Signals that are not named keep their threshold under `up`
+    /// and `join`, and have none under `kubelet` [default: memory.available<100Mi, nodefs.available<10%,
+    /// imagefs.available<15% and 5% of the inodes of both; `up` and `join` ask for less of a disk]
     #[arg(long, value_name = "THRESHOLDS")]
     eviction_hard: Option<String>,
     /// Evict pods when less has been left for a grace period
@@ -42,9 +46,30 @@ fn statements(text: &str, between: char) -> Result<Statements, String> {
 }
 
 impl EvictionFlags {
-    pub fn apply(&self, eviction: &mut Eviction) -> Result<(), String> {
+    /// These, and of `kept` those that are not given.
+    pub fn or(self, kept: EvictionFlags) -> EvictionFlags {
+        EvictionFlags {
+            eviction_hard: self.eviction_hard.or(kept.eviction_hard),
+            eviction_soft: self.eviction_soft.or(kept.eviction_soft),
+            eviction_soft_grace_period: self.eviction_soft_grace_period.or(kept.eviction_soft_grace_period),
+            eviction_max_pod_grace_period: self
+                .eviction_max_pod_grace_period
+                .or(kept.eviction_max_pod_grace_period),
+            eviction_minimum_reclaim: self.eviction_minimum_reclaim.or(kept.eviction_minimum_reclaim),
+            eviction_pressure_transition_period: self
+                .eviction_pressure_transition_period
+                .or(kept.eviction_pressure_transition_period),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == EvictionFlags::default()
+    }
+
+    /// With `merge`, hard thresholds that are not named stay.
+    pub fn apply(&self, eviction: &mut Eviction, merge: bool) -> Result<(), String> {
         if let Some(text) = &self.eviction_hard {
-            eviction.set_hard(&statements(text, '<')?, false)?;
+            eviction.set_hard(&statements(text, '<')?, merge)?;
         }
         if let Some(text) = &self.eviction_soft {
             eviction.set_soft(&statements(text, '<')?)?;
@@ -77,7 +102,7 @@ mod tests {
     fn parse(line: &str) -> Result<Eviction, String> {
         let mut eviction = Eviction::default();
         let words = std::iter::once("kubelet").chain(line.split_whitespace());
-        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction).map(|()| eviction)
+        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction, false).map(|()| eviction)
     }
 
     #[test]

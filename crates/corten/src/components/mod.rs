@@ -28,7 +28,7 @@ mod kube_scheduler_configuration;
 pub mod kubelet;
 mod kubelet_certificates;
 mod kubelet_configuration;
-mod kubelet_eviction;
+pub mod kubelet_eviction;
 mod request_header;
 mod service_accounts;
 

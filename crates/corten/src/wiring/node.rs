@@ -209,7 +209,7 @@ pub async fn start(
 ) -> Result<()> {
     let endpoint = runtime.endpoint(directory);
     import_images(directory.clone(), &runtime).await?;
-    let mut config = kubelet_config(directory, settings, &endpoint);
+    let mut config = kubelet_config(directory, settings, &endpoint)?;
     if settings.server.is_some() {
         let [_, serving] = own_certificates(directory, settings, world);
         (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
@@ -250,7 +250,7 @@ pub async fn start(
     Ok(())
 }
 
-fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) -> kubelet::Config {
+fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) -> Result<kubelet::Config> {
     let mut config = kubelet::Config::new(&settings.node_name);
     config.root_dir = directory.kubelet();
     config.pod_logs_dir = directory.logs().join("pods");
@@ -279,8 +279,9 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     ]);
     // A download that fills the disk is no reason to end every pod, one after the other.
     config.eviction.only_if_it_helps = true;
+    settings.eviction.apply(&mut config.eviction, true).map_err(anyhow::Error::msg)?;
     config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
-    config
+    Ok(config)
 }
 
 /// Pods of several clusters on one machine have groups of their own.

@@ -8,6 +8,7 @@ mod application;
 mod bad_input;
 mod cluster;
 mod crash;
+mod eviction;
 mod healing;
 mod images;
 mod joined;

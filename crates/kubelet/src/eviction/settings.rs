@@ -141,9 +141,9 @@ impl Default for Eviction {
 }
 
 impl Eviction {
-    /// Signals that are not named have no threshold, or with `merge` the default one.
+    /// Signals that are not named have no threshold, or with `merge` the one that they had.
     pub fn set_hard(&mut self, given: &Statements, merge: bool) -> Result<(), String> {
-        let below = if merge { Eviction::default().hard } else { BTreeMap::new() };
+        let below = if merge { self.hard.clone() } else { BTreeMap::new() };
         self.hard = thresholds(given, below)?;
         Ok(())
     }
