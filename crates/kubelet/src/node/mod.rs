@@ -1,6 +1,7 @@
 //! This node in the API: its object, its status, its lease.
 
 mod lease;
+mod report;
 pub mod status;
 
 use std::collections::BTreeMap;
@@ -74,7 +75,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
         let mut pause = RETRY;
         loop {
-            let first = status::status(&context, &identity, &Default::default()).await;
+            let first = status::status(&context, &identity, &Default::default());
             match register(&context, first).await {
                 Ok(()) => break,
                 Err(error) => tracing::warn!("registering the node: {error}"),
@@ -91,7 +92,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
     let mut reported = None;
     loop {
         let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
-        if let Err(error) = status::report(&context, &identity, &mut reported).await {
+        if let Err(error) = report::report(&context, &identity, &mut reported).await {
             tracing::warn!("reporting the node's status: {error}");
         }
         tokio::select! {

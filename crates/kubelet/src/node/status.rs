@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use api::resource::Quantity;
-use client::Patch;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use crate::context::Context;
 use crate::eviction::Pressure;
@@ -103,7 +102,7 @@ fn processors(milli: i64) -> Quantity {
 }
 
 /// The status now, over the one before.
-pub async fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeStatus {
+pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeStatus {
     let config = &context.config;
     let machine = &context.machine;
     let ki = |bytes: i64| Quantity(format!("{}Ki", bytes / 1024));
@@ -209,114 +208,6 @@ pub fn conditions(
         many => make("Ready", false, "KubeletNotReady", format!("[{}]", many.join(", "))),
     });
     out
-}
-
-/// Whether two statuses differ in more than their heartbeats.
-fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
-    let still = |s: &NodeStatus| {
-        let mut s = s.clone();
-        for c in s.conditions.iter_mut().flatten() {
-            c.last_heartbeat_time = None;
-        }
-        s
-    };
-    still(a) != still(b)
-}
-
-/// Whether somebody has written over a condition: the node controller does, when a node has been silent for a while.
-/// Or over the way to this kubelet: an older snapshot may have another.
-fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
-    if said.addresses != there.addresses || said.daemon_endpoints != there.daemon_endpoints {
-        return true;
-    }
-    let there = there.conditions.as_deref().unwrap_or_default();
-    let stands = |own: &NodeCondition| there.iter().any(|c| c.type_ == own.type_ && c.status == own.status);
-    !said.conditions.iter().flatten().all(stands)
-}
-
-/// Extended resources are advertised by writing them into `capacity`, and all of them is allocatable. These are not yet as
-/// they should be; `None`: it is gone.
-fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
-    let (capacity, allocatable) = (there.capacity.as_ref(), there.allocatable.as_ref());
-    let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
-    names
-        .filter(|name| kinds::core::resources::is_extended(name))
-        .map(|name| (name.as_str(), capacity.and_then(|all| all.get(name))))
-        .filter(|(name, wanted)| allocatable.and_then(|all| all.get(*name)) != *wanted)
-        .collect()
-}
-
-/// Writes the status when it has changed, here or in the API, or when it has not been written for long.
-pub async fn report(
-    context: &Context,
-    identity: &Identity,
-    reported: &mut Option<(NodeStatus, Timestamp)>,
-) -> Result<(), String> {
-    let name = &context.config.node_name;
-    let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
-    let there = node.status.unwrap_or_default();
-    reported.take_if(|(said, _)| is_contradicted(said, &there));
-    let old = reported.as_ref().map_or(&there, |(said, _)| said).clone();
-    let extended = extended_changes(&there);
-    let new = status(context, identity, &old).await;
-    let now = context.clock.now();
-    if let Some((_, at)) = reported {
-        let longest =
-            SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
-        if !differs(&old, &new) && extended.is_empty() && now.duration_since(*at) < longest {
-            return Ok(());
-        }
-    }
-    let boot = old.node_info.as_ref().map(|i| i.boot_id.as_str()).unwrap_or_default();
-    if reported.is_none() && !boot.is_empty() && boot != identity.info.boot_id {
-        let message = format!("Node {name} has been rebooted, boot id: {}", identity.info.boot_id);
-        context.events.node(true, "Rebooted", &message);
-    }
-    tell(context, &old, &new);
-    let mut patch = tree::to_value(&new).map_err(|e| e.to_string())?;
-    if let (Some(patch), Ok(tree::Value::Object(has))) = (patch.as_object_mut(), tree::to_value(&there)) {
-        patch.retain(|key, value| has.get(key) != Some(value));
-        // Else addresses that are no longer there would stay: the list is merged.
-        if let Some(tree::Value::Array(list)) = patch.get_mut("addresses") {
-            list.push(tree::json!({"$patch": "replace"}));
-        }
-    }
-    for (name, amount) in extended {
-        patch["allocatable"][name] = tree::json!(amount.map(|amount| amount.0.as_str()));
-    }
-    let patch = Patch::Strategic(tree::json!({"status": patch}));
-    match context.client.patch_status::<Node>("", name, &patch).await {
-        Ok(_) => {
-            *reported = Some((new, now));
-            Ok(())
-        }
-        Err(error) => {
-            *reported = None;
-            Err(error.chain())
-        }
-    }
-}
-
-/// Events for conditions that changed.
-fn tell(context: &Context, old: &NodeStatus, new: &NodeStatus) {
-    let before = old.conditions.as_deref().unwrap_or_default();
-    for c in new.conditions.iter().flatten() {
-        if before.iter().any(|b| b.type_ == c.type_ && b.status == c.status) {
-            continue;
-        }
-        let reason = match (c.type_.as_str(), c.status.as_str()) {
-            ("MemoryPressure", "True") => "NodeHasInsufficientMemory",
-            ("MemoryPressure", _) => "NodeHasSufficientMemory",
-            ("DiskPressure", "True") => "NodeHasDiskPressure",
-            ("DiskPressure", _) => "NodeHasNoDiskPressure",
-            ("PIDPressure", "True") => "NodeHasInsufficientPID",
-            ("PIDPressure", _) => "NodeHasSufficientPID",
-            ("Ready", "True") => "NodeReady",
-            _ => "NodeNotReady",
-        };
-        let name = &context.config.node_name;
-        context.events.node(false, reason, &format!("Node {name} status is now: {reason}"));
-    }
 }
 
 #[cfg(test)]

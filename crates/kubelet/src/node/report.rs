@@ -1,0 +1,184 @@
+//! When the node's status is written, and what of it.
+
+use std::collections::BTreeMap;
+
+use api::core::v1::{Node, NodeStatus};
+use api::resource::Quantity;
+use client::Patch;
+use jiff::{SignedDuration, Timestamp};
+use tree::{Value, json};
+
+use super::status::{self, Identity};
+use crate::context::Context;
+
+/// What this kubelet has written last, and when.
+pub type Reported = (NodeStatus, Timestamp);
+
+/// A status that is to be written.
+struct Write {
+    /// What events tell it against.
+    old: NodeStatus,
+    new: NodeStatus,
+    rebooted: bool,
+}
+
+/// The status is written when it has changed, here or in the API (`there`), or has not been written for `longest`.
+/// `status` gives the one of now over the one before.
+fn plan(
+    there: &NodeStatus,
+    reported: Option<&Reported>,
+    status: impl FnOnce(&NodeStatus) -> NodeStatus,
+    longest: SignedDuration,
+    now: Timestamp,
+) -> Option<Write> {
+    let standing = reported.filter(|(said, _)| !is_contradicted(said, there));
+    let old = standing.map_or(there, |(said, _)| said);
+    let new = status(old);
+    let recent = standing.is_some_and(|(_, at)| now.duration_since(*at) < longest);
+    if recent && !differs(old, &new) && extended_changes(there).is_empty() {
+        return None;
+    }
+    let rebooted = standing.is_none() && !boot_id(old).is_empty() && boot_id(old) != boot_id(&new);
+    Some(Write { old: old.clone(), new, rebooted })
+}
+
+fn boot_id(status: &NodeStatus) -> &str {
+    status.node_info.as_ref().map(|info| info.boot_id.as_str()).unwrap_or_default()
+}
+
+/// Whether two statuses differ in more than their heartbeats.
+fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
+    let still = |s: &NodeStatus| {
+        let mut s = s.clone();
+        for c in s.conditions.iter_mut().flatten() {
+            c.last_heartbeat_time = None;
+        }
+        s
+    };
+    still(a) != still(b)
+}
+
+/// Whether somebody has written over a condition: the node controller does, when a node has been silent for a while.
+/// Or over the way to this kubelet: an older snapshot may have another.
+fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
+    if said.addresses != there.addresses || said.daemon_endpoints != there.daemon_endpoints {
+        return true;
+    }
+    let there = there.conditions.as_deref().unwrap_or_default();
+    let stands = |own: &NodeCondition| there.iter().any(|c| c.type_ == own.type_ && c.status == own.status);
+    !said.conditions.iter().flatten().all(stands)
+}
+
+/// Extended resources are advertised by writing them into `capacity`, and all of them is allocatable. These are not yet as
+/// they should be; `None`: it is gone.
+fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
+    let (capacity, allocatable) = (there.capacity.as_ref(), there.allocatable.as_ref());
+    let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
+    names
+        .filter(|name| kinds::core::resources::is_extended(name))
+        .map(|name| (name.as_str(), capacity.and_then(|all| all.get(name))))
+        .filter(|(name, wanted)| allocatable.and_then(|all| all.get(*name)) != *wanted)
+        .collect()
+}
+
+/// What the API lacks of `new`.
+fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
+    let mut patch = tree::to_value(new).map_err(|e| e.to_string())?;
+    if let (Some(patch), Ok(Value::Object(has))) = (patch.as_object_mut(), tree::to_value(there)) {
+        patch.retain(|key, value| has.get(key) != Some(value));
+        // Else addresses that are no longer there would stay: the list is merged.
+        if let Some(Value::Array(list)) = patch.get_mut("addresses") {
+            list.push(json!({"$patch": "replace"}));
+        }
+    }
+    for (name, amount) in extended_changes(there) {
+        patch["allocatable"][name] = json!(amount.map(|amount| amount.0.as_str()));
+    }
+    Ok(json!({"status": patch}))
+}
+
+/// Writes the status if that is due.
+pub async fn report(
+    context: &Context,
+    identity: &Identity,
+    reported: &mut Option<Reported>,
+) -> Result<(), String> {
+    let name = &context.config.node_name;
+    let longest = SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
+    let current = |old: &NodeStatus| status::status(context, identity, old);
+    let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
+    let (there, now) = (node.status.unwrap_or_default(), context.clock.now());
+    let Some(Write { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now) else {
+        return Ok(());
+    };
+    if rebooted {
+        let message = format!("Node {name} has been rebooted, boot id: {}", boot_id(&new));
+        context.events.node(true, "Rebooted", &message);
+    }
+    tell(context, &old, &new);
+    // After a failure nobody knows what the API has.
+    *reported = None;
+    let patch = Patch::Strategic(patch(&there, &new)?);
+    context.client.patch_status::<Node>("", name, &patch).await.map_err(|e| e.chain())?;
+    *reported = Some((new, now));
+    Ok(())
+}
+
+/// Events for conditions that changed.
+fn tell(context: &Context, old: &NodeStatus, new: &NodeStatus) {
+    let before = old.conditions.as_deref().unwrap_or_default();
+    for c in new.conditions.iter().flatten() {
+        if before.iter().any(|b| b.type_ == c.type_ && b.status == c.status) {
+            continue;
+        }
+        let reason = match (c.type_.as_str(), c.status.as_str()) {
+            ("MemoryPressure", "True") => "NodeHasInsufficientMemory",
+            ("MemoryPressure", _) => "NodeHasSufficientMemory",
+            ("DiskPressure", "True") => "NodeHasDiskPressure",
+            ("DiskPressure", _) => "NodeHasNoDiskPressure",
+            ("PIDPressure", "True") => "NodeHasInsufficientPID",
+            ("PIDPressure", _) => "NodeHasSufficientPID",
+            ("Ready", "True") => "NodeReady",
+            _ => "NodeNotReady",
+        };
+        let name = &context.config.node_name;
+        context.events.node(false, reason, &format!("Node {name} status is now: {reason}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::core::v1::NodeSystemInfo;
+
+    use super::*;
+
+    fn status_of(ready: &str, boot: &str) -> NodeStatus {
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        let info = NodeSystemInfo { boot_id: boot.into(), ..NodeSystemInfo::default() };
+        let status: NodeStatus = tree::from_value(status).expect("a status");
+        NodeStatus { node_info: Some(info), ..status }
+    }
+
+    #[test]
+    fn a_status_is_written_when_it_is_news_or_old() {
+        let at = |s: i64| Timestamp::from_second(s).expect("in range");
+        let said = status_of("True", "a");
+        let reported = (said.clone(), at(0));
+        // If it is written: whether with the news of a reboot.
+        let written = |there: &NodeStatus, reported: Option<&Reported>, new: &NodeStatus, now: i64| {
+            let longest = SignedDuration::from_secs(300);
+            plan(there, reported, |_| new.clone(), longest, at(now)).map(|write| write.rebooted)
+        };
+        assert_eq!(written(&said, Some(&reported), &said, 299), None);
+        assert_eq!(written(&said, Some(&reported), &said, 300), Some(false));
+        assert_eq!(written(&said, Some(&reported), &status_of("False", "a"), 1), Some(false));
+        assert_eq!(written(&status_of("Unknown", "a"), Some(&reported), &said, 1), Some(false));
+        assert_eq!(written(&said, None, &said, 1), Some(false));
+        assert_eq!(written(&said, None, &status_of("True", "b"), 1), Some(true));
+
+        let dongles = BTreeMap::from([("example.com/dongle".to_owned(), Quantity("4".into()))]);
+        let there = NodeStatus { capacity: Some(dongles), ..said.clone() };
+        assert_eq!(written(&there, Some(&reported), &said, 1), Some(false));
+        assert_eq!(patch(&there, &said), Ok(json!({"status": {"allocatable": {"example.com/dongle": "4"}}})));
+    }
+}
