@@ -90,6 +90,8 @@ impl Allocations {
         match decision {
             Decision::Take => table.take(uid, wants),
             Decision::Later => {}
+            // It keeps its turn until the Node has been read anew.
+            Decision::Reject(_) if node.cached => {}
             Decision::Reject(_) => table.free(uid),
         }
         decision
@@ -177,6 +179,19 @@ mod tests {
         assert_eq!(all.admit(&young, &node(), CALM), Decision::Later);
         assert_eq!(all.admit(&old, &node(), CALM), Decision::Take);
         assert!(matches!(all.admit(&young, &node(), CALM), Decision::Reject(_)));
+    }
+
+    #[test]
+    fn a_cached_node_costs_no_pod_its_turn() {
+        let all = Allocations::default();
+        let (old, young) = (pod("old", 2001, 600, None), pod("young", 2002, 600, None));
+        all.arrive(&old);
+        all.arrive(&young);
+        let stale = Node { allocatable: [("cpu".to_owned(), 500)].into(), cached: true, ..Node::default() };
+        assert!(matches!(all.admit(&old, &stale), Decision::Reject(_)));
+        assert_eq!(all.admit(&young, &node()), Decision::Later);
+        assert_eq!(all.admit(&old, &node()), Decision::Take);
+        assert!(matches!(all.admit(&young, &node()), Decision::Reject(_)));
     }
 
     #[test]

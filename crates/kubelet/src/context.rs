@@ -64,6 +64,7 @@ pub struct Context {
     pub cgroups: Option<Cgroups>,
     pub tree: Tree,
     pub services: Informer<Service>,
+    pub node: crate::node::Own,
     pub machine: Machine,
     /// Directories of this machine that containers are not shown.
     pub throttle_counters: Vec<String>,

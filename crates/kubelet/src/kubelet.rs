@@ -123,6 +123,7 @@ impl Kubelet {
             tokens: Tokens::new(client.clone(), clock.clone()),
             probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),
             services: Informer::<Service>::new(client.clone(), "", ListParams::default(), entropy.clone()),
+            node: node::Own::new(&config, client.clone(), entropy.clone()),
             tree: Tree::new(&config.cgroup_root),
             events,
             terminations: Default::default(),
@@ -159,6 +160,8 @@ impl Kubelet {
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(watch_runtime(context.clone(), readiness, stop.clone()));
         tasks.spawn(node::run(context.clone(), port, stop.clone()));
+        let (watching, until) = (context.clone(), stop.clone());
+        tasks.spawn(async move { watching.node.follow(until).await });
         let services = context.services.clone();
         let until = stop.clone();
         tasks.spawn(async move { services.run(until).await });

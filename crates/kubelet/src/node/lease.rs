@@ -1,6 +1,7 @@
 //! The node's lease: the cheap sign of life.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::coordination::v1::{Lease, LeaseSpec};
 use api::core::v1::Node;
@@ -11,19 +12,26 @@ use crate::context::Context;
 
 const NAMESPACE: &str = "kube-node-lease";
 
-/// Renews the lease four times in its duration until `shutdown`.
+/// A lease is renewed four times in its duration.
+pub fn period(duration: Duration) -> Duration {
+    duration / 4
+}
+
+/// Renews the lease until `shutdown`.
 pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
-    let period = context.config.node_lease_duration / 4;
+    let period = period(context.config.node_lease_duration);
     let mut held: Option<Lease> = None;
     loop {
         let pause = match renew(&context, held.take()).await {
             Ok(lease) => {
                 held = Some(lease);
+                context.node.renewed(context.clock.now());
                 period
             }
             Err(error) => {
                 tracing::debug!("renewing the node's lease: {}", error.chain());
-                std::time::Duration::from_secs(1)
+                context.node.doubt();
+                Duration::from_secs(1)
             }
         };
         tokio::select! {

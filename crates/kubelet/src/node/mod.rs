@@ -1,6 +1,7 @@
 //! This node in the API: its object, its status, its lease.
 
 mod lease;
+mod own;
 mod report;
 pub mod status;
 
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Config, Signal};
 use crate::context::{Context, Machine};
 use crate::pod::{admission, spec};
+pub use own::Own;
 
 const RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(7);
@@ -94,6 +96,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
         if let Err(error) = report::report(&context, &identity, &mut reported).await {
             tracing::warn!("reporting the node's status: {error}");
+            context.node.doubt();
         }
         tokio::select! {
             biased;
@@ -120,8 +123,14 @@ fn labels(config: &Config) -> BTreeMap<String, String> {
     out
 }
 
-/// What a pod is judged by: the Node as it is now, so never older than the one that the scheduler saw. Without a Node
-/// it is what that would be made with; for a static pod, also without an API.
+/// What is enough to take a pod, or to let it wait.
+pub fn cached_for_admission(context: &Context, pod: &Pod) -> Option<admission::Node> {
+    let node = context.node.cached().filter(|_| admission::needs_node(pod))?;
+    Some(admission::Node { cached: true, ..admission::Node::of(Arc::unwrap_or_clone(node)) })
+}
+
+/// What a pod may be rejected by: the Node as it is now, so never older than the one that the scheduler saw.
+/// Without a Node it is what that would be made with; for a static pod, also without an API.
 pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::Node, String> {
     let config = &context.config;
     if admission::needs_node(pod) {
@@ -141,6 +150,7 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
         labels: labels(config),
         taints: config.register_with_taints.clone(),
         allocatable: has.into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+        cached: false,
     })
 }
 

@@ -97,7 +97,7 @@ fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
     Ok(json!({"status": patch}))
 }
 
-/// Writes the status if that is due.
+/// Writes the status if that is due: against the Node as it is now, which is not read if the watch says that nothing is.
 pub async fn report(
     context: &Context,
     identity: &Identity,
@@ -106,6 +106,13 @@ pub async fn report(
     let name = &context.config.node_name;
     let longest = SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
     let current = |old: &NodeStatus| status::status(context, identity, old);
+    let now = context.clock.now();
+    if let Some(node) = context.node.trusted(now)
+        && let Some(there) = &node.status
+        && plan(there, reported.as_ref(), current, longest, now).is_none()
+    {
+        return Ok(());
+    }
     let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
     let (there, now) = (node.status.unwrap_or_default(), context.clock.now());
     let Some(Write { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now) else {

@@ -36,11 +36,11 @@ impl Worker {
                 }
             }
             Standing::New => {
-                let node = crate::node::for_admission(&context, pod).await.map_err(|error| {
+                let decision = self.judge(pod).await.map_err(|error| {
                     tracing::warn!(pod = spec::full(pod), "{error}");
                     Step::Wait(RETRY)
                 })?;
-                match context.allocations.admit(pod, &node, context.eviction.pressure()) {
+                match decision {
                     Decision::Take => {}
                     Decision::Later => return Err(Step::Wait(TURN)),
                     Decision::Reject(verdict) => {
@@ -52,6 +52,16 @@ impl Worker {
         }
         self.admitted = true;
         Ok(())
+    }
+
+    /// The API is asked only before a rejection, or while the watch has no Node.
+    async fn judge(&self, pod: &Arc<Pod>) -> Result<Decision, String> {
+        let context = &self.context;
+        let admit = |node: admission::Node| context.allocations.admit(pod, &node, context.eviction.pressure());
+        match crate::node::cached_for_admission(context, pod).map(admit) {
+            None | Some(Decision::Reject(_)) => crate::node::for_admission(context, pod).await.map(admit),
+            Some(decision) => Ok(decision),
+        }
     }
 
     /// Whether the pod is refused a new sandbox.

@@ -25,6 +25,12 @@ struct State {
     /// By path.
     objects: BTreeMap<String, Value>,
     log: Vec<Change>,
+    /// How many requests have come, by method and resource.
+    asked: BTreeMap<(String, String), usize>,
+    /// Every request fails.
+    down: bool,
+    /// The resource whose watches stay open and tell nothing.
+    muted: String,
 }
 
 #[derive(Clone)]
@@ -134,6 +140,19 @@ impl Api {
         self.change("DELETED", &format!("api/v1/pods/default/{name}"), pod);
     }
 
+    pub fn asked(&self, method: &str, resource: &str) -> usize {
+        let state = self.state.lock().expect("lock");
+        state.asked.get(&(method.to_owned(), resource.to_owned())).copied().unwrap_or_default()
+    }
+
+    pub fn set_down(&self, down: bool) {
+        self.state.lock().expect("lock").down = down;
+    }
+
+    pub fn mute(&self, resource: &str) {
+        self.state.lock().expect("lock").muted = resource.into();
+    }
+
     /// Events about an object: reason and message.
     pub fn events(&self, name: &str) -> Vec<(String, String)> {
         let state = self.state.lock().expect("lock");
@@ -195,6 +214,12 @@ impl Api {
         let selector = query.get("fieldSelector").cloned().unwrap_or_default();
         let body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
         let key = at.key(&at.namespace, &at.name);
+        let mut state = self.state.lock().expect("lock");
+        *state.asked.entry((request.method().to_string(), at.resource.clone())).or_default() += 1;
+        if state.down {
+            return reply(500, &json!({}));
+        }
+        drop(state);
         match *request.method() {
             Method::GET if query.contains_key("sendInitialEvents") => {
                 reply(422, &json!({"kind": "Status", "code": 422, "reason": "Invalid"}))
@@ -287,7 +312,8 @@ impl Api {
                     match next {
                         Some(change) => {
                             from = change.revision;
-                            if matches(&at, &selector, &change.path, &change.object) {
+                            let muted = this.state.lock().expect("lock").muted == at.resource;
+                            if !muted && matches(&at, &selector, &change.path, &change.object) {
                                 let line =
                                     json!({"type": change.kind, "object": change.object}).to_string() + "\n";
                                 return Some((Ok(Frame::data(Bytes::from(line))), (from, changes)));

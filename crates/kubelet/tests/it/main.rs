@@ -408,6 +408,49 @@ async fn a_node_answers_what_others_write_into_its_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_goes_by_its_watch_and_does_not_depend_on_it() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("watches").await;
+    node.stop_kubelet().await;
+    // Renewed as often as the status is looked at.
+    node.config.node_lease_duration = node.config.node_status_update_frequency * 4;
+    node.start_kubelet().await;
+    let own = || node.api.get("api/v1", "nodes", "", "watches").filter(ready);
+    node.api.until("ready", |_| own()).await;
+    let asked = || (node.api.asked("GET", "nodes"), node.api.asked("PUT", "leases"));
+    let mut since = asked();
+    let is_quiet = |_: &crate::api::Api| {
+        let now = asked();
+        if now.0 != since.0 {
+            since = now;
+        }
+        (now.1 >= since.1 + 3).then_some(())
+    };
+    node.api.until("renewals without a read", is_quiet).await;
+
+    // No pod is rejected for what the watch has not told.
+    node.api.mute("nodes");
+    let mut labelled = own().expect("ready");
+    labelled["metadata"]["labels"]["new"] = json!("yes");
+    node.api.put("api/v1", "nodes", labelled);
+    node.create("p", json!({"nodeSelector": {"new": "yes"}, "containers": [shell(WAIT)]}));
+    until_ready(&node, "p").await;
+
+    // Cut off, it is marked by the node controller.
+    node.api.set_down(true);
+    let before = node.api.asked("GET", "leases");
+    node.api.until("a failed renewal", |api| (api.asked("GET", "leases") > before).then_some(())).await;
+    let mut unknown = own().expect("ready");
+    unknown["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
+    node.api.put("api/v1", "nodes", unknown);
+    node.api.set_down(false);
+    node.api.until("ready again", |_| own()).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_starts_only_on_a_node_that_it_selects() {
     if !node::possible() {
         return;

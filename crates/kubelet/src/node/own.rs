@@ -1,0 +1,111 @@
+//! This node's object, as a watch has it. That only ever spares a request: a watch may be behind, or dead without a sign.
+//! Who is about to write the status or to reject a pod reads the Node anew.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::core::v1::Node;
+use apimachinery::clock::Entropy;
+use client::{Client, Informer, ListParams};
+use jiff::Timestamp;
+use tokio_util::sync::CancellationToken;
+
+use super::lease;
+use crate::config::Config;
+
+/// The first and the last of the lease's renewals that have followed each other in time. By the wall clock, which goes on
+/// while a machine sleeps.
+#[derive(Debug, Clone, Copy)]
+struct Contact {
+    since: Timestamp,
+    last: Timestamp,
+}
+
+impl Contact {
+    /// After a renewal of a lease of this `duration`.
+    fn renewed(before: Option<Contact>, duration: Duration, now: Timestamp) -> Contact {
+        let unbroken = before.filter(|before| before.lasts(duration, now));
+        Contact { since: unbroken.map_or(now, |before| before.since), last: now }
+    }
+
+    /// Whether the next renewal is not overdue. One that hangs does not fail.
+    fn lasts(self, duration: Duration, now: Timestamp) -> bool {
+        now.duration_since(self.last).unsigned_abs() <= lease::period(duration) * 3 / 2
+    }
+
+    /// The node controller may still answer a silence that has just ended.
+    fn is_steady(self, duration: Duration, now: Timestamp) -> bool {
+        self.lasts(duration, now) && self.last.duration_since(self.since).unsigned_abs() >= duration
+    }
+}
+
+pub struct Own {
+    name: String,
+    lease_duration: Duration,
+    informer: Informer<Node>,
+    contact: Mutex<Option<Contact>>,
+}
+
+impl Own {
+    pub fn new(config: &Config, client: Client, entropy: Arc<dyn Entropy>) -> Own {
+        let name = config.node_name.clone();
+        let informer =
+            Informer::new(client, "", ListParams::fields(format!("metadata.name={name}")), entropy);
+        Own { name, lease_duration: config.node_lease_duration, informer, contact: Mutex::default() }
+    }
+
+    /// Watches until `shutdown`.
+    pub async fn follow(&self, shutdown: CancellationToken) {
+        self.informer.run(shutdown).await;
+    }
+
+    /// What the watch has told last.
+    pub fn cached(&self) -> Option<Arc<Node>> {
+        self.informer.store().get("", &self.name)
+    }
+
+    /// The same, unless the node may have been cut off of late. Then it may have been marked `Unknown`, and the watch be dead.
+    pub fn trusted(&self, now: Timestamp) -> Option<Arc<Node>> {
+        let contact = *self.contact();
+        contact.filter(|contact| contact.is_steady(self.lease_duration, now)).and_then(|_| self.cached())
+    }
+
+    /// The lease has been renewed.
+    pub fn renewed(&self, now: Timestamp) {
+        let mut contact = self.contact();
+        *contact = Some(Contact::renewed(*contact, self.lease_duration, now));
+    }
+
+    /// A request for the lease or the status has failed.
+    pub fn doubt(&self) {
+        *self.contact() = None;
+    }
+
+    fn contact(&self) -> MutexGuard<'_, Option<Contact>> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_watch_is_trusted_after_a_whole_lease_without_a_gap() {
+        let at = |s: i64| Timestamp::from_second(s).expect("in range");
+        let duration = Duration::from_secs(40);
+        let steady = |renewals: &[i64], now: i64| {
+            let mut contact = None;
+            for second in renewals {
+                contact = Some(Contact::renewed(contact, duration, at(*second)));
+            }
+            contact.is_some_and(|contact| contact.is_steady(duration, at(now)))
+        };
+        assert!(!steady(&[0, 10, 20, 30], 35));
+        assert!(steady(&[0, 10, 20, 30, 40], 55));
+        assert!(!steady(&[0, 10, 20, 30, 40], 56), "a renewal hangs");
+        assert!(!steady(&[0, 10, 20, 30, 40, 100, 110], 111), "and has come through");
+        assert!(steady(&[0, 10, 100, 110, 120, 130, 140], 141));
+        assert!(!steady(&[100, 110, 120, 130, 140, 0], 1), "the clock was put back");
+    }
+}
