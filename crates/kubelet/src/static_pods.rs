@@ -55,17 +55,29 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
 
 /// Starts the pods that have no worker. One whose file has changed waits for the end of the former, which has its ports
 /// and its files. So does one whose file has come back: a worker never goes back.
+/// A file that names its uid stays one pod, as upstream has it, and its worker is told of the change.
 fn start(pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
     for (uid, pod) in known {
+        if let Some(handle) = pods.get(uid) {
+            let desired = handle.desired.borrow().clone();
+            let changed =
+                spec::annotation(&desired.pod, spec::CONFIG_HASH) != spec::annotation(pod, spec::CONFIG_HASH);
+            if changed && !desired.removed && is_namesake(&desired.pod, pod) {
+                pods.put(pod.clone());
+            }
+            continue;
+        }
         let is_former = |other: &Pod| {
-            spec::is_static(other)
-                && !known.contains_key(spec::uid(other))
-                && (spec::namespace(other), spec::name(other)) == (spec::namespace(pod), spec::name(pod))
+            spec::is_static(other) && !known.contains_key(spec::uid(other)) && is_namesake(other, pod)
         };
-        if pods.get(uid).is_none() && !pods.list().iter().any(|handle| is_former(&handle.pod())) {
+        if !pods.list().iter().any(|handle| is_former(&handle.pod())) {
             pods.put(pod.clone());
         }
     }
+}
+
+fn is_namesake(a: &Pod, b: &Pod) -> bool {
+    (spec::namespace(a), spec::name(a)) == (spec::namespace(b), spec::name(b))
 }
 
 /// The pods of a directory by uid. A file that is no valid pod is said in the log and passed over.

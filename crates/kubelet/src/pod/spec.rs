@@ -7,7 +7,7 @@ use api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 static NO_STATUS: LazyLock<PodStatus> = LazyLock::new(PodStatus::default);
 
-/// Set on a pod that comes from a file; the value is its hash and its uid.
+/// Set on a pod that comes from a file; the value is its hash, and its uid unless the file names one.
 pub const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 /// Where a pod comes from: `file`, or `api` when absent.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";

@@ -694,6 +694,30 @@ async fn what_others_made_and_what_came_from_files() {
     node.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_static_pod_with_its_own_uid_is_changed_in_place() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("uid").await;
+    let dir = node.dir.path().join("manifests");
+    std::fs::create_dir_all(&dir).expect("dir");
+    let write = |image: &str| {
+        let mut c = shell(WAIT);
+        c["image"] = json!(image);
+        c["imagePullPolicy"] = json!("Never");
+        let manifest = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s", "uid": "own"},
+            "spec": {"hostNetwork": true, "containers": [c]}});
+        std::fs::write(dir.join(".next"), manifest.to_string()).expect("write");
+        std::fs::rename(dir.join(".next"), dir.join("s.yaml")).expect("rename");
+    };
+    write("localhost/busybox:1");
+    until_ready(&node, "s-uid").await;
+    write("localhost/none:1");
+    until_event(&node, "s-uid", "Killing", "definition changed").await;
+    node.end().await;
+}
+
 /// One GET over TLS with whatever certificate.
 async fn https(address: std::net::SocketAddr, path: String, token: String) -> (u16, String) {
     let mut command = tokio::process::Command::new("curl");
