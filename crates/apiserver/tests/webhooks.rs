@@ -651,6 +651,23 @@ async fn hostile_webhooks() {
 }
 
 #[tokio::test]
+async fn a_hook_moves_nothing_into_another_namespace() {
+    let hooks = Hooks::new(|_, asked| {
+        let namespace = if asked["name"] == "moved" { "kube-system" } else { "" };
+        Reply::Response(patch(json!([{"op": "add", "path": "/metadata/namespace", "value": namespace}])))
+    })
+    .await;
+    let w = World::new().await;
+    ask_about(&w, &hooks, "mutating", "*", "configmaps").await;
+    assert_eq!(w.post(MAPS, config_map("moved", &[])).await.code, 400);
+    assert_eq!(w.get(&format!("{MAPS}/moved")).await.code, 404);
+    // One that is taken away is filled in again.
+    assert_eq!(w.post(MAPS, config_map("a", &[])).await.ok()["metadata"]["namespace"], "default");
+    let changed = w.put(&format!("{MAPS}/a"), config_map("a", &[("a", "b")])).await.ok();
+    assert_eq!(changed["metadata"]["namespace"], "default");
+}
+
+#[tokio::test]
 async fn managed_fields_that_a_hook_spoils_are_put_back() {
     let spoil = json!([{"op": "remove", "path": "/metadata/managedFields/0/fieldsType"}]);
     let (hooks, w) =

@@ -367,6 +367,8 @@ impl Scope<'_> {
             self.manage_fields(None, &mut object, options);
         }
         self.admit(Operation::Create, &mut object, None, options.into()).await?;
+        // Once more: controllers act in the namespace that an object names, wherever it is stored.
+        meta::match_namespace(&mut object, namespace)?;
         self.deduplicate_owners(&mut object, true);
         let generates = meta::name(&object).is_empty() && !meta::text(&object, "generateName").is_empty();
         let mut attempts = if generates { NAME_ATTEMPTS } else { 1 };
@@ -609,6 +611,7 @@ impl Scope<'_> {
             self.manage_fields(Some(&old), &mut new, options);
         }
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;
+        meta::match_namespace(&mut new, namespace)?;
         self.deduplicate_owners(&mut new, true);
         conversion::agree(&self.resource.group, &self.resource.kind, &mut new);
         let hooks = hooks(self.resource);
