@@ -1,5 +1,6 @@
 //! Deletion: finalizers, propagation, preconditions, namespaces.
 
+use futures::FutureExt as _;
 use tree::{Value, json};
 
 use crate::world::{World, config_map};
@@ -143,4 +144,24 @@ async fn one_of_those_who_delete_at_once_has_done_it() {
     let answers = futures::future::join_all((0..20).map(|_| w.delete(&one))).await;
     let count = |code| answers.iter().filter(|answer| answer.code == code).count();
     assert_eq!((count(200), count(404)), (1, 19));
+}
+
+#[tokio::test]
+async fn a_deletion_that_has_marked_a_pod_leaves_the_next_of_its_name_alone() {
+    let (w, pods) = (World::new().await, "/api/v1/namespaces/default/pods");
+    for round in 0..10 {
+        let (name, path) = (format!("p{round}"), format!("{pods}/p{round}"));
+        let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        let version = w.post(pods, pod.clone()).await.ok()["metadata"]["resourceVersion"].clone();
+        let options = json!({"preconditions": {"resourceVersion": version}});
+        // It sends its mark off, and is left waiting while the pod goes and comes again.
+        let mut slow = std::pin::pin!(delete_with(&w, &path, options));
+        let is_done = slow.as_mut().now_or_never().is_some();
+        w.delete(&path).await;
+        let next = w.post(pods, pod).await.ok();
+        if !is_done {
+            slow.await;
+        }
+        assert_eq!(w.get(&path).await.ok()["metadata"], next["metadata"]);
+    }
 }

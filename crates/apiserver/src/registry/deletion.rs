@@ -45,9 +45,17 @@ impl Scope<'_> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         let hooks = hooks(self.resource);
         let mut options = options.clone();
+        // The object with our mark, if somebody has come between that and its removal.
+        let mut ours: Option<Value> = None;
         for _ in 0..self.races() {
-            let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
+            let Some(kv) = self.server.storage.store().get(&key) else {
+                return ours.map(|last| (self.after(last, true), true)).ok_or_else(|| self.not_found());
+            };
             let old = self.decode(&kv).await?;
+            // Another has its name by now, and is not meant.
+            if let Some(last) = ours.take_if(|last| meta::text(last, "uid") != meta::text(&old, "uid")) {
+                return Ok((self.after(last, true), true));
+            }
             let (uid, version) = (options.uid.as_deref(), options.resource_version.as_deref());
             let group = &self.resource.group;
             match hooks.deletion {
@@ -59,7 +67,7 @@ impl Scope<'_> {
             if asks && !matches!(plan, Deletion::Nothing) {
                 self.check_deletion(&old, (&options).into()).await?;
             }
-            let is_ours = matches!(plan, Deletion::MarkAndRemove(_));
+            let is_ours = ours.is_some() || matches!(plan, Deletion::MarkAndRemove(_));
             let marked = match plan {
                 Deletion::Nothing => return Ok((self.after(old, false), false)),
                 Deletion::Remove => None,
@@ -111,7 +119,7 @@ impl Scope<'_> {
                 // Gone between our two steps, because of the first.
                 Err(None) if is_ours => return Ok((self.after(last, true), true)),
                 Err(None) => return Err(self.not_found()),
-                Err(Some(_)) => {}
+                Err(Some(_)) => ours = is_ours.then_some(last),
             }
         }
         Err(self.conflict("the object is being modified too often; please try again"))
