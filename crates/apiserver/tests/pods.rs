@@ -67,6 +67,18 @@ async fn grace() {
     assert_eq!(w.get(&path).await.code, 404);
 }
 
+#[tokio::test]
+async fn a_pod_that_is_bound_during_its_deletion_has_its_grace() {
+    let w = World::new().await;
+    for round in 0..10 {
+        let (name, path) = (format!("p{round}"), format!("{PODS}/p{round}"));
+        w.post(PODS, pod(&name)).await.ok();
+        let (bound, deleted) = futures::future::join(bind(&w, &name, "n1"), w.delete(&path)).await;
+        let grace = if bound.code == 201 { 30 } else { 0 };
+        assert_eq!(deleted.ok()["metadata"]["deletionGracePeriodSeconds"], grace);
+    }
+}
+
 /// Upstream's `TestEvictionWithETCD` and `TestEviction`: the state of the pod and of its budget, the version and dry
 /// run of the request, and what becomes of it: code, cause, what is left of the budget, whether the pod goes.
 #[tokio::test]

@@ -44,7 +44,7 @@ impl Scope<'_> {
     async fn delete_if(&self, options: &DeleteOptions, asks: bool) -> Result<(Outcome, bool), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         let hooks = hooks(self.resource);
-        let mut options = options.clone();
+        let (asked_grace, mut options) = (options.grace_period_seconds, options.clone());
         // The object with our mark, if somebody has come between that and its removal.
         let mut ours: Option<Value> = None;
         for _ in 0..self.races() {
@@ -62,6 +62,8 @@ impl Scope<'_> {
                 Some(_) => meta::early_preconditions(&old, group, &self.resource.plural, uid, version)?,
                 None => meta::preconditions(&old, group, &self.resource.kind, uid, version)?,
             }
+            // Not what was worked out for an earlier state: a pod that had no node then may have one now.
+            options.grace_period_seconds = asked_grace;
             // Admission sees the grace period that holds, and is not asked about what is under way already.
             let plan = self.plan_deletion(&old, &mut options, hooks);
             if asks && !matches!(plan, Deletion::Nothing) {
