@@ -15,6 +15,8 @@ mod load;
 mod names;
 mod request;
 mod scope;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -75,7 +77,9 @@ pub enum MirrorError {
         "etcd {version} cannot say how far a watch is: let this user read all keys, or use etcd 3.4.25, 3.5.8 or newer"
     )]
     TooOld { version: String },
-    #[error("etcd's data have been replaced by those of another cluster: start anew to use them")]
+    #[error(
+        "etcd's data have been replaced by older ones, or by those of another cluster: start anew to use them"
+    )]
     Replaced,
 }
 
@@ -93,6 +97,8 @@ pub struct Mirror {
     scope: Scope,
     /// Answers that wait for the view to have their revision.
     waiting: BTreeMap<i64, Vec<(oneshot::Sender<Answer>, Done)>>,
+    /// etcd is being asked for its revision.
+    asking: bool,
 }
 
 /// What has come back.
@@ -102,6 +108,8 @@ enum Ended {
     Alone,
     /// etcd's revision, for all who have asked for it.
     Barrier(Vec<oneshot::Sender<Answer>>, Result<i64, Error>),
+    /// etcd's revision is older than one that it has shown before.
+    WentBack,
 }
 
 /// What a response of the watch was.
@@ -170,7 +178,7 @@ impl Mirror {
         let remote = Arc::new(Remote::new(client.clone(), Arc::clone(&names)));
         let past = Past::new(config.memory / 2);
         let (scope, waiting) = (Scope::All, BTreeMap::new());
-        Ok((store, Mirror { shared, client, names, remote, view, past, scope, waiting }))
+        Ok((store, Mirror { shared, client, names, remote, view, past, scope, waiting, asking: false }))
     }
 
     /// Works until [`Store::stop`].
@@ -183,7 +191,6 @@ impl Mirror {
         let mut running = Running::new();
         // One question answers all who came before it was asked.
         let mut barriers = Vec::new();
-        let mut asking = false;
         loop {
             let shared = Arc::clone(&self.shared);
             tokio::select! {
@@ -205,20 +212,7 @@ impl Mirror {
                     };
                     next = Box::pin(step(watcher));
                 }
-                Some(ended) = running.next() => match ended {
-                    Ended::Alone => {}
-                    Ended::Request(reply, Ok(done)) => self.done(reply, done),
-                    Ended::Request(reply, Err(error)) => tell(reply, Err(error)),
-                    Ended::Barrier(replies, revision) => {
-                        asking = false;
-                        for reply in replies {
-                            match &revision {
-                                Ok(revision) => self.done(reply, Done::Revision(*revision)),
-                                Err(error) => tell(reply, Err(error.clone())),
-                            }
-                        }
-                    }
-                },
+                Some(ended) = running.next() => self.ended(ended)?,
                 () = self.scope.pause(), if !self.waiting.is_empty() => self.scope.ask(),
                 go_on = shared.queue.arrived(), if running.len() < MAX_RUNNING => {
                     if !go_on {
@@ -238,11 +232,33 @@ impl Mirror {
                     }
                 }
             }
-            if !asking && !barriers.is_empty() {
-                asking = true;
-                running.push(Box::pin(Arc::clone(&self.remote).barrier(std::mem::take(&mut barriers))));
+            if !self.asking && !barriers.is_empty() {
+                self.asking = true;
+                let replies = std::mem::take(&mut barriers);
+                running.push(Box::pin(Arc::clone(&self.remote).barrier(replies, self.view.revision)));
             }
         }
+    }
+
+    /// Takes in what has come back.
+    fn ended(&mut self, ended: Ended) -> Result<(), MirrorError> {
+        match ended {
+            Ended::Alone => {}
+            Ended::Request(reply, Ok(done)) => self.done(reply, done),
+            Ended::Request(reply, Err(error)) => tell(reply, Err(error)),
+            Ended::Barrier(replies, revision) => {
+                self.asking = false;
+                for reply in replies {
+                    match &revision {
+                        Ok(revision) => self.done(reply, Done::Revision(*revision)),
+                        Err(error) => tell(reply, Err(error.clone())),
+                    }
+                }
+            }
+            // The view has what etcd has lost, and the watch would pass over what is written in its place.
+            Ended::WentBack => return Err(MirrorError::Replaced),
+        }
+        Ok(())
     }
 
     /// Watches everything after the view.

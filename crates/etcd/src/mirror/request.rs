@@ -66,15 +66,26 @@ impl Remote {
         Ended::Request(reply, done)
     }
 
-    /// etcd's newest revision: everything that it has acknowledged by now is in it.
-    pub(super) async fn barrier(self: Arc<Self>, replies: Vec<oneshot::Sender<Answer>>) -> Ended {
-        let ask = || self.call(async { self.client.kv().range(self.names.hello()).await });
-        let mut answer = ask().await;
-        // Reading can be repeated: another member may know.
-        if let Err(Error::Remote(_) | Error::Timeout) = &answer {
-            answer = ask().await;
+    /// etcd's newest revision: everything that it has acknowledged by now is in it. So is `seen`, unless it was restored.
+    pub(super) async fn barrier(self: Arc<Self>, replies: Vec<oneshot::Sender<Answer>>, seen: i64) -> Ended {
+        let mut answer = self.revision().await;
+        // Reading can be repeated: another member may know. And one stale answer is no reason to give up.
+        let again = match &answer {
+            Ok(revision) => *revision < seen,
+            Err(error) => matches!(error, Error::Remote(_) | Error::Timeout),
+        };
+        if again {
+            answer = self.revision().await;
         }
-        Ended::Barrier(replies, answer.map(|answer| answer.header.unwrap_or_default().revision))
+        match answer {
+            Ok(revision) if revision < seen => Ended::WentBack,
+            answer => Ended::Barrier(replies, answer),
+        }
+    }
+
+    async fn revision(&self) -> Result<i64, Error> {
+        let answer = self.call(async { self.client.kv().range(self.names.hello()).await }).await?;
+        Ok(answer.header.unwrap_or_default().revision)
     }
 
     async fn call<T>(

@@ -1,0 +1,65 @@
+//! A mirror whose members differ. Each is a store of its own, so a test says what it has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Config, Mirror, MirrorError};
+use crate::disk::SimDisk;
+use crate::server::{self, Server, Tokens, Work};
+use crate::{Put, Store, client};
+
+/// After this, something hangs.
+const EVER: Duration = Duration::from_secs(50);
+
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+/// An empty store, and where it answers.
+async fn member() -> (Store, String) {
+    let (store, mut writer) = Store::open(crate::Config::default(), Arc::new(SimDisk::new())).unwrap();
+    tokio::spawn(async move {
+        loop {
+            let _ = writer.step(Duration::ZERO);
+            sleep(Duration::from_millis(1)).await;
+        }
+    });
+    let world = server::World {
+        seconds: Arc::new(|| 0),
+        random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
+        aside: Arc::new(|work: Work| work()),
+    };
+    let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
+    let served = Server::new(store.clone(), server::Config::default(), tokens, world);
+    let (listener, address) = listen().await;
+    tokio::spawn(async move { served.serve(listener, None, CancellationToken::new()).await });
+    (store, format!("http://{address}"))
+}
+
+async fn open(endpoints: [String; 2]) -> (Store, Mirror) {
+    let tls = client::Tls { skip_verify: true, ..client::Tls::default() };
+    let client = client::Config { endpoints: endpoints.into(), tls, ..client::Config::default() };
+    let (prefix, remote_prefix) = ("/registry".to_owned(), "/registry".to_owned());
+    Mirror::open(Config { client, prefix, remote_prefix, memory: 1 << 20 }).await.unwrap()
+}
+
+async fn put(store: &Store) -> i64 {
+    timeout(EVER, store.put(Put::new("/registry/a", "1"))).await.unwrap().unwrap().revision
+}
+
+#[tokio::test]
+async fn an_etcd_that_has_gone_back_is_not_followed() {
+    let ((before, first), (_restored, second)) = (member().await, member().await);
+    put(&before).await;
+    let (store, mirror) = open([first, second]).await;
+    mirror.client.leave_member();
+    let running = tokio::spawn(mirror.run());
+    assert!(store.linearizable().await.is_err());
+    assert!(matches!(running.await.unwrap(), Err(MirrorError::Replaced)));
+}
