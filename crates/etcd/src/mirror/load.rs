@@ -17,6 +17,16 @@ const PAGE: i64 = 1000;
 /// For one page; a member that stalls is left.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// etcd's newest revision. A member that does not tell it is left.
+pub(super) async fn revision(client: &Client, names: &Names, patience: Duration) -> Result<i64, Status> {
+    let answer = client::within(patience, client.kv().range(names.hello())).await;
+    // Who answers `Unavailable` has been left already.
+    if answer.as_ref().is_err_and(|status| status.code() == Code::DeadlineExceeded) {
+        client.leave_member();
+    }
+    Ok(answer?.header.unwrap_or_default().revision)
+}
+
 /// A view with every key under our prefix. Nothing before its revision can be read.
 pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, ResponseHeader), Status> {
     'anew: loop {

@@ -50,6 +50,8 @@ use scope::Scope;
 
 /// For the first contact.
 const CONTACT: Duration = Duration::from_secs(20);
+/// For one member at the first contact.
+const GREETING: Duration = Duration::from_secs(5);
 /// Requests on their way at once; others wait in the queue.
 const MAX_RUNNING: usize = 1024;
 
@@ -131,14 +133,7 @@ impl Mirror {
     pub async fn open(config: Config) -> Result<(Store, Mirror), MirrorError> {
         let client = Client::new(config.client.clone())?;
         let names = Arc::new(Names::new(&config.prefix, &config.remote_prefix));
-        let hello = client::within(CONTACT, client.kv().range(names.hello())).await;
-        hello.map_err(|status| match status.code() {
-            Code::DeadlineExceeded => MirrorError::Unreachable {
-                endpoints: config.client.endpoints.join(","),
-                reason: client.failure().unwrap_or_else(|| "no answer in time".into()),
-            },
-            _ => MirrorError::Refused(status),
-        })?;
+        contact(&client, &names, &config.client.endpoints).await?;
         let (view, header) = load::load(&client, &names).await.map_err(MirrorError::Refused)?;
         let segments = Arc::new(Segments::default());
         no_log(&segments, view.revision);
@@ -391,6 +386,27 @@ impl Drop for Mirror {
         self.shared.hub.stop();
         self.shared.visible.send_replace(i64::MAX);
     }
+}
+
+/// Waits for a member that answers: the first one named may be the one that is ill.
+async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result<(), MirrorError> {
+    let mut said = None;
+    let tries = async {
+        loop {
+            match load::revision(client, names, GREETING).await {
+                Ok(_) => return Ok(()),
+                Err(status) if status.code() == Code::DeadlineExceeded => {}
+                Err(status) if status.code() == Code::Unavailable => said = Some(status.message().to_owned()),
+                Err(status) => return Err(MirrorError::Refused(status)),
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+    };
+    let tried = tokio::time::timeout(CONTACT, tries).await;
+    tried.unwrap_or_else(|_| {
+        let reason = client.failure().or(said).unwrap_or_else(|| "no answer in time".into());
+        Err(MirrorError::Unreachable { endpoints: endpoints.join(","), reason })
+    })
 }
 
 /// Sees to it that values can be read by the time that they are visible.

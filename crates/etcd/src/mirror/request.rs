@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::names::Names;
-use super::{Answer, Ended, feed};
+use super::{Answer, Ended, feed, load};
 use crate::client::{self, Client};
 use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
@@ -84,8 +84,7 @@ impl Remote {
     }
 
     async fn revision(&self) -> Result<i64, Error> {
-        let answer = self.call(async { self.client.kv().range(self.names.hello()).await }).await?;
-        Ok(answer.header.unwrap_or_default().revision)
+        load::revision(&self.client, &self.names, PATIENCE).await.map_err(|status| error(&status))
     }
 
     async fn call<T>(

@@ -63,3 +63,11 @@ async fn an_etcd_that_has_gone_back_is_not_followed() {
     assert!(store.linearizable().await.is_err());
     assert!(matches!(running.await.unwrap(), Err(MirrorError::Replaced)));
 }
+
+#[tokio::test]
+async fn the_first_member_need_not_answer() {
+    let ((_silent, first), (there, second)) = (listen().await, member().await);
+    let revision = put(&there).await;
+    let (store, _mirror) = open([format!("http://{first}"), second]).await;
+    assert_eq!(store.revision(), revision);
+}
