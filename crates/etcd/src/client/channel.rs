@@ -116,6 +116,10 @@ impl Channel {
         self.inner.state.lock().failure.clone()
     }
 
+    pub(super) fn connections(&self) -> u64 {
+        self.inner.state.lock().made
+    }
+
     /// Lets later calls go to the next endpoint, if there are several.
     pub(super) fn leave(&self) {
         let number = self.inner.state.lock().live.as_ref().map(|live| live.number);

@@ -138,6 +138,11 @@ impl Client {
         self.channel.failure()
     }
 
+    /// How many connections have been made. A stream stays on its own when calls have gone on to another.
+    pub fn connections(&self) -> u64 {
+        self.channel.connections()
+    }
+
     /// Lets later calls go to the next endpoint, if there are several: for who learns from a stream that its member is
     /// cut off. Calls that are answered with `Unavailable` do so by themselves.
     pub fn leave_member(&self) {

@@ -30,6 +30,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
 use crate::client::{self, Client, Progress, Watcher};
@@ -52,6 +53,8 @@ use scope::Scope;
 const CONTACT: Duration = Duration::from_secs(20);
 /// For one member at the first contact.
 const GREETING: Duration = Duration::from_secs(5);
+/// How often it is looked whether the view moves, while somebody waits for that.
+const LOOK: Duration = Duration::from_secs(2);
 /// Requests on their way at once; others wait in the queue.
 const MAX_RUNNING: usize = 1024;
 
@@ -186,6 +189,9 @@ impl Mirror {
         let mut running = Running::new();
         // One question answers all who came before it was asked.
         let mut barriers = Vec::new();
+        let mut looks = tokio::time::interval(LOOK);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut stood, mut connections) = (0, self.client.connections());
         loop {
             let shared = Arc::clone(&self.shared);
             tokio::select! {
@@ -209,6 +215,15 @@ impl Mirror {
                 }
                 Some(ended) = running.next() => self.ended(ended)?,
                 () = self.scope.pause(), if !self.waiting.is_empty() => self.scope.ask(),
+                _ = looks.tick(), if !self.waiting.is_empty() => {
+                    // Calls have left a member that is stuck, and the watch is still with it. Once for a connection: a
+                    // watch that is only slow must get to its end.
+                    if stood == self.view.revision && connections != self.client.connections() {
+                        connections = self.client.connections();
+                        next = Box::pin(step(self.follow()));
+                    }
+                    stood = self.view.revision;
+                }
                 go_on = shared.queue.arrived(), if running.len() < MAX_RUNNING => {
                     if !go_on {
                         return Ok(());

@@ -71,3 +71,14 @@ async fn the_first_member_need_not_answer() {
     let (store, _mirror) = open([format!("http://{first}"), second]).await;
     assert_eq!(store.revision(), revision);
 }
+
+#[tokio::test]
+async fn the_watch_leaves_a_member_that_calls_have_left() {
+    let ((_stuck, first), (well, second)) = (member().await, member().await);
+    let (store, mirror) = open([first, second]).await;
+    let client = mirror.client.clone();
+    tokio::spawn(mirror.run());
+    assert_eq!((put(&store).await, put(&well).await), (2, 2));
+    client.leave_member();
+    assert_eq!(put(&store).await, 3);
+}
