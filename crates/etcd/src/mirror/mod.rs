@@ -199,7 +199,12 @@ impl Mirror {
                 (watcher, response) = &mut next => {
                     let response = response.map_err(MirrorError::Refused)?;
                     prepare(&self.shared, &self.names, &response).await;
-                    let watcher = match self.take(response)? {
+                    let taken = self.take(response)?;
+                    // A request that is not driven on may be making the connection that the calls below wait for.
+                    while !matches!(taken, Taken::All) && let Some(ended) = running.next().await {
+                        self.ended(ended)?;
+                    }
+                    let watcher = match taken {
                         Taken::All => watcher,
                         Taken::Forgotten => {
                             self.reload().await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -81,4 +82,25 @@ async fn the_watch_leaves_a_member_that_calls_have_left() {
     assert_eq!((put(&store).await, put(&well).await), (2, 2));
     client.leave_member();
     assert_eq!(put(&store).await, 3);
+}
+
+#[tokio::test]
+async fn all_is_read_anew_while_a_request_connects() {
+    let ((there, first), (_silent, second)) = (member().await, listen().await);
+    let (store, mirror) = open([first, format!("https://{second}")]).await;
+    put(&there).await;
+    put(&there).await;
+    let newest = put(&there).await;
+    there.compact(newest).await.unwrap();
+    // The watch sets out to the first member, and the question after it to the second.
+    let client = mirror.client.clone();
+    let mut running = Box::pin(mirror.run());
+    assert!(running.as_mut().now_or_never().is_none());
+    client.leave_member();
+    tokio::select! {
+        biased;
+        asked = timeout(EVER, store.linearizable()) => asked.unwrap().unwrap(),
+        ended = running => panic!("{ended:?}"),
+    }
+    assert_eq!(store.revision(), newest);
 }
