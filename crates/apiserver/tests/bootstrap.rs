@@ -86,6 +86,16 @@ async fn several_servers() {
     until(&world, endpoints, |e| ips(e) == ["192.0.2.7"]).await;
 }
 
+/// Else it would put itself back whenever another has taken it out, and so on.
+#[tokio::test]
+async fn a_server_whose_lease_has_run_out_counts_as_the_others_do() {
+    let world = cluster(true).await;
+    world.store.put(etcd::Put::new("/registry/masterleases/192.0.2.99", "x")).await.unwrap();
+    world.store.delete(etcd::KeyRange::key("/registry/masterleases/192.0.2.7")).await.unwrap();
+    let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
+    until(&world, endpoints, |e| e["subsets"][0]["addresses"] == json!([{"ip": "192.0.2.99"}])).await;
+}
+
 /// Waits until a GET says what is expected.
 pub async fn until(world: &World, path: &str, good: impl Fn(&Value) -> bool) {
     for _ in 0..400 {

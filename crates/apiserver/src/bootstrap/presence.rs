@@ -40,19 +40,13 @@ pub fn range() -> KeyRange {
     KeyRange::prefix(ADDRESSES)
 }
 
-/// The addresses of all servers that live, as they sort; this one's unless it is going.
+/// The addresses of all servers that live, as they sort. This one's too only if the store has it: servers that count
+/// otherwise undo each other's writes as fast as they can.
 pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     let found = server.storage.store().range(&Range::prefix(ADDRESSES));
     let kvs = found.map(|found| found.kvs).unwrap_or_default();
     let name = |key: &[u8]| std::str::from_utf8(key).ok()?.strip_prefix(ADDRESSES)?.parse::<IpAddr>().ok();
     let mut out: Vec<IpAddr> = kvs.iter().filter_map(|kv| name(&kv.key)).collect();
-    if let Some((own, _)) = server.settings.advertise {
-        let going = server.terminating.load(Ordering::Acquire);
-        out.retain(|address| *address != own);
-        if !going {
-            out.push(own);
-        }
-    }
     // As text, as upstream sorts them.
     out.sort_by_key(IpAddr::to_string);
     out.dedup();

@@ -1,6 +1,7 @@
 //! The objects that are there for the server itself.
 
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 
 use tree::{Value, json};
 
@@ -102,10 +103,15 @@ fn service(cluster_ip: IpAddr, port: u16) -> Value {
 pub fn endpoints(server: &ApiServer, starts: bool) -> tree::List {
     match server.settings.advertise {
         Some((own, port)) if server.settings.publish_endpoints => {
+            let addresses = super::presence::addresses(server);
+            // Not even this one, which stays: the leases have run out, and the next beats bring them back.
+            if addresses.is_empty() && !server.terminating.load(Ordering::Acquire) {
+                return tree::List::new();
+            }
             let stored = server.read_core("endpoints", "default", "kubernetes").filter(|_| !starts);
             let kept = stored.and_then(|it| it.pointer("/subsets/0/ports/0/port")?.as_u64()?.try_into().ok());
             let port = kept.unwrap_or(port);
-            leads_to(&super::presence::addresses(server), own.is_ipv4(), port).into()
+            leads_to(&addresses, own.is_ipv4(), port).into()
         }
         _ => tree::List::new(),
     }
