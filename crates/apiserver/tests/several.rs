@@ -16,13 +16,17 @@ use crate::world::World;
 
 /// What another server has of the world's store. It stays as it is now until the mirror runs.
 async fn mirror_of(w: &World) -> (etcd::Store, Mirror) {
+    mirror_with(w, server::Config::default()).await
+}
+
+async fn mirror_with(w: &World, limits: server::Config) -> (etcd::Store, Mirror) {
     let world = server::World {
         seconds: Arc::new(|| 0),
         random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
         aside: Arc::new(|work: Work| work()),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
-    let served = Server::new(w.store.clone(), server::Config::default(), tokens, world);
+    let served = Server::new(w.store.clone(), limits, tokens, world);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoints = vec![format!("http://{}", listener.local_addr().unwrap())];
     tokio::spawn(async move { served.serve(listener, None, CancellationToken::new()).await });
@@ -71,4 +75,16 @@ async fn who_names_no_version_reads_what_another_has_just_written() {
     assert_eq!(behind.handle(Peer::Plain, get("?resourceVersion=0")).await.status(), 404);
     tokio::spawn(async { mirror.run().await.unwrap() });
     assert_eq!(behind.handle(Peer::Plain, get("")).await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_server_starts_over_an_etcd_that_is_full() {
+    if World::is_elsewhere() {
+        return;
+    }
+    let w = cluster(true).await;
+    let full = server::Config { quota_bytes: Some(1), ..server::Config::default() };
+    let (store, mirror) = mirror_with(&w, full).await;
+    tokio::spawn(async { mirror.run().await.unwrap() });
+    apiserver::bootstrap::run(&w.another_on(store, config(true))).await.unwrap();
 }

@@ -63,9 +63,15 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Writes this server's address and Lease. A Lease that is refused is tried again with its next renewal.
+    /// Writes this server's address and Lease. What is refused is tried again with its next renewal: a store that is full
+    /// refuses both, and it is through a server that objects are deleted.
     pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
-        self.keep_address(server).await?;
+        if let Err(status) = self.keep_address(server).await {
+            if crate::health::etcd(server).await.is_err() {
+                return Err(status);
+            }
+            tracing::warn!(error = %status, "writing this server's address");
+        }
         self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
         if let Err(status) = renew(server, &self.holder).await {
             tracing::warn!(error = %status, "writing this server's Lease");
