@@ -78,6 +78,10 @@ enum Command {
 fn main() -> ExitCode {
     end_quietly_without_a_reader();
     let_no_others_write();
+    // As every program in Go does. Shells and systemd give 1,024, and each connection takes one.
+    if let Err(error) = linux::process::raise_open_files() {
+        eprintln!("corten: {error}");
+    }
     let done = match Cli::parse_from(by_program_name(std::env::args_os())).command {
         Command::Up(flags) => commands::up::run(flags),
         Command::Invite(flags) => commands::invite::run(flags),

@@ -107,14 +107,17 @@ pub fn become_subreaper() -> Result<()> {
         .map_err(|e| Error::new("becoming the reaper of descendants", e))
 }
 
-/// Raises the soft limit of open files to the hard one, and returns it. The hard one is not touched.
+/// Raises the soft limit of open files to the hard one, or to about a million, and returns it. The hard one is not touched.
 pub fn raise_open_files() -> Result<u64> {
+    // Children inherit it, and some programs go through every descriptor that they could have.
+    const MOST: u64 = 1 << 20;
     let doing = "raising the limit of open files";
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|e| Error::new(doing, e))?;
-    if soft < hard {
-        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_err(|e| Error::new(doing, e))?;
+    let wanted = hard.min(MOST).max(soft);
+    if soft < wanted {
+        setrlimit(Resource::RLIMIT_NOFILE, wanted, hard).map_err(|e| Error::new(doing, e))?;
     }
-    Ok(hard)
+    Ok(wanted)
 }
 
 /// How eagerly the kernel kills this process for memory, -1000 (never) to 1000. Lowering it needs
