@@ -36,8 +36,8 @@ pub enum Error {
     LeaseExists,
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// The disk had no room for the write; the store is as before, and the next write may succeed.
-    #[error("writing to the store's log: no space left on the disk")]
+    /// The disk had no room for the write, or the process no descriptor; the store is as before, and the next write may succeed.
+    #[error("writing to the store's log: no space left on the disk, or too many open files")]
     NoSpace,
     /// The log cannot be written any more; what was read before can still be read.
     #[error("the store accepts no writes any more since {doing} failed")]

@@ -18,6 +18,11 @@ pub fn allocate(file: &File, size: u64) -> io::Result<()> {
     }
 }
 
+/// Whether a file could not be opened because this process, or the machine, has too many open.
+pub fn no_descriptor(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(nix::libc::EMFILE | nix::libc::ENFILE))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::{Disk, File};
 use crate::sync::Mutex;
@@ -16,12 +16,14 @@ const LOCK: &str = "LOCK";
 pub struct RealDisk {
     directory: PathBuf,
     lock: Mutex<Option<fs::File>>,
+    /// The directory, from its first sync on: a later one must not fail for want of a descriptor.
+    opened: OnceLock<fs::File>,
 }
 
 impl RealDisk {
     /// Takes `directory`, which must exist. Makes nothing.
     pub fn new(directory: impl AsRef<Path>) -> Self {
-        RealDisk { directory: directory.as_ref().to_owned(), lock: Mutex::new(None) }
+        RealDisk { directory: directory.as_ref().to_owned(), lock: Mutex::new(None), opened: OnceLock::new() }
     }
 
     fn options() -> fs::OpenOptions {
@@ -74,7 +76,11 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        fs::File::open(&self.directory)?.sync_all()
+        if let Some(directory) = self.opened.get() {
+            return directory.sync_all();
+        }
+        let directory = fs::File::open(&self.directory)?;
+        self.opened.get_or_init(|| directory).sync_all()
     }
 }
 

@@ -14,6 +14,8 @@ use crate::sync::Mutex;
 
 /// The disk writes whole sectors.
 const SECTOR: usize = 512;
+/// Linux's "too many open files".
+const EMFILE: i32 = 24;
 
 /// What a [`SimDisk`] does wrong.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub struct Faults {
     pub capacity: Option<u64>,
     /// [`File::allocate`] sets nothing aside, so that any write may find the disk full.
     pub sparse: bool,
+    /// No file can be opened or made: the process has too many open.
+    pub no_descriptors: bool,
 }
 
 /// Clones are the same disk.
@@ -329,12 +333,18 @@ impl Disk for SimDisk {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let state = self.state.lock();
+        if state.faults.no_descriptors {
+            return Err(io::Error::from_raw_os_error(EMFILE));
+        }
         let index = state.names.get(name).copied().ok_or_else(|| missing(name))?;
         Ok(state.open(index, &self.state))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let mut state = self.state.lock();
+        if state.faults.no_descriptors {
+            return Err(io::Error::from_raw_os_error(EMFILE));
+        }
         let index = state.files.len();
         state.files.push(SimContent::default());
         state.names(Names::Create(name.to_owned(), index), format!("create {name}"))?;

@@ -57,7 +57,7 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 /// Why an append did not happen.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// No room; the log is as before.
+    /// No room, or no descriptor for the next segment; the log is as before.
     NoSpace,
     /// Nothing can be written any more.
     Broken(&'static str, io::Error),
@@ -283,6 +283,11 @@ impl Log {
         let (written, (segment, allocated)) = created.map_err(|error| {
             // It may not be there; it is no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
+            // Anybody who can connect can bring that about, and it passes.
+            if linux::disk::no_descriptor(&error) {
+                tracing::error!(%error, "making a log segment");
+                return Failed::NoSpace;
+            }
             failed("making a log segment")(error)
         })?;
         // Only now, so that for want of room nothing has changed.

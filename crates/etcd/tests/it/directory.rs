@@ -150,3 +150,16 @@ fn settings_are_kept_and_change_only_as_expected() {
     restore(&*disk, backup).expect("restores");
     assert_eq!(Store::open(small(), disk).expect("opens").0.settings(b""), expected, "from a backup");
 }
+
+/// So it needs no descriptor. Here it could not be opened because its name is gone.
+#[test]
+fn the_directory_is_not_opened_for_each_sync() {
+    use etcd::disk::Disk;
+    let parent = tempfile::tempdir().expect("a directory");
+    let path = parent.path().join("data");
+    fs::create_dir(&path).expect("made");
+    let disk = RealDisk::new(&path);
+    disk.sync_dir().expect("synced");
+    fs::rename(&path, parent.path().join("moved")).expect("renamed");
+    disk.sync_dir().expect("synced again");
+}

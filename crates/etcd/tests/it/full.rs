@@ -65,3 +65,21 @@ fn a_write_that_finds_no_room_is_taken_back() {
         check(seed, true, true);
     }
 }
+
+#[test]
+fn writes_go_on_once_there_are_descriptors_again() {
+    let disk = SimDisk::seeded(1);
+    let (store, mut writer) = Store::open(small(), Arc::new(disk.clone())).expect("opens");
+    for _ in 0..10 {
+        disk.set_faults(Faults { no_descriptors: true, ..Faults::default() });
+        let failed = (0..1000).find_map(|_| put(&store, &mut writer, "/a", vec![b'x'; 100]).err());
+        assert!(matches!(failed, Some(Error::NoSpace)), "{failed:?}");
+        disk.set_faults(Faults::default());
+        put(&store, &mut writer, "/a", vec![b'y'; 100]).expect("a segment can be made");
+    }
+    let revision = store.revision();
+    drop(writer);
+    disk.crash();
+    let (store, _writer) = Store::open(small(), Arc::new(disk)).expect("opens");
+    assert_eq!(store.revision(), revision);
+}
