@@ -2,6 +2,7 @@
 
 use apimachinery::clock::Entropy;
 use hickory_proto::op::Message;
+use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -12,12 +13,12 @@ use tokio::time::{Instant, timeout};
 
 /// How long one server may take.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a server that did not answer is left alone.
+/// How long a server that did not answer is asked last.
 const REST: Duration = Duration::from_secs(10);
 const MAX_UDP: usize = 4096;
 
 /// The node's resolvers, in order. One that does not answer rests for a while, so that only the first of many
-/// questions waits for it.
+/// questions waits for it. It is still asked when no other answers: it may have been slow for one name only.
 pub struct Resolvers {
     servers: Vec<Server>,
     entropy: Arc<dyn Entropy>,
@@ -33,7 +34,7 @@ struct Server {
 pub enum Unanswered {
     /// Nobody to ask.
     NoServers,
-    /// All that were asked failed, or rest.
+    /// All failed.
     AllFailed,
 }
 
@@ -61,8 +62,11 @@ impl Resolvers {
         if self.servers.is_empty() {
             return Err(Unanswered::NoServers);
         }
-        for server in &self.servers {
-            if !server.may_be_asked() {
+        let mut turns: VecDeque<(&Server, bool)> =
+            self.servers.iter().map(|server| (server, false)).collect();
+        while let Some((server, put_off)) = turns.pop_front() {
+            if !put_off && !server.may_be_asked() {
+                turns.push_back((server, true));
                 continue;
             }
             // An identifier of our own: the client's could be guessed by whoever forges answers.

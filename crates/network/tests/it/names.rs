@@ -204,3 +204,23 @@ async fn bad_questions() {
     assert_eq!(ask(server, "web.n.svc.cluster.local.").await.len(), 1);
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn a_name_that_is_not_answered_fails_no_other() {
+    let shutdown = CancellationToken::new();
+    let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let server = server(vec![other.local_addr().unwrap()], &shutdown).await;
+    tokio::spawn(async move {
+        let mut buffer = vec![0; 512];
+        loop {
+            let (length, from) = other.recv_from(&mut buffer).await.unwrap();
+            let query = Message::from_vec(&buffer[..length]).unwrap();
+            if query.queries[0].name.to_string() != "slow.example." {
+                other.send_to(&query.into_response().to_vec().unwrap(), from).await.unwrap();
+            }
+        }
+    });
+    assert_eq!(ask(server, "slow.example.").await, ["ServFail"]);
+    assert_eq!(ask(server, "www.example.").await, Vec::<String>::new());
+    shutdown.cancel();
+}
