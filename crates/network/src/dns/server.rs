@@ -30,6 +30,8 @@ const LIMIT: usize = 512;
 const TCP_IDLE: Duration = Duration::from_secs(10);
 /// Aliases that are followed before we give up: they may go in a circle.
 const MAX_ALIASES: usize = 8;
+/// The questions, answers, authorities and additional records that a query may have, as with CoreDNS.
+const MAX_RECORDS: [u8; 4] = [1, 1, 1, 2];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -193,7 +195,6 @@ async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: Cancellati
                     send(&socket, from, &query, &reply).await;
                 });
             }
-            Reply::Nothing => {}
         }
     }
 }
@@ -258,7 +259,6 @@ async fn serve_connection(core: &Core, mut stream: TcpStream) {
         let reply = match core.local(&query) {
             Reply::Done(reply) => reply,
             Reply::Ask { reply, next } => core.complete(&query, reply, next, true).await,
-            Reply::Nothing => return,
         };
         let Ok(bytes) = reply.to_vec() else { return };
         let Ok(length) = u16::try_from(bytes.len()) else { return };
@@ -271,16 +271,20 @@ async fn serve_connection(core: &Core, mut stream: TcpStream) {
 
 /// A message, or when it is none, one that stands for it if it can be answered at all: with FORMERR.
 fn parse(bytes: &[u8]) -> Result<Message, ()> {
-    if let Ok(message) = Message::from_vec(bytes) {
-        return Ok(message);
-    }
-    let (Some([a, b]), Some(flags)) = (bytes.first_chunk::<2>(), bytes.get(2)) else { return Err(()) };
+    let Some(&[a, b, flags, _, ref counts @ ..]) = bytes.first_chunk::<12>() else { return Err(()) };
+    // Answering an answer could go on for ever.
     let is_response = flags & 0x80 != 0;
-    if is_response || bytes.len() < 12 {
+    if is_response {
         return Err(());
     }
+    // Before anything is read: a name of two bytes can stand for a long one, by way of thousands of pointers.
+    let is_small =
+        counts.chunks(2).zip(MAX_RECORDS).all(|(count, most)| matches!(*count, [0, n] if n <= most));
+    if is_small && let Ok(message) = Message::from_vec(bytes) {
+        return Ok(message);
+    }
     // No question: that is answered with FORMERR.
-    Ok(Message::new(u16::from_be_bytes([*a, *b]), MessageType::Query, OpCode::Query))
+    Ok(Message::new(u16::from_be_bytes([a, b]), MessageType::Query, OpCode::Query))
 }
 
 enum Reply {
@@ -290,16 +294,11 @@ enum Reply {
         reply: Box<Message>,
         next: Question,
     },
-    Nothing,
 }
 
 impl Core {
     /// What can be said without asking anybody.
     fn local(&self, query: &Message) -> Reply {
-        // Answering an answer could go on for ever.
-        if query.metadata.message_type != MessageType::Query {
-            return Reply::Nothing;
-        }
         self.stats.questions.fetch_add(1, Ordering::Relaxed);
         let mut reply = Message::response(query.metadata.id, query.metadata.op_code);
         reply.metadata.recursion_desired = query.metadata.recursion_desired;

@@ -224,3 +224,20 @@ async fn a_name_that_is_not_answered_fails_no_other() {
     assert_eq!(ask(server, "www.example.").await, Vec::<String>::new());
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn many_questions_or_records_are_not_read() {
+    let shutdown = CancellationToken::new();
+    let server = server(vec![], &shutdown).await;
+    let good = question("web.n.svc.cluster.local.", RecordType::A);
+    let record = Record::from_rdata(Name::root(), 60, RData::A(A::new(198, 51, 100, 1)));
+    let (mut questions, mut records) = (good.clone(), good.clone());
+    questions.queries = vec![good.queries[0].clone(); 50];
+    records.additionals = vec![record; 3];
+    for query in [questions, records] {
+        let answer = udp(server, &query.to_vec().unwrap()).await;
+        assert_eq!(show(&answer), ["FormErr"]);
+        assert!(answer.queries.is_empty());
+    }
+    shutdown.cancel();
+}
