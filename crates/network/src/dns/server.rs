@@ -9,6 +9,7 @@ use client::{Informer, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use linux::netlink::Prefix;
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// What we send at most in one datagram, and what we say so to others: fits every path without fragments.
 const MAX_UDP: u16 = 1232;
@@ -224,18 +226,23 @@ fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
 }
 
 async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: CancellationToken) {
-    let mut connections = JoinSet::new();
+    let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         let accepted = tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            accepted = listener.accept(), if connections.len() < LIMIT => accepted,
-            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, _)) => {
+                // The oldest gives way: if new ones waited, one pod could keep all others out.
+                open.retain(|task| !task.is_finished());
+                if open.len() >= LIMIT {
+                    open.pop_front();
+                }
                 let core = core.clone();
-                connections.spawn(async move { serve_connection(&core, stream).await });
+                let task = tokio::spawn(async move { serve_connection(&core, stream).await });
+                open.push_back(AbortOnDropHandle::new(task));
             }
             Err(error) => {
                 tracing::warn!(%error, "accepting a DNS connection failed");

@@ -63,6 +63,7 @@ async fn udp(server: SocketAddr, bytes: &[u8]) -> Message {
 
 async fn tcp(stream: &mut TcpStream, query: &Message) -> Message {
     let bytes = query.to_vec().unwrap();
+    stream.set_nodelay(true).unwrap();
     stream.write_u16(bytes.len() as u16).await.unwrap();
     stream.write_all(&bytes).await.unwrap();
     let mut buffer = vec![0; stream.read_u16().await.unwrap().into()];
@@ -239,5 +240,26 @@ async fn many_questions_or_records_are_not_read() {
         assert_eq!(show(&answer), ["FormErr"]);
         assert!(answer.queries.is_empty());
     }
+    shutdown.cancel();
+}
+
+#[tokio::test]
+async fn the_oldest_connection_gives_way() {
+    linux::process::raise_open_files().unwrap();
+    let shutdown = CancellationToken::new();
+    let server = server(vec![], &shutdown).await;
+    let query = question("web.n.svc.cluster.local.", RecordType::A);
+    let mut open: Vec<TcpStream> = Vec::new();
+    for round in 0..=512 {
+        // The oldest is not the one that has been silent for longest.
+        if round == 512 {
+            tcp(&mut open[0], &query).await;
+        }
+        let mut stream = TcpStream::connect(server).await.unwrap();
+        tcp(&mut stream, &query).await;
+        open.push(stream);
+    }
+    tcp(&mut open[1], &query).await;
+    assert!(open[0].read_u8().await.is_err());
     shutdown.cancel();
 }
