@@ -219,10 +219,18 @@ fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
     // The additional records are a courtesy; without them it may fit.
     let mut shorter = reply.clone();
     shorter.additionals.clear();
-    match shorter.to_vec() {
-        Ok(bytes) if bytes.len() <= usize::from(limit) => Some(bytes),
-        _ => reply.truncate().to_vec().ok(),
+    let fitting = |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(limit));
+    if let Some(bytes) = fitting(&shorter) {
+        return Some(bytes);
     }
+    // As many answers as fit, for clients that never turn to TCP: musl before 1.2.4. A record has twelve bytes or more.
+    let first = |count: usize| {
+        let mut cut = reply.truncate();
+        cut.add_answers(reply.answers.iter().take(count).cloned());
+        fitting(&cut)
+    };
+    let counts: Vec<usize> = (1..=usize::from(limit) / 12).collect();
+    first(counts.partition_point(|count| first(*count).is_some()))
 }
 
 async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: CancellationToken) {

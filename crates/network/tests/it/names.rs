@@ -108,7 +108,8 @@ async fn what_does_not_fit_is_asked_over_tcp() {
     let server = server(vec![], &shutdown).await;
     let mut query = question("many.n.svc.cluster.local.", RecordType::A);
     let short = udp(server, &query.to_vec().unwrap()).await;
-    assert!(short.metadata.truncation && short.answers.is_empty());
+    // The header and the question have 42 bytes, a record has 16.
+    assert_eq!((short.answers.len(), short.metadata.truncation), (29, true));
     assert!(short.to_vec().unwrap().len() <= 512);
     // With EDNS it fits; and the order turns, so that clients spread.
     let mut edns = Edns::new();
