@@ -225,14 +225,15 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
     zone.records(zone.address_records(&question.name, ready, question.kind))
 }
 
-/// `HOSTNAME.SERVICE.NAMESPACE.svc` of a headless Service, and the empty `_PROTOCOL.SERVICE.…` names.
+/// `HOSTNAME.SERVICE.NAMESPACE.svc`, as with CoreDNS also of a Service that is not headless; and the empty
+/// `_PROTOCOL.SERVICE.…` names.
 fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, label: &str) -> Answer {
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
     if let Some(protocol) = label.strip_prefix('_') {
         let mut protocols = service_ports(&service).map(|p| protocol_of(p.protocol.as_deref()));
         return if protocols.any(|p| p == protocol) { zone.no_data() } else { zone.no_such_name() };
     }
-    if external_name(&service).is_some() || !cluster_ips(&service).is_empty() {
+    if external_name(&service).is_some() {
         return zone.no_such_name();
     }
     let slices = zone.endpoints(namespace, name);

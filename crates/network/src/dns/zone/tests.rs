@@ -107,9 +107,15 @@ fn endpoints_of_headless_services() {
     use RecordType::A;
     check("web-0.headless.n.svc.cluster.local", A, &["A 10.244.0.5"]);
     check("10-244-0-6.headless.n.svc.cluster.local", A, &["A 10.244.0.6"]);
-    for missing in ["web-2.headless", "10-244-0-5.headless", "web-0.dual", "web-0.alias", "web-0.gone"] {
+    for missing in ["web-2.headless", "10-244-0-5.headless", "web-2.dual", "web-0.alias", "web-0.gone"] {
         check(&format!("{missing}.n.svc.cluster.local"), A, NO_SUCH_NAME);
     }
+}
+
+#[test]
+fn endpoints_of_other_services() {
+    check("web-0.dual.n.svc.cluster.local", RecordType::A, &["A 10.244.0.5"]);
+    check("10-244-0-6.dual.n.svc.cluster.local", RecordType::A, &["A 10.244.0.6"]);
 }
 
 #[test]
