@@ -14,6 +14,8 @@ use std::sync::Arc;
 const BY_SERVICE: &str = "dns-service";
 const BY_ADDRESS: &str = "dns-address";
 const BY_CLUSTER_IP: &str = "dns-cluster-ip";
+/// Pairs of address and port in one answer: more than a message can hold.
+const MAX_TARGETS: usize = 4096;
 
 /// The cluster's names, read straight from the informers' stores.
 #[derive(Clone)]
@@ -213,16 +215,19 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
             _ => Answer::Alias { record: Box::new(alias), target },
         };
     }
-    let ips = cluster_ips(&service);
-    if !ips.is_empty() {
-        return zone.records(zone.address_records(&question.name, ips, question.kind));
+    let mut ips = cluster_ips(&service);
+    if ips.is_empty() {
+        let slices = zone.endpoints(namespace, name);
+        ips.extend(slices.iter().flat_map(|s| ready(s)).flat_map(addresses));
     }
-    let slices = zone.endpoints(namespace, name);
-    let ready: Vec<IpAddr> = slices.iter().flat_map(|s| ready(s)).flat_map(addresses).collect();
-    if ready.is_empty() {
+    if ips.is_empty() {
         return zone.no_such_name();
     }
-    zone.records(zone.address_records(&question.name, ready, question.kind))
+    // Not in the specification, but CoreDNS answers it, and the members of StatefulSets find one another by it.
+    if question.kind == RecordType::SRV {
+        return srv_records(zone, question, &service, targets(zone, &service, |_, _| true));
+    }
+    zone.records(zone.address_records(&question.name, ips, question.kind))
 }
 
 /// `HOSTNAME.SERVICE.NAMESPACE.svc`, as with CoreDNS also of a Service that is not headless; and the empty
@@ -262,39 +267,55 @@ fn port_name(
         return zone.no_such_name();
     };
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
-    // Target name, port, addresses.
-    let mut targets: BTreeMap<(String, u16), Vec<IpAddr>> = BTreeMap::new();
-    let ips = cluster_ips(&service);
-    if !ips.is_empty() {
-        for p in service_ports(&service) {
-            if p.name.as_deref() == Some(port)
-                && protocol_of(p.protocol.as_deref()) == protocol
-                && let Ok(number) = u16::try_from(p.port)
-            {
-                targets.insert((String::new(), number), ips.clone());
-            }
-        }
-    } else if external_name(&service).is_none() {
-        for slice in zone.endpoints(namespace, name) {
-            let numbers = slice.ports.iter().flatten().filter(|p| {
-                p.name.as_deref() == Some(port) && protocol_of(p.protocol.as_deref()) == protocol
-            });
-            for number in numbers.filter_map(|p| u16::try_from(p.port?).ok()) {
-                for endpoint in ready(&slice) {
-                    for address in addresses(endpoint) {
-                        let key = (host_label(endpoint, &address), number);
-                        targets.entry(key).or_default().push(address);
-                    }
-                }
-            }
-        }
-    }
+    let targets = targets(zone, &service, |n, p| n == Some(port) && protocol_of(p) == protocol);
     if targets.is_empty() {
         return zone.no_such_name();
     }
     if !matches!(question.kind, RecordType::SRV | RecordType::ANY) {
         return zone.no_data();
     }
+    srv_records(zone, question, &service, targets)
+}
+
+/// Addresses by an endpoint's label, which is empty for the Service itself, and port.
+type Targets = BTreeMap<(String, u16), BTreeSet<IpAddr>>;
+
+/// Where the ports lead whose name and protocol are `wanted`.
+fn targets(zone: &Zone, service: &Service, wanted: impl Fn(Option<&str>, Option<&str>) -> bool) -> Targets {
+    let mut targets = Targets::new();
+    let ips = cluster_ips(service);
+    if !ips.is_empty() {
+        let ports = service_ports(service).filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
+        for number in ports.filter_map(|p| u16::try_from(p.port).ok()).take(MAX_TARGETS) {
+            targets.insert((String::new(), number), ips.iter().copied().collect());
+        }
+    } else if external_name(service).is_none() {
+        let (namespace, name) = key_of(&service.metadata);
+        let mut left = MAX_TARGETS;
+        for slice in zone.endpoints(namespace, name) {
+            let ports =
+                slice.ports.iter().flatten().filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
+            let numbers: Vec<u16> = ports.filter_map(|p| u16::try_from(p.port?).ok()).collect();
+            for endpoint in ready(&slice) {
+                for address in addresses(endpoint) {
+                    for number in numbers.iter().take(left) {
+                        targets.entry((host_label(endpoint, &address), *number)).or_default().insert(address);
+                    }
+                    left = left.saturating_sub(numbers.len());
+                }
+            }
+        }
+    }
+    targets
+}
+
+fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Targets) -> Answer {
+    if targets.is_empty() {
+        return zone.no_data();
+    }
+    let (namespace, name) = key_of(&service.metadata);
+    // A target of several ports has its addresses told once.
+    let mut told = BTreeSet::new();
     let weight = u16::try_from(100 / targets.len()).unwrap_or(1).max(1);
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
     for ((host, number), addresses) in targets {
@@ -303,7 +324,9 @@ fn port_name(
             host => zone.name(&[host, name, namespace, "svc"]),
         };
         let Some(target) = target else { continue };
-        additionals.extend(zone.address_records(&target, addresses, RecordType::ANY));
+        if told.insert(host) {
+            additionals.extend(zone.address_records(&target, addresses, RecordType::ANY));
+        }
         answers.push(zone.record(&question.name, RData::SRV(SRV::new(0, weight, number, target))));
     }
     Answer::Records { answers, additionals }

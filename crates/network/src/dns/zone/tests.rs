@@ -79,7 +79,7 @@ const NO_SUCH_NAME: &[&str] = &["no such name: cluster.local."];
 
 #[test]
 fn services() {
-    use RecordType::{A, AAAA, ANY, CNAME, MX, SRV};
+    use RecordType::{A, AAAA, ANY, CNAME, MX};
     check("kubernetes.default.svc.cluster.local", A, &["A 10.96.0.1"]);
     check("KUBERNETES.Default.SVC.cluster.LOCAL", A, &["A 10.96.0.1"]);
     check("kubernetes.default.svc.cluster.local", AAAA, NO_DATA);
@@ -99,7 +99,6 @@ fn services() {
     check("missing.n.svc.cluster.local", A, NO_SUCH_NAME);
     check("kubernetes.n.svc.cluster.local", A, NO_SUCH_NAME);
     check("x.kubernetes.default.svc.cluster.local", A, NO_SUCH_NAME);
-    check("kubernetes.default.svc.cluster.local", SRV, NO_DATA);
 }
 
 #[test]
@@ -152,6 +151,32 @@ fn ports() {
     ] {
         check(&format!("{missing}.n.svc.cluster.local"), SRV, NO_SUCH_NAME);
     }
+}
+
+#[test]
+fn all_ports_under_the_name_of_the_service() {
+    use RecordType::SRV;
+    check(
+        "dual.n.svc.cluster.local",
+        SRV,
+        &[
+            "SRV 0 50 53 dual.n.svc.cluster.local.",
+            "SRV 0 50 80 dual.n.svc.cluster.local.",
+            "+ A 10.96.0.7",
+            "+ AAAA fd00:96::7",
+        ],
+    );
+    check(
+        "headless.n.svc.cluster.local",
+        SRV,
+        &[
+            "SRV 0 50 8080 10-244-0-6.headless.n.svc.cluster.local.",
+            "SRV 0 50 8080 web-0.headless.n.svc.cluster.local.",
+            "+ 10-244-0-6.headless.n.svc.cluster.local. A 10.244.0.6",
+            "+ web-0.headless.n.svc.cluster.local. A 10.244.0.5",
+        ],
+    );
+    check("nobody.n.svc.cluster.local", SRV, NO_SUCH_NAME);
 }
 
 #[test]
