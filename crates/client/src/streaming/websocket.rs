@@ -1,12 +1,13 @@
 //! The server's side of WebSocket (RFC 6455): the handshake over HTTP/1.1, and streams that only send.
 
 use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::{SinkExt as _, Stream, StreamExt as _};
+use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -27,6 +28,8 @@ pub(super) const LONGEST_MESSAGE: usize = 32 << 20;
 const LONGEST_IGNORED: usize = 64 << 10;
 /// After our last word the client has this long to close. Closed at once, what is on its way could be lost.
 const CLOSING: Duration = Duration::from_secs(5);
+/// So many pings are answered before the client has to take the answers.
+const PINGS: usize = 1024;
 
 /// Whether a request asks for WebSocket.
 pub fn is_request(headers: &HeaderMap) -> bool {
@@ -122,16 +125,59 @@ fn answer_to(key: &[u8]) -> String {
 
 /// The server's side of a connection that was answered with 101. Takes messages up to `longest` bytes; answers pings
 /// and closes while it is read.
-pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(
-    connection: C,
-    longest: usize,
-) -> WebSocketStream<C> {
+pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, longest: usize) -> Socket<C> {
     let config = WebSocketConfig::default()
         .read_buffer_size(16 << 10)
         .write_buffer_size(16 << 10)
         .max_message_size(Some(longest))
         .max_frame_size(Some(longest));
-    WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await
+    let inner = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+    Socket { inner, pings: 0 }
+}
+
+/// A WebSocket that is not read on while the answers to many pings wait: tungstenite would keep any number of them.
+/// One task must read and write it, for both may wait to write.
+pub(super) struct Socket<C> {
+    inner: WebSocketStream<C>,
+    pings: usize,
+}
+
+impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
+    type Item = Result<Message, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.pings >= PINGS {
+            if let Err(error) = ready!(self.inner.poll_flush_unpin(context)) {
+                return Poll::Ready(Some(Err(error)));
+            }
+            self.pings = 0;
+        }
+        let message = ready!(self.inner.poll_next_unpin(context));
+        if matches!(message, Some(Ok(Message::Ping(_)))) {
+            self.pings += 1;
+        }
+        Poll::Ready(message)
+    }
+}
+
+impl<C: AsyncRead + AsyncWrite + Unpin> Sink<Message> for Socket<C> {
+    type Error = Error;
+
+    fn poll_ready(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.inner.poll_ready_unpin(context)
+    }
+
+    fn start_send(mut self: Pin<&mut Self>, message: Message) -> Result<(), Error> {
+        self.inner.start_send_unpin(message)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.inner.poll_flush_unpin(context)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.inner.poll_close_unpin(context)
+    }
 }
 
 /// A message of text; `None` for what is none.
@@ -236,6 +282,23 @@ mod tests {
             (&["x"], Err(StatusCode::FORBIDDEN)),
         ] {
             assert_eq!(choose(offered, &reader), expect, "{offered:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_pings_has_to_take_the_answers() {
+        let (near, far) = tokio::io::duplex(4096);
+        tokio::spawn(send(near, futures::stream::pending::<Message>()));
+        let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
+        let ping = || Message::Ping(Bytes::from(vec![0; 125]));
+        let mut sent = 0;
+        while timeout(Duration::from_secs(1), client.send(ping())).await.is_ok() {
+            sent += 1;
+            assert!(sent < 3 * PINGS, "held in memory");
+        }
+        // Then it goes on.
+        for _ in 0..sent {
+            assert!(matches!(client.next().await, Some(Ok(Message::Pong(_)))));
         }
     }
 }

@@ -20,7 +20,6 @@ use futures::{SinkExt as _, StreamExt as _, stream::SplitStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_tungstenite::WebSocketStream;
 use tokio_util::sync::CancellationToken;
 
 use self::channels::{Channel, Said, Sizes};
@@ -140,7 +139,7 @@ where
 
 /// Reads the client until it goes. Waits while the server does not take what it has said.
 async fn read<C: AsyncRead + AsyncWrite + Unpin>(
-    mut source: SplitStream<WebSocketStream<C>>,
+    mut source: SplitStream<websocket::Socket<C>>,
     streams: Streams,
     inputs: mpsc::Sender<Input>,
     activity: Activity,
