@@ -7,7 +7,7 @@ use crate::streaming::websocket::Message;
 
 /// Followed by a channel's number: that channel ends. New in v5.
 const CLOSE: u8 = 255;
-/// As much of an unfinished terminal size is kept.
+/// As much of an unfinished terminal size is kept, and as long a message of them is read.
 const LONGEST_SIZE: usize = 4096;
 
 /// In the order of their numbers.
@@ -76,6 +76,8 @@ impl Sizes {
     /// The sizes that are complete now, as Go writes them.
     pub fn take(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut out = Vec::new();
+        // Two bytes are a size, and each takes many times that here.
+        self.broken |= bytes.len() > LONGEST_SIZE;
         if self.broken {
             return out;
         }
@@ -156,5 +158,10 @@ mod tests {
         for _ in 0..3 {
             assert!(sizes.take(&vec![b' '; LONGEST_SIZE]).is_empty() && sizes.rest.len() <= LONGEST_SIZE);
         }
+    }
+
+    #[test]
+    fn no_flood_of_sizes() {
+        assert!(Sizes::default().take(&b"{}".repeat(LONGEST_SIZE)).is_empty());
     }
 }
