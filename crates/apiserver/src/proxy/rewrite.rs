@@ -124,7 +124,7 @@ impl Page<'_> {
             // An equals sign may begin a name; then it is part of it.
             let key_end = if key_end == at { at + next.len_utf8() } else { key_end };
             let key = text[at..key_end].to_ascii_lowercase();
-            let space = |from: usize| from + (text.len() - from - text[from..].trim_start().len());
+            let space = |from: usize| from + (text.len() - from - text[from..].trim_ascii_start().len());
             let equals = space(key_end);
             if !text[equals..].starts_with('=') {
                 out.push_str(&text[at..key_end]);
@@ -168,8 +168,11 @@ fn is_scheme(text: &str) -> bool {
 
 /// Where the end tag of a raw element begins.
 fn end_of(text: &str, name: &str) -> usize {
-    let lower = text.to_ascii_lowercase();
-    lower.find(&format!("</{name}")).unwrap_or(text.len())
+    let is_name = |at: &usize| {
+        let found = text.as_bytes().get(at + 2..at + 2 + name.len());
+        found.is_some_and(|found| found.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    text.match_indices("</").map(|(at, _)| at).find(is_name).unwrap_or(text.len())
 }
 
 #[cfg(test)]
@@ -213,9 +216,18 @@ mod tests {
             (r#"1 < 2 <p title="/b"><a"#, r#"1 < 2 <p title="/b"><a"#),
             (r#"<a href="/b"#, r#"<a href="/api/v1/x/proxy/b"#),
             ("<a ü=/b =x href=/ü>", "<a ü=/b =x href=/api/v1/x/proxy/ü>"),
+            ("<xmp></a><a href=/b></XMP><a href=/b>", "<xmp></a><a href=/b></XMP><a href=/api/v1/x/proxy/b>"),
             ("", ""),
         ] {
             assert_eq!(PAGE.html(page), expect, "{page}");
+        }
+    }
+
+    /// These would not end if the rest of the page were looked at for each part.
+    #[test]
+    fn long_pages() {
+        for page in ["<xmp></xmp>".repeat(700_000), format!("<a{}", " \u{b}".repeat(500_000))] {
+            assert!(PAGE.html(&page) == page);
         }
     }
 }
