@@ -4,8 +4,12 @@
 use std::io::{Read, Write};
 
 use apimachinery::{field::quote, status::Status};
+use bytes::Bytes;
 use flate2::Compression;
+use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Method, Request, Response, header};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
 use super::Call;
 use crate::{
@@ -15,7 +19,7 @@ use crate::{
         target::{self, Target},
     },
     registry, response,
-    server::{Body, body},
+    server::{Body, BoxError, body},
 };
 
 /// A page larger than this is not looked through for links.
@@ -91,8 +95,17 @@ async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Res
     {
         return Ok(answer);
     }
-    let (mut parts, content) = answer.into_parts();
-    let content = response::read(content, LARGEST_PAGE).await?;
+    let (mut parts, mut rest) = answer.into_parts();
+    let mut content: Vec<u8> = Vec::new();
+    while let Some(frame) = rest.frame().await {
+        let frame =
+            frame.map_err(|e| Status::service_unavailable(format!("error trying to reach service: {e}")))?;
+        let Ok(data) = frame.into_data() else { continue };
+        content.extend_from_slice(&data);
+        if content.len() > LARGEST_PAGE {
+            return Ok(Response::from_parts(parts, joined(content, rest)));
+        }
+    }
     if let Some(new) = rewritten(&content, &encoding, page) {
         // Of an answer to HEAD the length is not ours to know.
         parts.headers.remove(header::CONTENT_LENGTH);
@@ -101,19 +114,26 @@ async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Res
     Ok(Response::from_parts(parts, body(content)))
 }
 
+/// What has been read of a body, and the rest of it.
+fn joined(begin: Vec<u8>, rest: Body) -> Body {
+    let begin = stream::iter([Ok::<_, BoxError>(Frame::data(Bytes::from(begin)))]);
+    StreamBody::new(begin.chain(BodyStream::new(rest))).boxed_unsync()
+}
+
 /// The page with its links mended, packed as it came; `None` for what cannot be read, or would be too large.
 fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<Vec<u8>> {
     if content.is_empty() {
         return None;
     }
-    let limit = LARGEST_PAGE as u64;
+    let limit = LARGEST_PAGE as u64 + 1;
     let mut text = String::new();
     match encoding {
-        "gzip" => flate2::read::GzDecoder::new(content).take(limit).read_to_string(&mut text),
+        "gzip" => flate2::read::MultiGzDecoder::new(content).take(limit).read_to_string(&mut text),
         "deflate" => flate2::read::DeflateDecoder::new(content).take(limit).read_to_string(&mut text),
         _ => { content }.read_to_string(&mut text),
     }
-    .ok()?;
+    .ok()
+    .filter(|length| *length <= LARGEST_PAGE)?;
     // Every link grows by the prefix, which a client can make long.
     if text.matches('=').count().saturating_mul(page.prefix.len()) > 2 * LARGEST_PAGE {
         return None;
@@ -131,5 +151,40 @@ fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<
             packed.finish().ok()
         }
         _ => Some(html.into_bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn packed(text: &[u8]) -> Vec<u8> {
+        let mut packed = flate2::write::GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(text).unwrap();
+        packed.finish().unwrap()
+    }
+
+    async fn passed(content: Body, encoding: &str) -> Bytes {
+        let answer = Response::builder()
+            .header(header::CONTENT_TYPE, "text/html")
+            .header(header::CONTENT_ENCODING, encoding);
+        let page = rewrite::Page { prefix: "/proxy", backend: "b", host: "h" };
+        let answer = mend(answer.body(content).unwrap(), page).await.unwrap();
+        response::read(answer.into_body(), usize::MAX).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn nothing_of_a_page_is_lost() {
+        let long = vec![b'x'; LARGEST_PAGE + 2];
+        let got = passed(joined(long.clone(), body("end")), "").await;
+        assert!(got.len() == long.len() + 3 && got.ends_with(b"xend"));
+
+        let small = packed(&long);
+        assert!(passed(body(small.clone()), "gzip").await[..] == small[..]);
+
+        let got = passed(body([packed(b"one"), packed(b"<a href=/two>")].concat()), "gzip").await;
+        let mut text = String::new();
+        flate2::read::GzDecoder::new(&got[..]).read_to_string(&mut text).unwrap();
+        assert_eq!(text, "one<a href=/proxy/two>");
     }
 }
