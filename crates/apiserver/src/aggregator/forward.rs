@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::streaming::splice;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper_util::rt::TokioIo;
-use tokio::io::copy_bidirectional;
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
@@ -219,12 +219,11 @@ fn switched(
     let there = hyper::upgrade::on(&mut answer);
     tokio::spawn(async move {
         let there = async { there.await.map_err(std::io::Error::other) };
-        let (mut client, there) = match tokio::try_join!(client.connection(), there) {
+        let (client, there) = match tokio::try_join!(client.connection(), there) {
             Ok(both) => both,
             Err(error) => return tracing::debug!(%error, "switching protocols"),
         };
-        // An end without a word is how these protocols usually stop.
-        let _ = copy_bidirectional(&mut client, &mut TokioIo::new(there)).await;
+        splice::serve(client, TokioIo::new(there)).await;
     });
     Ok(answer.map(|_| body(bytes::Bytes::new())))
 }

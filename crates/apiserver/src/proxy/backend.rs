@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use apimachinery::{field::quote, status::Status};
 use bytes::Bytes;
-use client::streaming::{self, Upgraded, websocket};
+use client::streaming::{self, Upgraded, splice, websocket};
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::io::copy_bidirectional;
 
 use crate::connection::{self, Address, Way, trust::Trust, wire::Stream};
 use crate::{
@@ -113,12 +112,11 @@ impl Backend {
         let node_upgrade = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             let node = async { node_upgrade.await.map_err(std::io::Error::other) };
-            let (mut client, node) = match tokio::try_join!(client_upgrade.connection(), node) {
+            let (client, node) = match tokio::try_join!(client_upgrade.connection(), node) {
                 Ok(both) => both,
                 Err(error) => return tracing::debug!(%error, "switching protocols"),
             };
-            // An end without a word is how these protocols usually stop.
-            let _ = copy_bidirectional(&mut client, &mut TokioIo::new(node)).await;
+            splice::serve(client, TokioIo::new(node)).await;
         });
         Ok(response.map(|_| crate::server::body(Bytes::new())))
     }

@@ -4,7 +4,7 @@
 //! one, [`spdy`] frames the other (pure: bytes in, frames out), and in between stand [`remote_command`], which
 //! translates `v5.channel.k8s.io` of exec and attach (KEP-4006), and [`tunnel`], which carries a whole SPDY
 //! connection of a port-forward inside a WebSocket. Older protocols need neither: an upgraded connection is passed
-//! on byte by byte. The API server and the kubelet both use this, as upstream's do.
+//! on byte by byte ([`splice`]). The API server and the kubelet both use this, as upstream's do.
 //!
 //! Everything here works on any pair of byte streams. Nothing grows without limit: every direction waits for its
 //! slowest part.
@@ -12,6 +12,7 @@
 mod header_block;
 pub mod remote_command;
 pub mod spdy;
+pub mod splice;
 pub mod tunnel;
 pub mod websocket;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 use apimachinery::status::Status;
 use bytes::Bytes;
-use client::streaming::{self, Upgraded, remote_command, remote_command::Streams, tunnel, websocket};
+use client::streaming::{self, Upgraded, remote_command, remote_command::Streams, splice, tunnel, websocket};
 use cri::v1;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full};
@@ -323,17 +323,13 @@ async fn pass_on(mut request: Request<Incoming>, address: &str) -> Result<Respon
     let runtime = hyper::upgrade::on(&mut answer);
     let client = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
-        let joined = async {
-            let (client, runtime) = tokio::try_join!(client, runtime).map_err(std::io::Error::other)?;
-            let (mut client, mut runtime) = (TokioIo::new(client), TokioIo::new(runtime));
-            if tunnelled {
-                tunnel::serve(client, runtime).await;
-                return Ok((0, 0));
-            }
-            tokio::io::copy_bidirectional(&mut client, &mut runtime).await
+        let (client, runtime) = match tokio::try_join!(client, runtime) {
+            Ok((client, runtime)) => (TokioIo::new(client), TokioIo::new(runtime)),
+            Err(error) => return tracing::debug!("switching protocols: {error}"),
         };
-        if let Err(error) = joined.await {
-            tracing::debug!("a stream ended: {error}");
+        match tunnelled {
+            true => tunnel::serve(client, runtime).await,
+            false => splice::serve(client, runtime).await,
         }
     });
     let mut response = Response::new(full_body(""));
