@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use apiserver::aggregator;
 use apiserver::authentication::request_header::{Names, Verifier};
+use apiserver::connection::{Address, Server, Way, trust::Trust};
 use apiserver::request::UserInfo;
 use apiserver::response;
 use apiserver::server::{Body, Peer, tls};
@@ -687,4 +688,51 @@ async fn what_connection_names_does_not_go_on() {
     let (_, got) = seen.iter().find(|(line, _)| line.ends_with(THINGS)).unwrap();
     let has = ["x-hop", "x-far", "x-remote-user", "audit-id"].map(|name| got.contains_key(name));
     assert_eq!(has, [false, true, true, true]);
+}
+
+/// Neither by the window of a connection, nor by its number of streams.
+#[tokio::test]
+async fn answers_that_nobody_reads_hold_up_no_others() {
+    let (chain, key) = crate::tls::Authority::new().certificate();
+    let mut config = ServerConfig::builder_with_provider(tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+    async fn endless(request: Request<Incoming>) -> Result<Response<Content>, Infallible> {
+        let pieces = if request.uri().path() == "/loud" { usize::MAX } else { 0 };
+        let frames = futures::stream::repeat_with(|| Ok(Frame::data(Bytes::from(vec![0; 64 << 10]))));
+        let body: Content = StreamBody::new(Box::pin(frames.take(pieces).chain(futures::stream::pending())));
+        Ok(Response::new(body))
+    }
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            stream.set_nodelay(true).unwrap();
+            let stream = TokioIo::new(acceptor.accept(stream).await.unwrap());
+            tokio::spawn(async move {
+                let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                builder.max_concurrent_streams(100);
+                let _ = builder.serve_connection(stream, service_fn(endless)).await;
+            });
+        }
+    });
+    let trust = Trust { anybody: true, ..Trust::default() };
+    let server = Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, true));
+    let locate = || Ok::<_, String>(to.clone());
+    let get = |path: &str| Request::get(path).body(apiserver::server::body("")).unwrap();
+    let mut unread = Vec::new();
+    for _ in 0..8 {
+        unread.push(server.send(&to, &locate, get("/loud")).await.unwrap());
+    }
+    let read = server.send(&to, &locate, get("/loud")).await.unwrap();
+    assert_eq!(response::read(read.into_body(), 16 << 20).await.unwrap_err().code, 413);
+    for _ in 0..250 {
+        unread.push(server.send(&to, &locate, get("/silent")).await.unwrap());
+    }
+    assert!(unread.iter().all(|answer| answer.status() == 200));
 }

@@ -1,6 +1,6 @@
 //! Connections to other servers: extension servers, webhooks, kubelets, what is proxied.
 //!
-//! A [`Server`] keeps its connections: HTTP/2 where it is spoken, all requests on one; else HTTP/1.1 with a few that wait
+//! A [`Server`] keeps its connections: HTTP/2 where it is spoken, up to a hundred requests on one; else HTTP/1.1 with a few that wait
 //! for the next request. [`once`] sends one request on a connection of its own. [`wire`] is the way there, [`trust`] who
 //! is believed there. Faults are told in the words of Go's client, which are what users look for.
 
@@ -38,6 +38,10 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// Go's: HTTP/1.1 connections kept for later, and for how long.
 const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
+/// Requests on one connection of HTTP/2: what every server allows. More would wait, behind watches for ever.
+const STREAMS: usize = 100;
+/// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
+const CONNECTION_WINDOW: u32 = 1 << 30;
 const H2: &[u8] = b"h2";
 const H1: &[u8] = b"http/1.1";
 
@@ -56,14 +60,17 @@ pub struct Server {
 
 #[derive(Default)]
 struct Open {
-    newer: Option<(Address, Http2<Body>)>,
+    newer: Vec<(Address, Http2<Body>, Seat)>,
     older: Vec<(Address, Http1<Body>, Instant)>,
     /// Whom we were when they were opened.
     shown: Option<Arc<CertifiedKey>>,
 }
 
+/// Each request on a connection has a clone, until its answer has gone.
+type Seat = Arc<()>;
+
 enum Sender {
-    Newer(Http2<Body>),
+    Newer(Http2<Body>, Seat),
     Older(Http1<Body>),
 }
 
@@ -131,11 +138,15 @@ impl Server {
         if !same {
             *open = Open { shown, ..Open::default() };
         }
-        if let Some((address, sender)) = &open.newer {
-            if address == to && !sender.is_closed() {
-                return Some(Sender::Newer(sender.clone()));
-            }
-            open.newer = None;
+        // One is kept to spare, further ones while they are used.
+        let mut place = 0;
+        open.newer.retain(|(address, sender, seat)| {
+            place += 1;
+            address == to && !sender.is_closed() && (place <= 2 || Arc::strong_count(seat) > 1)
+        });
+        let free = open.newer.iter().find(|(_, _, seat)| Arc::strong_count(seat) <= STREAMS);
+        if let Some((_, sender, seat)) = free {
+            return Some(Sender::Newer(sender.clone(), seat.clone()));
         }
         open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < KEPT_FOR);
         let at = open.older.iter().rposition(|(address, ..)| address == to)?;
@@ -156,7 +167,7 @@ impl Server {
                 Err(error) => return Err((None, format!("{error}"))),
             },
         };
-        let newer = matches!(sender, Sender::Newer(_));
+        let newer = matches!(sender, Sender::Newer(..));
         let uri = match newer {
             true => format!("https://{}{path}", host.to_str().unwrap_or_default()),
             false => path,
@@ -173,13 +184,17 @@ impl Server {
             })
         };
         match sender {
-            Sender::Newer(sender) => {
+            Sender::Newer(sender, seat) => {
                 let answer = sender.send(request).await.map_err(|failure| {
-                    self.open().newer = None;
+                    self.open().newer.retain(|(_, _, other)| !Arc::ptr_eq(other, &seat));
                     let (request, why) = failed(failure);
                     (again(request), why)
                 })?;
-                Ok(answer.map(|content| content.map_err(Into::into).boxed_unsync()))
+                let seated = move |error: hyper::Error| {
+                    let _held = &seat;
+                    BoxError::from(error)
+                };
+                Ok(answer.map(|content| content.map_err(seated).boxed_unsync()))
             }
             Sender::Older(sender) => {
                 request.headers_mut().insert(header::HOST, host.clone());
@@ -205,10 +220,12 @@ impl Server {
         if newer {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
+            builder.initial_connection_window_size(CONNECTION_WINDOW);
             let (sender, connection) = builder.handshake(stream).await.map_err(|e| why(&e))?;
             let sender = Http2::spawn(sender, async move { ended(connection.await) });
-            self.open().newer = Some((to.clone(), sender.clone()));
-            return Ok(Sender::Newer(sender));
+            let seat = Seat::default();
+            self.open().newer.push((to.clone(), sender.clone(), seat.clone()));
+            return Ok(Sender::Newer(sender, seat));
         }
         let (sender, connection) = http1::handshake(stream).await.map_err(|e| why(&e))?;
         Ok(Sender::Older(Http1::spawn(sender, async move { ended(connection.await) })))
