@@ -1,5 +1,6 @@
 //! The way to a server: straight, or through a proxy (`--egress-selector-config-file`), and TLS on it.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -132,7 +133,23 @@ async fn tunnel(stream: &mut Stream, proxy: &str, to: &str) -> Result<(), String
 }
 
 async fn dial(to: &Address) -> Result<TcpStream, String> {
-    let stream = TcpStream::connect((to.host.as_str(), to.port)).await.map_err(|e| undialled(to, &e))?;
+    let mut failure = std::io::Error::other("no address");
+    let found = lookup_host((to.host.as_str(), to.port)).await;
+    let addresses: Vec<SocketAddr> = found.map_err(|e| undialled(to, &e))?.collect();
+    for address in addresses {
+        match dial_at(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(undialled(to, &failure))
+}
+
+async fn dial_at(address: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Else who follows a log would wait for ever for a node that has lost its power.
+    socket.set_keepalive(true)?;
+    let stream = socket.connect(address).await?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
@@ -206,5 +223,13 @@ mod tests {
                 assert_eq!(left, rest, "nothing of what follows is taken away");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn what_is_dialled_is_kept_alive() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+        let stream = dial(&to).await.unwrap().into_std().unwrap();
+        assert!(TcpSocket::from_std_stream(stream).keepalive().unwrap());
     }
 }
