@@ -99,7 +99,7 @@ impl Kubelet {
         };
         let address = SocketAddr::new(config.address, config.port);
         let listener =
-            TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+            linux::listener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         let server = Server::build(&config, listener, client.clone())?;
         let healthz = match config.healthz {
             Some(address) => {

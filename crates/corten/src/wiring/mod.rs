@@ -4,7 +4,6 @@ pub mod api_server;
 pub mod cluster;
 pub mod joined;
 mod kubeconfigs;
-mod listener;
 pub mod node;
 pub mod store;
 pub mod teardown;
