@@ -188,10 +188,10 @@ mod tests {
         all.arrive(&old);
         all.arrive(&young);
         let stale = Node { allocatable: [("cpu".to_owned(), 500)].into(), cached: true, ..Node::default() };
-        assert!(matches!(all.admit(&old, &stale), Decision::Reject(_)));
-        assert_eq!(all.admit(&young, &node()), Decision::Later);
-        assert_eq!(all.admit(&old, &node()), Decision::Take);
-        assert!(matches!(all.admit(&young, &node()), Decision::Reject(_)));
+        assert!(matches!(all.admit(&old, &stale, Pressure::default()), Decision::Reject(_)));
+        assert_eq!(all.admit(&young, &node(), Pressure::default()), Decision::Later);
+        assert_eq!(all.admit(&old, &node(), Pressure::default()), Decision::Take);
+        assert!(matches!(all.admit(&young, &node(), Pressure::default()), Decision::Reject(_)));
     }
 
     #[test]

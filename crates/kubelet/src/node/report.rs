@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::core::v1::{Node, NodeStatus};
+use api::core::v1::{Node, NodeCondition, NodeStatus};
 use api::resource::Quantity;
 use client::Patch;
 use jiff::{SignedDuration, Timestamp};
