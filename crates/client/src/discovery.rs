@@ -1,6 +1,6 @@
 //! Which resources a server has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::{Method, Request, header};
 use http_body_util::BodyExt;
@@ -28,7 +28,7 @@ pub struct ApiResource {
     pub verbs: Vec<String>,
     /// Names of its subresources, such as `status`.
     pub subresources: Vec<String>,
-    /// Whether this is the version of its group that the server prefers.
+    /// Whether this is the version to use it in: the one of its group that the server prefers, else the first that has it.
     pub preferred: bool,
 }
 
@@ -81,6 +81,7 @@ impl Client {
                 _ => self.legacy(root, read(answer)?, &mut found).await?,
             }
         }
+        prefer_the_rest(&mut found.resources);
         Ok(found)
     }
 
@@ -128,6 +129,15 @@ impl Client {
             }
         }
         Ok(())
+    }
+}
+
+/// The kinds of one group need not have a version in common: each has one that is preferred all the same.
+fn prefer_the_rest(resources: &mut [ApiResource]) {
+    let name = |resource: &ApiResource| (resource.gvr.group.clone(), resource.gvr.resource.clone());
+    let mut settled: BTreeSet<_> = resources.iter().filter(|r| r.preferred).map(name).collect();
+    for resource in resources {
+        resource.preferred |= settled.insert(name(resource));
     }
 }
 

@@ -106,6 +106,11 @@ fn is_followed(resource: &ApiResource) -> bool {
     resource.preferred && can && resource.gvr.resource != "events"
 }
 
+/// The same objects, in whatever version.
+fn is_same(one: &Gvr, other: &Gvr) -> bool {
+    one.group == other.group && one.resource == other.resource
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
@@ -144,15 +149,17 @@ impl Controller {
             let gone: Vec<Gvr> =
                 followed.iter().filter(|gvr| !wanted.contains(gvr) && !unclear(gvr)).cloned().collect();
             followed.retain(|gvr| !gone.contains(gvr));
-            let fresh: Vec<Gvr> = wanted.difference(&followed).cloned().collect();
+            // One that is followed in a version of which nothing is known for now gets no second informer: the end of
+            // that would take the objects from the graph.
+            let is_new = |gvr: &&Gvr| !followed.iter().any(|other| is_same(gvr, other));
+            let fresh: Vec<Gvr> = wanted.difference(&followed).filter(is_new).cloned().collect();
             followed.extend(fresh.iter().cloned());
             (gone, fresh)
         };
         let mut replaced = BTreeMap::new();
         for gvr in gone {
             informers.forget(&gvr);
-            let same = |other: &&Gvr| (&other.group, &other.resource) == (&gvr.group, &gvr.resource);
-            match fresh.iter().find(same).cloned() {
+            match fresh.iter().find(|other| is_same(other, &gvr)).cloned() {
                 Some(other) => drop(replaced.insert(other, gvr)),
                 // Should the kind come back, what these owned is judged then.
                 None => self.forget(&gvr),

@@ -144,3 +144,48 @@ async fn an_owner_is_not_absent_because_somebody_names_it_as_another_kind() {
     assert_eq!((world.has("false"), world.has("true")), (false, true));
     world.stop().await;
 }
+
+/// Discovery with one group, whose v1 has widgets and is not the first.
+fn behind(first: Value) -> Value {
+    let versions = json!([first, {"version": "v1", "resources": widgets()}]);
+    json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "example.com"}, "versions": versions}]})
+}
+
+fn widgets() -> Value {
+    json!([{"resource": "widgets", "responseKind": {"kind": "Widget"}, "scope": "Namespaced",
+        "verbs": ["delete", "get", "list", "patch", "watch"]}])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kind_that_the_preferred_version_lacks_goes_with_its_owner_and_its_namespace() {
+    let fake = World::cluster();
+    fake.answer("/apis", behind(json!({"version": "v2"})));
+    let world = World::of(fake, |_| ()).await;
+    world.fake.put("configmaps", owned("n", "owner", &[]));
+    world.fake.put("widgets", owned("n", "owned", &[world.owner("configmaps", "n", "owner", false)]));
+    world.fake.put("widgets", owned("n", "free", &[]));
+    world.settle().await;
+    world.fake.delete("configmaps", "n", "owner", json!({}));
+    world.settle().await;
+    assert_eq!(world.count("widgets"), 1);
+    world.fake.delete("namespaces", "", "n", json!({}));
+    world.settle().await;
+    assert_eq!((world.count("namespaces"), world.count("widgets")), (0, 0));
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_are_not_forgotten_over_a_version_that_was_stale() {
+    let world = World::start().await;
+    world.fake.put("configmaps", owned("n", "owner", &[]));
+    world.fake.put("widgets", owned("n", "w", &[world.owner("configmaps", "n", "owner", false)]));
+    for freshness in ["Current", "Stale", "Current"] {
+        let first = json!({"version": "v2", "freshness": freshness, "resources": widgets()});
+        world.fake.answer("/apis", behind(first));
+        tokio::time::sleep(Duration::from_secs(40)).await;
+    }
+    world.fake.delete("configmaps", "n", "owner", json!({"propagationPolicy": "Orphan"}));
+    world.settle().await;
+    assert!(world.fake.get("widgets", "n", "w").unwrap()["metadata"]["ownerReferences"].is_null());
+    world.stop().await;
+}
