@@ -184,6 +184,8 @@ pub(super) enum Task {
 pub(super) struct Graph {
     nodes: BTreeMap<Arc<str>, Node>,
     dependents: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
+    /// Owners that were seen to go, for as long as something names them.
+    gone: BTreeMap<Arc<str>, Node>,
 }
 
 impl Graph {
@@ -221,6 +223,7 @@ impl Graph {
             return Vec::new();
         }
         let mut tasks = Vec::new();
+        self.gone.remove(&**uid);
         let before = self.nodes.insert(uid.clone(), Node { gvr: gvr.clone(), object: object.clone() });
         let owners_before = before.as_ref().map(|before| &*before.owners).unwrap_or_default();
         for owner in owners_before {
@@ -259,6 +262,21 @@ impl Graph {
     }
 
     /// An object is gone.
+    pub(super) fn deleted(&mut self, uid: &str) -> Vec<Task> {
+        if self.dependents.contains_key(uid)
+            && let Some(node) = self.nodes.get(uid)
+        {
+            self.gone.insert(node.uid.clone(), node.clone());
+        }
+        self.remove(uid)
+    }
+
+    /// What a reference from a namespace means was seen to go.
+    pub(super) fn was_deleted(&self, owner: &OwnerReference, namespace: &str) -> bool {
+        self.gone.get(owner.uid.as_str()).is_some_and(|node| node.is_meant(&owner.name, namespace))
+    }
+
+    /// An object is gone, or is not followed any more.
     pub(super) fn remove(&mut self, uid: &str) -> Vec<Task> {
         let mut tasks = Vec::new();
         if let Some(node) = self.nodes.remove(uid) {
@@ -287,6 +305,7 @@ impl Graph {
             dependents.remove(uid);
             if dependents.is_empty() {
                 self.dependents.remove(owner);
+                self.gone.remove(owner);
             }
         }
     }

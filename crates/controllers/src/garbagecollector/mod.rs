@@ -111,6 +111,12 @@ fn is_same(one: &Gvr, other: &Gvr) -> bool {
     one.group == other.group && one.resource == other.resource
 }
 
+/// The object is not there. A 404 that does not name it is about its version, which may have given way to another.
+fn is_missing(error: &client::Error, name: &str) -> bool {
+    let details = error.status().and_then(|status| status.details.as_ref());
+    error.is_not_found() && details.is_some_and(|details| details.name == name)
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
@@ -194,7 +200,7 @@ impl Controller {
     fn changed(&self, gvr: &Arc<Gvr>, event: &Event<Object>) {
         let mut graph = self.graph();
         let tasks = match event {
-            Event::Deleted(object) => graph.remove(&object.uid),
+            Event::Deleted(object) => graph.deleted(&object.uid),
             Event::Added(object) | Event::Updated { new: object, .. } => graph.put(gvr, object),
         };
         drop(graph);
@@ -216,7 +222,7 @@ impl Controller {
         match self.client.dynamic(&node.gvr).get_metadata(&node.namespace, &node.name).await {
             Ok(object) if object.metadata.uid.as_deref() == Some(uid) => Ok(Some(object.metadata)),
             Ok(_) => Ok(None),
-            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) if is_missing(&error, &node.name) => Ok(None),
             Err(error) => Err(error).doing(|| format!("looking at {} {}", node.gvr.resource, node.name)),
         }
     }
@@ -228,7 +234,7 @@ impl Controller {
         }
         let Some(meta) = self.live(uid, &node).await? else {
             // The informer will say so as well; what depends on it need not wait for that.
-            let tasks = self.graph().remove(uid);
+            let tasks = self.graph().deleted(uid);
             self.queue_all(tasks);
             return Ok(());
         };
@@ -272,7 +278,7 @@ impl Controller {
                 };
                 tracing::debug!(resource = %node.gvr.resource, name = %node.name, policy, "collecting");
                 match self.client.dynamic(&node.gvr).delete(&node.namespace, &node.name, &options).await {
-                    Err(error) if error.is_not_found() => Ok(()),
+                    Err(error) if is_missing(&error, &node.name) => Ok(()),
                     answer => answer.doing(|| format!("deleting {} {}", node.gvr.resource, node.name)),
                 }
             }
@@ -290,12 +296,7 @@ impl Controller {
     /// How an owner stands; `None` if nothing can be said and the object is best left alone.
     async fn standing(&self, uid: &str, node: &Node, owner: &OwnerReference) -> Result<Option<Standing>> {
         let found = lock(&self.kinds).get(&(owner.api_version.clone(), owner.kind.clone())).cloned();
-        let Some(resource) = found else {
-            return Err(Error::Expected(format!(
-                "kind {} of {} is not known",
-                owner.kind, owner.api_version
-            )));
-        };
+        let Some(resource) = found else { return self.unserved(node, owner) };
         let elsewhere = self
             .graph()
             .get(&owner.uid)
@@ -329,6 +330,7 @@ impl Controller {
             Err(error) if !error.is_not_found() => {
                 Err(error).doing(|| format!("looking for owner {} {}", owner.kind, owner.name))
             }
+            Err(error) if !is_missing(&error, &owner.name) => self.unserved(node, owner),
             _ => {
                 let mut absent = lock(&self.absent);
                 if absent.known.len() >= ABSENT {
@@ -338,6 +340,14 @@ impl Controller {
                 Ok(Some(Standing::Absent))
             }
         }
+    }
+
+    /// An owner that cannot be asked for is gone only if it was seen to go, as the objects of a definition do before it.
+    fn unserved(&self, node: &Node, owner: &OwnerReference) -> Result<Option<Standing>> {
+        if self.graph().was_deleted(owner, &node.namespace) {
+            return Ok(Some(Standing::Absent));
+        }
+        Err(Error::Expected(format!("kind {} of {} is not known", owner.kind, owner.api_version)))
     }
 
     /// An owner in another namespace is none, which whoever wrote the reference may not know.
@@ -409,7 +419,7 @@ impl Controller {
         change["metadata"][field] = value;
         let dynamic = self.client.dynamic(&node.gvr);
         match dynamic.patch_metadata(&node.namespace, &node.name, &Patch::Merge(change)).await {
-            Err(error) if error.is_not_found() => Ok(()),
+            Err(error) if is_missing(&error, &node.name) => Ok(()),
             answer => answer
                 .map(|_| ())
                 .doing(|| format!("changing {field} of {} {}", node.gvr.resource, node.name)),

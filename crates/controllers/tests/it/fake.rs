@@ -492,8 +492,10 @@ impl Transport for Fake {
                     (200, StreamBody::new(stream).boxed_unsync())
                 }
                 Err(Failure(code, reason, message)) => {
-                    let status =
-                        json!({"kind": "Status", "code": code, "reason": reason, "message": message});
+                    // A failure that is about an object quotes its name.
+                    let name = message.split('"').nth(1).unwrap_or_default().to_owned();
+                    let status = json!({"kind": "Status", "code": code, "reason": reason, "message": message,
+                        "details": {"name": name}});
                     (code, client::full_body(status.to_string()))
                 }
             };

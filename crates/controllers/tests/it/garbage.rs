@@ -189,3 +189,39 @@ async fn objects_are_not_forgotten_over_a_version_that_was_stale() {
     assert!(world.fake.get("widgets", "n", "w").unwrap()["metadata"]["ownerReferences"].is_null());
     world.stop().await;
 }
+
+/// As between the change of a definition's versions and the next discovery.
+#[tokio::test(start_paused = true)]
+async fn an_object_is_not_gone_because_its_version_is_not_served() {
+    let world = World::start().await;
+    let [orphaning, going, staying] = ["orphaning", "going", "staying"].map(|name| {
+        world.fake.put("configmaps", owned("n", name, &[]));
+        world.owner("configmaps", "n", name, false)
+    });
+    world.fake.put("widgets", owned("n", "orphan", &[orphaning]));
+    world.fake.put("widgets", owned("n", "w", &[going, staying]));
+    world.fake.put("configmaps", owned("n", "data", &[world.owner("widgets", "n", "w", false)]));
+    world.settle().await;
+    world.fake.serve("widgets", false);
+    world.fake.delete("configmaps", "n", "orphaning", json!({"propagationPolicy": "Orphan"}));
+    world.fake.delete("configmaps", "n", "going", json!({}));
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!((world.has("orphaning"), world.has("data")), (true, true));
+    world.fake.serve("widgets", true);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!((world.has("orphaning"), world.has("data"), world.count("widgets")), (false, true, 2));
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_owned_goes_when_the_owner_goes_with_its_kind() {
+    let world = World::start().await;
+    world.fake.put("widgets", owned("n", "w", &[]));
+    world.fake.put("configmaps", owned("n", "c", &[world.owner("widgets", "n", "w", false)]));
+    world.settle().await;
+    world.fake.delete("widgets", "n", "w", json!({}));
+    world.fake.serve("widgets", false);
+    world.settle().await;
+    assert!(!world.has("c"));
+    world.stop().await;
+}
