@@ -103,7 +103,8 @@ struct Absent {
 /// Each object once, in the version that the server prefers.
 fn is_followed(resource: &ApiResource) -> bool {
     let can = ["list", "watch", "delete"].iter().all(|verb| resource.can(verb));
-    resource.preferred && can && resource.gvr.resource != "events"
+    let events = resource.gvr.resource == "events" && matches!(&*resource.gvr.group, "" | "events.k8s.io");
+    resource.preferred && can && !events
 }
 
 /// The same objects, in whatever version.
@@ -148,9 +149,14 @@ impl Controller {
                 resources.iter().filter(|r| is_followed(r)).map(|r| r.gvr.clone()).collect();
             let mut kinds = lock(&self.kinds);
             kinds.retain(|_, resource| unclear(&resource.gvr));
-            kinds.extend(
-                resources.into_iter().map(|r| ((r.gvr.group_version().to_string(), r.kind.clone()), r)),
-            );
+            for resource in resources {
+                let version = resource.gvr.group_version().to_string();
+                // Upstream understands an owner's kind in small letters too.
+                kinds
+                    .entry((version.clone(), resource.kind.to_lowercase()))
+                    .or_insert_with(|| resource.clone());
+                kinds.insert((version, resource.kind.clone()), resource);
+            }
             let mut followed = lock(&self.followed);
             let gone: Vec<Gvr> =
                 followed.iter().filter(|gvr| !wanted.contains(gvr) && !unclear(gvr)).cloned().collect();
@@ -423,6 +429,26 @@ impl Controller {
             answer => answer
                 .map(|_| ())
                 .doing(|| format!("changing {field} of {} {}", node.gvr.resource, node.name)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_events_of_kubernetes_are_not_followed() {
+        for (group, expect) in [("", false), ("events.k8s.io", false), ("example.com", true)] {
+            let resource = ApiResource {
+                gvr: Gvr::new(group, "v1", "events"),
+                kind: "Event".into(),
+                namespaced: true,
+                verbs: ["list", "watch", "delete"].map(String::from).into(),
+                subresources: Vec::new(),
+                preferred: true,
+            };
+            assert_eq!(is_followed(&resource), expect, "{group}");
         }
     }
 }

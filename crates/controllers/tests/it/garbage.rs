@@ -225,3 +225,13 @@ async fn what_is_owned_goes_when_the_owner_goes_with_its_kind() {
     assert!(!world.has("c"));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_kind_of_an_owner_may_be_in_small_letters() {
+    let world = World::start().await;
+    let owner = json!({"apiVersion": "v1", "kind": "configmap", "name": "gone", "uid": "gone"});
+    world.fake.put("configmaps", owned("n", "c", &[owner]));
+    world.settle().await;
+    assert!(!world.has("c"));
+    world.stop().await;
+}
