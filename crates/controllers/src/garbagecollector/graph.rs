@@ -226,19 +226,22 @@ impl Graph {
         self.gone.remove(&**uid);
         let before = self.nodes.insert(uid.clone(), Node { gvr: gvr.clone(), object: object.clone() });
         let owners_before = before.as_ref().map(|before| &*before.owners).unwrap_or_default();
+        // An object may name tens of thousands.
+        let had: BTreeSet<&str> = owners_before.iter().map(|o| &*o.uid).collect();
+        let has: BTreeSet<&str> = object.owners.iter().map(|o| &*o.uid).collect();
+        let blocking = object.owners.iter().filter(|o| o.block_owner_deletion == Some(true));
+        let blocks: BTreeSet<&str> = blocking.map(|o| &*o.uid).collect();
         for owner in owners_before {
-            let still = object.owners.iter().any(|o| o.uid == owner.uid);
-            if !still {
+            if !has.contains(&*owner.uid) {
                 self.unlink(&owner.uid, uid);
             }
             let blocked = owner.block_owner_deletion == Some(true);
-            if blocked && !object.blocks(&owner.uid) {
+            if blocked && !blocks.contains(&*owner.uid) {
                 self.wake_waiting(&owner.uid, &mut tasks);
             }
         }
         for owner in &object.owners {
-            let new = !owners_before.iter().any(|o| o.uid == owner.uid);
-            if !new {
+            if had.contains(&*owner.uid) {
                 continue;
             }
             self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
