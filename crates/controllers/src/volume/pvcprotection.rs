@@ -72,11 +72,12 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 
 impl Controller {
     async fn sync(&self, namespace: &str) -> Result<()> {
-        let mut unused = Vec::new();
+        // A claim that cannot be written holds up no other.
+        let (mut unused, mut done) = (Vec::new(), Ok(()));
         for claim in self.claims.list_namespace(namespace) {
             match guard(&claim.metadata, CLAIM_FINALIZER) {
                 Guard::Quiet => {}
-                Guard::Missing => write(&self.client, &*claim, CLAIM_FINALIZER, true).await?,
+                Guard::Missing => done = write(&self.client, &*claim, CLAIM_FINALIZER, true).await.and(done),
                 Guard::Asked => {
                     let users = self.pods.by_index(BY_CLAIM, &key_of(&*claim).to_string());
                     if !users.iter().any(|pod| uses(pod, &claim)) {
@@ -86,15 +87,15 @@ impl Controller {
             }
         }
         if unused.is_empty() {
-            return Ok(());
+            return done;
         }
         // A pod may be so new that the informer has not shown it.
         let doing = || format!("looking for pods of {namespace} that use claims");
         let pods = self.client.list::<Pod>(namespace, &ListParams::default()).await.doing(doing)?.items;
         for claim in unused.iter().filter(|claim| !pods.iter().any(|pod| uses(pod, claim))) {
-            write(&self.client, &**claim, CLAIM_FINALIZER, false).await?;
+            done = write(&self.client, &**claim, CLAIM_FINALIZER, false).await.and(done);
         }
-        Ok(())
+        done
     }
 }
 

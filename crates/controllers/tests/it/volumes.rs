@@ -355,3 +355,27 @@ async fn two_volumes_with_one_handle_are_one_disk() {
     assert_eq!(only(&world)["spec"], moved);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_cannot_be_written_keeps_no_other_from_going() {
+    const CLAIMS: &str = "persistentvolumeclaims";
+    let fake = World::cluster();
+    for name in ["a", "b"] {
+        let mut held = claim(name, "");
+        held["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+        fake.put(CLAIMS, held);
+        let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": name}});
+        fake.put("pods", pod(name, json!("node"), volume));
+        fake.delete(CLAIMS, "n", name, json!({}));
+    }
+    let world = World::over(fake, &["pvc-protection"]).await;
+    // Every write of the first is a conflict from now on.
+    world.fake.mute(CLAIMS);
+    world.fake.edit(CLAIMS, "n", "a", |_| ());
+    for name in ["a", "b"] {
+        world.fake.delete("pods", "n", name, json!({}));
+    }
+    world.settle().await;
+    assert_eq!(["a", "b"].map(|name| world.fake.get(CLAIMS, "n", name).is_some()), [true, false]);
+    world.stop().await;
+}
