@@ -44,7 +44,7 @@ pub(crate) fn start(context: &Context) {
         // The last pod is what most deletions wait for.
         if let Event::Deleted(pod) = event
             && let Some(found) = this.namespaces.get("", namespace(&**pod))
-            && found.metadata.deletion_timestamp.is_some()
+            && this.is_due(&found)
             && this.pods.list_namespace(namespace(&**pod)).is_empty()
         {
             this.queue.add(key_of(&*found));
@@ -75,6 +75,15 @@ struct Left {
 }
 
 impl Controller {
+    /// It is being deleted, and what was on its way into it has had its time to arrive.
+    fn is_due(&self, found: &Namespace) -> bool {
+        found.metadata.deletion_timestamp.as_ref().is_some_and(|at| {
+            let passed =
+                Duration::try_from(self.context.clock.now().duration_since(at.0)).unwrap_or_default();
+            passed >= self.context.config.namespace_deletion_delay
+        })
+    }
+
     async fn sync(&self, key: Key) -> Result<()> {
         let found = match self.client.get::<Namespace>("", &key.name).await {
             Err(error) if error.is_not_found() => return Ok(()),

@@ -266,6 +266,24 @@ async fn a_namespace_is_emptied() {
     world.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_pod_does_not_cut_the_delay_of_a_namespace_short() {
+    let fake = World::cluster();
+    fake.put(
+        "pods",
+        json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "node", "containers": []}}),
+    );
+    let world = World::of(fake, |config| config.namespace_deletion_delay = Duration::from_secs(20)).await;
+    world.fake.delete("namespaces", "", "n", json!({}));
+    world.settle().await;
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert_eq!(world.count("namespaces"), 1);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(world.count("namespaces"), 0);
+    world.stop().await;
+}
+
 /// Else they would run without their network policies (CVE-2024-7598).
 #[tokio::test(start_paused = true)]
 async fn nothing_of_a_namespace_goes_before_its_pods() {
