@@ -8,7 +8,7 @@ use etcd::{KeyRange, Watch};
 use futures::{FutureExt as _, stream::StreamExt as _};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
-use tree::Value;
+use tree::{Value, json};
 
 use super::{
     Cidr,
@@ -23,13 +23,19 @@ const GRACE: SignedDuration = SignedDuration::from_secs(60);
 const DELAY: Duration = Duration::from_secs(180);
 const PATH: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 
-/// A step that mends something.
+/// A step that mends something. `uid` is that of the IPAddress that was judged: a new Service may have the next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Repair {
     Create(Value),
     /// What is there says something else, and cannot be changed.
-    Recreate(Value),
-    Delete(String),
+    Recreate {
+        wanted: Value,
+        uid: String,
+    },
+    Delete {
+        name: String,
+        uid: String,
+    },
 }
 
 /// What is wrong. `stored` are all IPAddresses, `ranges` those of all ServiceCIDRs, ready or not.
@@ -68,7 +74,7 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
             } else if is_of_service(found) && is_labelled(found, &address) {
                 continue;
             }
-            repairs.push(Repair::Recreate(wanted));
+            repairs.push(Repair::Recreate { wanted, uid: meta::text(found, "uid").to_owned() });
         }
     }
     for object in stored.iter().filter(|object| is_managed(object)) {
@@ -81,11 +87,14 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         let made = meta::text(object, "creationTimestamp").parse::<Timestamp>();
         let old = made.is_ok_and(|made| now.duration_since(made) > GRACE);
         let wanted = repairs.iter().any(|repair| match repair {
-            Repair::Recreate(wanted) => meta::name(wanted) == meta::name(object),
+            Repair::Recreate { wanted, .. } => meta::name(wanted) == meta::name(object),
             _ => false,
         });
         if !wanted && (!is_of_service(object) || !held && old) {
-            repairs.push(Repair::Delete(meta::name(object).to_owned()));
+            repairs.push(Repair::Delete {
+                name: meta::name(object).to_owned(),
+                uid: meta::text(object, "uid").to_owned(),
+            });
         }
     }
     repairs
@@ -140,18 +149,21 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
 async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
     let call = |method, path: String, body: Option<Value>| async move {
         match server.call(UserInfo::loopback(), method, &path, body.as_ref()).await {
-            Err(status) if !(status.is_already_exists() || status.is_not_found()) => Err(status),
+            Err(status) if !(status.is_already_exists() || status.is_not_found() || status.is_conflict()) => {
+                Err(status)
+            }
             _ => Ok(()),
         }
     };
+    let only = |uid: String| Some(json!({"preconditions": {"uid": uid}}));
     match repair {
         Repair::Create(object) => call(Method::POST, PATH.into(), Some(object)).await,
-        Repair::Delete(name) => {
+        Repair::Delete { name, uid } => {
             tracing::warn!(name, "an IPAddress is of no Service; deleting it");
-            call(Method::DELETE, format!("{PATH}/{name}"), None).await
+            call(Method::DELETE, format!("{PATH}/{name}"), only(uid)).await
         }
-        Repair::Recreate(object) => {
-            call(Method::DELETE, format!("{PATH}/{}", meta::name(&object)), None).await?;
+        Repair::Recreate { wanted: object, uid } => {
+            call(Method::DELETE, format!("{PATH}/{}", meta::name(&object)), only(uid)).await?;
             call(Method::POST, PATH.into(), Some(object)).await
         }
     }
@@ -188,8 +200,6 @@ pub async fn keep(server: Arc<ApiServer>) {
 
 #[cfg(test)]
 mod tests {
-    use tree::json;
-
     use super::*;
 
     const NOW: &str = "2026-01-01T01:00:00Z";
@@ -211,13 +221,24 @@ mod tests {
             .into_iter()
             .map(|repair| match repair {
                 Repair::Create(o) => format!("create {} {}", meta::name(&o), o["spec"]["parentRef"]["name"]),
-                Repair::Recreate(o) => {
+                Repair::Recreate { wanted: o, .. } => {
                     format!("recreate {} {}", meta::name(&o), o["spec"]["parentRef"]["name"])
                 }
-                Repair::Delete(name) => format!("delete {name}"),
+                Repair::Delete { name, .. } => format!("delete {name}"),
             })
             .collect();
         assert_eq!(told, expect);
+    }
+
+    #[test]
+    fn only_what_was_judged_is_deleted() {
+        let mut left = address("10.0.0.1", "gone");
+        left["metadata"]["uid"] = json!("u");
+        let (stored, ranges) = ([left], ["10.0.0.0/24".parse::<Cidr>().unwrap()]);
+        let repairs = |services: &[Value]| plan(services, &stored, &ranges, NOW.parse().unwrap());
+        assert_eq!(repairs(&[]), [Repair::Delete { name: "10.0.0.1".into(), uid: "u".into() }]);
+        let anew = repairs(&[service("a", &["10.0.0.1"])]);
+        assert!(matches!(&anew[..], [Repair::Recreate { uid, .. }] if uid == "u"), "{anew:?}");
     }
 
     #[test]
