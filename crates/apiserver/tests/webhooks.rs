@@ -810,3 +810,21 @@ async fn a_hook_changes_the_grace_of_an_eviction() {
     w.post(&format!("{pods}/p/eviction"), eviction).await.ok();
     assert_eq!(w.get(&format!("{pods}/p")).await.ok()["metadata"]["deletionGracePeriodSeconds"], 60);
 }
+
+#[tokio::test]
+async fn nothing_comes_into_a_namespace_that_was_deleted_while_a_hook_was_asked() {
+    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let w = World::new().await;
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "going"}})).await.ok();
+    let slow = hook(hooks.url("v"), json!({"failurePolicy": "Ignore", "timeoutSeconds": 2}));
+    configure(&w, "validating", "v", vec![slow].into()).await;
+    let made = w.post("/api/v1/namespaces/going/configmaps", json!({"metadata": {"name": "late"}}));
+    let deleted = async {
+        while hooks.asked().is_empty() {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        w.delete("/api/v1/namespaces/going").await.ok();
+    };
+    let (made, ()) = tokio::join!(made, deleted);
+    assert_eq!(made.code, 403);
+}

@@ -121,7 +121,7 @@ const PLUGINS: &[Plugin] = &[
     off("AlwaysAdmit", None, None),
     // Writes: see `namespace_auto_provision::provide`.
     off(namespace_auto_provision::NAME, None, None),
-    on("NamespaceLifecycle", Some(namespace_lifecycle::mutate), None),
+    on(namespace_lifecycle::NAME, Some(namespace_lifecycle::mutate), None),
     off("NamespaceExists", None, Some(namespace_lifecycle::exists)),
     off("LimitPodHardAntiAffinityTopology", None, Some(limit_pod_hard_anti_affinity_topology::validate)),
     on("LimitRanger", Some(limit_ranger::mutate), Some(limit_ranger::validate)),

@@ -6,9 +6,15 @@ use tree::Value;
 
 use super::{AdmissionAttributes, Operation, View, forbidden};
 
+pub const NAME: &str = "NamespaceLifecycle";
+
 const IMMORTAL: [&str; 3] = ["default", "kube-public", "kube-system"];
 
 pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) -> Result<(), Status> {
+    judge(view, a, object)
+}
+
+pub fn judge(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
     let is_namespace = a.group.is_empty() && a.resource == "namespaces";
     if a.operation == Operation::Delete && is_namespace && IMMORTAL.contains(&a.name) {
         return Err(Status::forbidden(a.group, a.resource, a.name, "this namespace may not be deleted"));

@@ -24,7 +24,7 @@ use tree::Value;
 use super::{conversion, hooks, meta, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
-    admission::{image_policy_webhook, namespace_auto_provision},
+    admission::{image_policy_webhook, namespace_auto_provision, namespace_lifecycle},
     apart, audit, custom,
     handlers::options::WriteOptions,
     request::{AdmissionAttributes, Operation, Options, UserInfo},
@@ -239,6 +239,13 @@ impl Scope<'_> {
             admission::webhook::VALIDATING,
             admission::webhook::validate(self, &attributes, object).await,
         )?;
+        // A namespace can be emptied and gone while a webhook thinks; what comes then would stay for ever.
+        if operation == Operation::Create
+            && chain.webhooks().are_configured()
+            && chain.has(namespace_lifecycle::NAME)
+        {
+            self.view(&conversions, |view| namespace_lifecycle::judge(view, &attributes, object))?;
+        }
         // Late, since any of the above may have been the first to meet something unreadable; and so may the quotas.
         self.server.storage.knows_the_rules()?;
         let charged =
