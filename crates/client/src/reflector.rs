@@ -65,21 +65,11 @@ impl Reflector {
         let mut from = "0";
         let mut streams = true;
         loop {
-            keeper.begin();
-            let begun = match streams {
-                true => self.stream(keeper, from).await,
-                false => self.list(keeper, from).await.map(|resource_version| (resource_version, None)),
-            };
-            match begun {
+            match self.begin(keeper, from, &mut streams).await {
                 Ok((resource_version, watch)) => {
                     backoff.reset();
                     self.watch(keeper, resource_version, watch).await;
                     from = "";
-                }
-                // Servers that do not know the parameters, or have the feature off, refuse them.
-                Err(Error::Status(status)) if streams && matches!(status.code, 400 | 422) => {
-                    streams = false;
-                    continue;
                 }
                 Err(error) => {
                     if error.is_gone() {
@@ -90,6 +80,27 @@ impl Reflector {
             }
             tokio::time::sleep(backoff.next(self.entropy.as_ref())).await;
         }
+    }
+
+    /// Gets everything there is, by a watch or else by a list.
+    async fn begin(
+        &self,
+        keeper: &dyn Keeper,
+        from: &str,
+        streams: &mut bool,
+    ) -> Result<(String, Option<Frames>)> {
+        if *streams {
+            keeper.begin();
+            match self.stream(keeper, from).await {
+                // Servers that do not know the parameters, or have the feature off, refuse them.
+                Err(Error::Status(status)) if matches!(status.code, 400 | 422) => *streams = false,
+                // Others count on a list after any fault: upstream's says 500 if its etcd is too old for this.
+                Err(Error::Status(status)) if !matches!(status.code, 410 | 429) => {}
+                begun => return begun,
+            }
+        }
+        keeper.begin();
+        Ok((self.list(keeper, from).await?, None))
     }
 
     /// Opens a watch that begins with everything there is. Answers the resourceVersion once that has come, and the watch,

@@ -210,3 +210,17 @@ async fn errors_carry_the_status() {
     assert!(matches!(client.get::<ConfigMap>("n", "a").await, Err(Error::Decode { .. })));
     assert!(matches!(client.get::<ConfigMap>("n", "").await, Err(Error::Request { .. })));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_fails_to_begin_with_what_is_there_is_followed_by_a_list() {
+    let fault = frame("ERROR", r#"{"kind":"Status","code":500,"reason":"InternalError"}"#);
+    check_stream(
+        vec![
+            Answer::Stream { chunks: vec![frame("ADDED", &item("x", "1")), fault], hang: false },
+            list("5", &[item("a", "3")]),
+        ],
+        &["+a@3"],
+        &[&stream("0"), "resourceVersion=0", &watch("5")],
+    )
+    .await;
+}
