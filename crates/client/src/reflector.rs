@@ -67,8 +67,10 @@ impl Reflector {
         loop {
             match self.begin(keeper, from, &mut streams).await {
                 Ok((resource_version, watch)) => {
-                    backoff.reset();
-                    self.watch(keeper, resource_version, watch).await;
+                    // Else who may list and cannot watch would list everything every second.
+                    if self.watch(keeper, resource_version, watch).await {
+                        backoff.reset();
+                    }
                     from = "";
                 }
                 Err(error) => {
@@ -163,9 +165,15 @@ impl Reflector {
         self.client.watch_frames(&self.gvr, &self.namespace, params, self.accept_watch).await
     }
 
-    /// Watches on from a resourceVersion, again and again, until a new list is needed.
-    async fn watch(&self, keeper: &dyn Keeper, mut resource_version: String, mut begun: Option<Frames>) {
+    /// Watches on from a resourceVersion, again and again, until a new list is needed. Answers whether watching works.
+    async fn watch(
+        &self,
+        keeper: &dyn Keeper,
+        mut resource_version: String,
+        mut begun: Option<Frames>,
+    ) -> bool {
         let mut backoff = Backoff::reflector();
+        let mut works = false;
         loop {
             let opened = match begun.take() {
                 Some(watch) => Ok(watch),
@@ -193,6 +201,7 @@ impl Reflector {
                 Err(error) => Some(error),
             };
             if progressed {
+                works = true;
                 backoff.reset();
             }
             match failed {
@@ -202,13 +211,15 @@ impl Reflector {
                 Some(Error::Transport(error)) => {
                     tracing::debug!(resource = %self.gvr.resource, %error, "watch broke; resuming");
                 }
+                // A list would be more work for a server that has too much.
+                Some(error) if error.code() == 429 => {}
                 Some(error) => {
                     if error.is_gone() {
                         tracing::debug!(resource = %self.gvr.resource, "watch is too old; listing again");
                     } else {
                         tracing::warn!(resource = %self.gvr.resource, error = %error.chain(), "watch failed");
                     }
-                    return;
+                    return works || error.is_gone();
                 }
             }
             tokio::time::sleep(backoff.next(self.entropy.as_ref())).await;

@@ -224,3 +224,30 @@ async fn a_watch_that_fails_to_begin_with_what_is_there_is_followed_by_a_list() 
     )
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_has_too_much_to_do_is_not_asked_for_a_list() {
+    check(
+        vec![list("5", &[]), Answer::Full(429, String::new())],
+        &[],
+        &["resourceVersion=0", &watch("5"), &watch("5")],
+    )
+    .await;
+}
+
+/// What an informer asks for within so many seconds.
+async fn asked_within(seconds: u64, answers: Vec<Answer>) -> Vec<String> {
+    let script = Script::new(answers);
+    let informer = Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
+    let run = informer.run(CancellationToken::new());
+    tokio::time::timeout(std::time::Duration::from_secs(seconds), run).await.unwrap_err();
+    script.asked().iter().map(|uri| uri.replace("GET /api/v1/configmaps?", "")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_cannot_watch_lists_ever_more_seldom() {
+    let refusal = || Answer::Full(403, String::new());
+    let answers = (0..100).flat_map(|_| [refusal(), list("5", &[]), refusal()]).collect();
+    let asked = asked_within(60, answers).await;
+    assert_eq!(asked.iter().filter(|uri| !uri.starts_with("watch")).count(), 7);
+}
