@@ -17,6 +17,9 @@ use crate::{Backoff, Client, Error, Gvr, List, ListParams, Result, TransportErro
 
 /// The page size of a list from the store; a list with resourceVersion 0 is not paged, as in client-go.
 const PAGE: u32 = 500;
+/// A minute more than the longest watch that is asked for. What is open for longer has nobody at its other end, though a
+/// proxy on the way may keep the connection alive.
+const OVERDUE: Duration = Duration::from_secs(660);
 
 /// What was done to an object that a watch tells of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +68,7 @@ impl Reflector {
         let mut from = "0";
         let mut streams = true;
         loop {
-            match self.begin(keeper, from, &mut streams).await {
+            match in_time(self.begin(keeper, from, &mut streams)).await {
                 Ok((resource_version, watch)) => {
                     // Else who may list and cannot watch would list everything every second.
                     if self.watch(keeper, resource_version, watch).await {
@@ -185,21 +188,18 @@ impl Reflector {
                 }
             };
             let mut progressed = false;
-            let failed = match opened {
-                Ok(mut frames) => loop {
-                    let Some(line) = frames.next().await else { break None };
-                    match line.and_then(|line| apply(keeper, WatchEvent::read(&line)?)) {
-                        Ok(at) => {
-                            progressed = true;
-                            if !at.is_empty() {
-                                resource_version = at;
-                            }
-                        }
-                        Err(error) => break Some(error),
+            let read = async {
+                let mut frames = opened?;
+                while let Some(line) = frames.next().await {
+                    let at = apply(keeper, WatchEvent::read(&line?)?)?;
+                    progressed = true;
+                    if !at.is_empty() {
+                        resource_version = at;
                     }
-                },
-                Err(error) => Some(error),
+                }
+                Ok::<(), Error>(())
             };
+            let failed = in_time(read).await.err();
             if progressed {
                 works = true;
                 backoff.reset();
@@ -231,6 +231,11 @@ impl Reflector {
         let base = Duration::from_secs(300);
         crate::backoff::jitter(base, 1.0, self.entropy.as_ref()).as_secs() as u32
     }
+}
+
+async fn in_time<T>(reading: impl Future<Output = Result<T>>) -> Result<T> {
+    let read = tokio::time::timeout(OVERDUE, reading).await;
+    read.map_err(|_| TransportError::exchange("the answer did not end in its time"))?
 }
 
 /// Passes an event on, and answers the resourceVersion to resume from.

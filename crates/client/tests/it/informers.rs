@@ -251,3 +251,11 @@ async fn who_cannot_watch_lists_ever_more_seldom() {
     let asked = asked_within(60, answers).await;
     assert_eq!(asked.iter().filter(|uri| !uri.starts_with("watch")).count(), 7);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_the_server_never_ends_is_given_up() {
+    let end = r#"{"metadata":{"resourceVersion":"5","annotations":{"k8s.io/initial-events-end":"true"}}}"#;
+    let silent_after = |frame: String| Answer::Stream { chunks: vec![frame], hang: true };
+    let answers = vec![silent_after(frame("ADDED", &item("a", "3"))), silent_after(frame("BOOKMARK", end))];
+    assert_eq!(asked_within(1500, answers).await, [stream("0"), stream("0"), watch("5")]);
+}

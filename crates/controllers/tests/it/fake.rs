@@ -67,6 +67,8 @@ struct Inner {
     /// By plural, namespace, name.
     objects: BTreeMap<(String, String, String), Value>,
     watchers: Vec<(String, String, mpsc::UnboundedSender<Bytes>)>,
+    /// What watches were told: revision, plural, namespace, line.
+    history: Vec<(u64, String, String, Bytes)>,
     pub log: Vec<String>,
     /// Who may create which subresources.
     allowed: Vec<(String, String)>,
@@ -173,6 +175,7 @@ impl Inner {
         self.watchers.retain(|(p, ns, sender)| {
             p != plural || !(ns.is_empty() || *ns == namespace) || sender.send(line.clone()).is_ok()
         });
+        self.history.push((self.revision, plural.to_owned(), namespace, line));
     }
 
     /// Answers with the object as it is now, or was last.
@@ -328,7 +331,12 @@ impl Inner {
                     .unwrap()
                     .parse()
                     .unwrap();
-                assert_eq!(from, self.revision, "the fake has no history");
+                for (revision, p, ns, line) in &self.history {
+                    if *revision > from && p == plural && (namespace.is_empty() || ns == namespace) {
+                        sender.send(line.clone()).unwrap();
+                    }
+                }
+                self.watchers.retain(|(.., sender)| !sender.is_closed());
                 self.watchers.push((plural.to_owned(), namespace.to_owned(), sender));
                 Ok(Err(receiver))
             }
