@@ -213,3 +213,33 @@ async fn a_rotated_certificate_and_a_lost_connection_lead_to_a_new_connection() 
     let second: Value = client.get_path("/").await.unwrap();
     assert_eq!((&second["token"], &second["connections"]), (&json!("Bearer another"), &json!(2)));
 }
+
+#[tokio::test]
+async fn a_connection_that_has_died_while_idle_is_not_used() {
+    let authority = Authority::new();
+    let server = serve(Some(server_config(&authority, &["h2"]))).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(Access {
+        server: format!("https://{}", listener.local_addr().unwrap()),
+        tls_server_name: "localhost".into(),
+        certificate_authority: inline(&authority.pem),
+        ..Access::default()
+    });
+    // Each connection is passed on for one request, and then stays open and silent.
+    let mut silent = Vec::new();
+    for expect in [1, 2] {
+        let relay = async {
+            let (near, _) = listener.accept().await.unwrap();
+            silent.push((near, tokio::net::TcpStream::connect(server).await.unwrap()));
+            let (near, far) = silent.last_mut().unwrap();
+            tokio::io::copy_bidirectional(near, far).await
+        };
+        tokio::select! {
+            answer = client.get_path::<Value>("/") => assert_eq!(answer.unwrap()["connections"], expect),
+            ended = relay => panic!("{ended:?}"),
+        }
+        tokio::time::pause();
+        tokio::time::sleep(std::time::Duration::from_secs(120)).await;
+        tokio::time::resume();
+    }
+}
