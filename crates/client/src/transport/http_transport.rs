@@ -16,11 +16,10 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use outbound::{Failure, Http1, Http2, Sender};
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::{Body, Transport, TransportError, tls};
+use super::{Body, Transport, TransportError, tcp, tls};
 use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
@@ -200,8 +199,7 @@ impl Inner {
     }
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        stream.set_nodelay(true)?;
+        let stream = tcp::connect(&self.host, self.port).await?;
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

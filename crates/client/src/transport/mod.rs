@@ -1,6 +1,7 @@
 //! What carries a request to an API server.
 
 mod http_transport;
+mod tcp;
 mod tls;
 
 use bytes::Bytes;
