@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpStream, lookup_host};
 
 /// How long an address is waited for before the next is tried beside it (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(300);
+/// After so long a silence the kernel asks whether the peer is still there, and as often from then on.
+const SILENCE: Duration = Duration::from_secs(30);
 
 /// Connects to whichever address of the host answers. The name of a control plane may have one for each machine, and
 /// one that is down may say nothing at all.
@@ -16,6 +19,9 @@ pub(super) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let attempts: Vec<_> = lookup_host((host, port)).await?.map(TcpStream::connect).collect();
     let stream = first(attempts).await?;
     stream.set_nodelay(true)?;
+    // HTTP/1.1 has no pings: who reads an answer would wait for ever for a server that has lost its power.
+    SockRef::from(&stream)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     Ok(stream)
 }
 
@@ -47,6 +53,13 @@ mod tests {
     async fn after(seconds: u64, outcome: Result<u8, &'static str>) -> io::Result<u8> {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         outcome.map_err(io::Error::other)
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_kept_alive() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
+        assert!(SockRef::from(&stream).keepalive().unwrap());
     }
 
     #[tokio::test(start_paused = true)]
