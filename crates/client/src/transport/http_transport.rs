@@ -183,12 +183,8 @@ impl Inner {
         if let Some(ready) = self.ready() {
             return Ok(ready);
         }
-        let guard = self.dialing.lock().await;
-        if let Some(ready) = self.ready() {
-            return Ok(ready);
-        }
-        let made = tokio::time::timeout(DIAL, self.dial()).await;
-        drop(guard);
+        // Waiting for one's turn counts, or the hundredth request would wait for a hundred attempts.
+        let made = tokio::time::timeout(DIAL, self.dial_in_turn()).await;
         let fail =
             |source| TransportError::Connect { address: format!("{}:{}", self.host, self.port), source };
         match made {
@@ -196,6 +192,14 @@ impl Inner {
             Ok(Err(source)) => Err(fail(source)),
             Err(_) => Err(fail("no answer within 30 s".into())),
         }
+    }
+
+    async fn dial_in_turn(&self) -> Result<Connection, super::BoxError> {
+        let _turn = self.dialing.lock().await;
+        if let Some(ready) = self.ready() {
+            return Ok(ready);
+        }
+        self.dial().await
     }
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {

@@ -243,3 +243,13 @@ async fn a_connection_that_has_died_while_idle_is_not_used() {
         tokio::time::resume();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_get_no_connection_fail_together() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client =
+        client(Access { server: format!("https://{}", listener.local_addr().unwrap()), ..Access::default() });
+    let all = join_all((0..10).map(|_| client.get_path::<Value>("/")));
+    let answers = tokio::time::timeout(std::time::Duration::from_secs(100), all).await.unwrap();
+    assert!(answers.iter().all(Result::is_err));
+}
