@@ -9,6 +9,7 @@ use http::HeaderValue;
 use serde::Deserialize;
 
 use crate::TransportError;
+use crate::client::null_is_empty;
 
 /// Everything that a connection needs.
 #[derive(Clone, Debug, Default)]
@@ -220,11 +221,11 @@ pub enum KubeconfigError {
 struct Kubeconfig {
     #[serde(default)]
     current_context: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_is_empty")]
     clusters: Vec<NamedCluster>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_is_empty")]
     contexts: Vec<NamedContext>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_is_empty")]
     users: Vec<NamedUser>,
 }
 
@@ -341,6 +342,12 @@ contexts:
 - {name: a, context: {cluster: c, user: u}}
 - {name: b, context: {cluster: d, user: t, namespace: n}}
 ";
+
+    #[test]
+    fn kubectl_writes_null_for_an_empty_list() {
+        let text = "clusters: null\ncontexts: null\ncurrent-context: ''\nusers: null\n";
+        assert!(Access::users(text, Path::new("")).unwrap().0.is_empty());
+    }
 
     #[test]
     fn contexts() {
