@@ -278,6 +278,8 @@ struct User {
     token_file: String,
     username: String,
     password: String,
+    #[serde(rename = "as")]
+    impersonate: String,
     exec: Option<tree::Value>,
     auth_provider: Option<tree::Value>,
 }
@@ -287,6 +289,10 @@ impl User {
     fn access(&self, directory: &Path) -> Result<Access, KubeconfigError> {
         if self.exec.is_some() || self.auth_provider.is_some() {
             return Err(KubeconfigError::Unsupported { what: "credential plugins" });
+        }
+        // To pass over it would be to act with other rights than the file says.
+        if !self.impersonate.is_empty() {
+            return Err(KubeconfigError::Unsupported { what: "impersonation" });
         }
         let token = match (self.token_file.as_str(), self.token.as_str()) {
             ("", "") => None,
@@ -347,6 +353,13 @@ contexts:
     fn kubectl_writes_null_for_an_empty_list() {
         let text = "clusters: null\ncontexts: null\ncurrent-context: ''\nusers: null\n";
         assert!(Access::users(text, Path::new("")).unwrap().0.is_empty());
+    }
+
+    #[test]
+    fn who_is_to_act_as_another_does_not_act_as_themselves() {
+        let text = TEXT.replace("token: abc", "as: nobody");
+        let refused = Access::from_kubeconfig_text(&text, Path::new(""), Some("b"));
+        assert!(matches!(refused, Err(KubeconfigError::Unsupported { what: "impersonation" })));
     }
 
     #[test]
