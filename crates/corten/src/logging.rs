@@ -23,7 +23,9 @@ pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
         // Libraries only speak up when something is wrong.
         EnvFilter::new(format!("{default},hyper=warn,rustls=warn,h2=warn,tower=warn,hickory_proto=warn"))
     });
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(true);
+    // A line that cannot be written is lost. Else that is told by `eprintln!`, which fails likewise, and panics in whoever has logged.
+    let subscriber =
+        tracing_subscriber::fmt().with_env_filter(filter).with_target(true).log_internal_errors(false);
     match file {
         Some(path) => {
             let file = std::fs::OpenOptions::new()
