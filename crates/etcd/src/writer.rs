@@ -75,19 +75,23 @@ impl Writer {
         Ok((store, Writer { shared, core, log, upkeep, started: false, broken: None, retry }))
     }
 
-    /// Blocks until [`Store::stop`]. `now` is a clock that never goes back; only differences matter.
+    /// Blocks until [`Store::stop`], or until the disk has failed. `now` is a clock that never goes back; only differences matter.
     pub fn run(self, now: impl FnMut() -> Duration) {
         self.run_gathering(now, || {});
     }
 
     /// As [`Writer::run`]. `gather` is called before requests are taken up, and may wait for more to share their sync.
-    pub fn run_gathering(mut self, mut now: impl FnMut() -> Duration, gather: impl Fn()) {
+    /// Gives back the failure that has ended it: only a new start finds out what the disk has kept.
+    pub fn run_gathering(mut self, mut now: impl FnMut() -> Duration, gather: impl Fn()) -> Option<Error> {
         loop {
             if !self.shared.queue.is_empty() {
                 gather();
             }
             let time = now();
             let step = self.step(time);
+            if self.broken.is_some() {
+                return self.broken.take();
+            }
             let timeout = match (step.busy, step.next_expiry) {
                 (true, _) => Some(Duration::ZERO),
                 (false, Some(at)) => Some(at.saturating_sub(time)),
@@ -98,6 +102,7 @@ impl Writer {
             }
         }
         self.finish(now());
+        None
     }
 
     /// As [`Writer::run`] with the runtime's (perhaps virtual) time, for simulations in one thread: between

@@ -13,6 +13,7 @@ use etcd::mirror::{self, Mirror, MirrorError};
 use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
 use tokio::net::UnixListener;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
@@ -35,7 +36,8 @@ pub struct Opened {
 }
 
 enum Writer {
-    Here(JoinHandle<()>),
+    /// With the failure that has ended the thread, once there is one.
+    Here(JoinHandle<()>, watch::Receiver<Option<etcd::Error>>),
     /// Ends with an error when the store cannot go on.
     Elsewhere(tokio::sync::Mutex<tokio::task::JoinHandle<Result<(), MirrorError>>>),
 }
@@ -95,12 +97,20 @@ pub fn open(directory: &Path, world: &World) -> Result<Opened> {
     let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
     let disk = Arc::new(RealDisk::new(directory));
     let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
+    start(store, writer)
+}
+
+fn start(store: Store, writer: etcd::Writer) -> Result<Opened> {
     let begin = Instant::now();
+    let (tell, failure) = watch::channel(None);
     let writer = std::thread::Builder::new()
         .name("store".to_owned())
-        .spawn(move || writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(GATHER)))
+        .spawn(move || {
+            let failed = writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(GATHER));
+            tell.send_replace(failed);
+        })
         .context("starting the store's thread")?;
-    Ok(Opened { store, writer: Writer::Here(writer) })
+    Ok(Opened { store, writer: Writer::Here(writer, failure) })
 }
 
 /// For a cluster that is new.
@@ -134,7 +144,11 @@ impl Opened {
     /// Returns when the store has failed for good.
     pub async fn failed(&self) -> anyhow::Error {
         match &self.writer {
-            Writer::Here(_) => std::future::pending().await,
+            Writer::Here(_, failure) => {
+                let mut failure = failure.clone();
+                let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
+                told.map_or_else(|| anyhow::anyhow!("the store's thread has ended"), anyhow::Error::new)
+            }
             Writer::Elsewhere(mirror) => match (&mut *mirror.lock().await).await {
                 Ok(Ok(())) => std::future::pending().await,
                 Ok(Err(error)) => anyhow::Error::new(error).context("following etcd"),
@@ -154,7 +168,7 @@ impl Opened {
             error = self.failed() => return Err(error),
         };
         match &self.writer {
-            Writer::Here(_) => Err(error),
+            Writer::Here(..) => Err(error),
             // Those who use it are told first.
             Writer::Elsewhere(_) => Err(tokio::time::timeout(TELLING, self.failed()).await.unwrap_or(error)),
         }
@@ -162,10 +176,34 @@ impl Opened {
 
     pub fn close(self) {
         self.store.stop();
-        if let Writer::Here(writer) = self.writer
+        if let Writer::Here(writer, _) = self.writer
             && writer.join().is_err()
         {
             tracing::error!("the store's thread has panicked");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd::disk::{Faults, SimDisk};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_disk_that_fails_ends_what_needs_the_store() {
+        let disk = SimDisk::new();
+        let config = etcd::Config { segment_bytes: 4 << 10, ..etcd::Config::default() };
+        let (store, writer) = Store::open(config, Arc::new(disk.clone())).unwrap();
+        let opened = start(store, writer).unwrap();
+        disk.set_faults(Faults { crash_at: Some(0), ..Faults::default() });
+        opened.store.put(etcd::Put::new("/a", "b")).await.unwrap_err();
+
+        let serving = opened.during(std::future::pending::<Result<()>>());
+        let ended = tokio::time::timeout(Duration::from_secs(60), serving).await.unwrap().unwrap_err();
+        assert!(matches!(ended.downcast_ref::<etcd::Error>(), Some(etcd::Error::Broken { .. })), "{ended:#}");
+        // What `/livez` asks.
+        opened.store.linearizable().await.unwrap_err();
+        opened.close();
     }
 }
