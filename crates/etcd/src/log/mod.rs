@@ -132,9 +132,15 @@ impl Log {
         config: &Config,
     ) -> Result<Log, OpenError> {
         let (cluster_id, number) = (recovered.cluster_id, recovered.last_segment + 1);
-        let segments = Arc::clone(&recovered.segments);
-        Log::begin(disk, segments, cluster_id, config.segment_bytes, number, recovered.chain)
-            .map(|log| Log { spares: Spares::new(config.spare_files), ..log })
+        let segment_bytes = config.segment_bytes;
+        let begin = |room| {
+            let (disk, segments) = (Arc::clone(&disk), Arc::clone(&recovered.segments));
+            Log::begin(disk, segments, cluster_id, room, number, recovered.chain)
+        };
+        begin(segment_bytes)
+            // What fills the disk may have to be deleted through this store. Its segment then grows with each write.
+            .or_else(|error| if no_space(&error) { begin(0) } else { Err(error) })
+            .map(|log| Log { spares: Spares::new(config.spare_files), segment_bytes, ..log })
             .map_err(|source| OpenError::Io { doing: "making a log segment".into(), source })
     }
 

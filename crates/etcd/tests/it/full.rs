@@ -83,3 +83,30 @@ fn writes_go_on_once_there_are_descriptors_again() {
     let (store, _writer) = Store::open(small(), Arc::new(disk)).expect("opens");
     assert_eq!(store.revision(), revision);
 }
+
+#[test]
+fn a_store_opens_without_room_for_a_whole_segment() {
+    for seed in 0..20 {
+        let disk = SimDisk::seeded(seed);
+        let open = || Store::open(small(), Arc::new(disk.clone())).expect("opens");
+        let (store, mut writer) = open();
+        put(&store, &mut writer, "/a", "before").expect("there is room");
+        drop(writer);
+        disk.crash();
+
+        disk.set_faults(Faults { capacity: Some(1000 + seed * 8), ..Faults::default() });
+        let (store, mut writer) = open();
+        assert_eq!(store.get(b"/a").expect("the key").value, "before");
+        put(&store, &mut writer, "/a", "after").expect("there is room for a little");
+        let failed = (0..100).find_map(|_| put(&store, &mut writer, "/b", vec![b'x'; 100]).err());
+        assert!(matches!(failed, Some(Error::NoSpace)), "seed {seed}: {failed:?}");
+        disk.set_faults(Faults::default());
+        let revision = put(&store, &mut writer, "/b", "now").expect("there is room again");
+        drop(writer);
+        disk.crash();
+
+        let (store, _writer) = open();
+        assert_eq!(store.revision(), revision);
+        assert_eq!(store.get(b"/a").expect("the key").value, "after");
+    }
+}
