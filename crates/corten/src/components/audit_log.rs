@@ -28,6 +28,8 @@ pub struct AuditLog {
     path: Option<PathBuf>,
     out: Box<dyn Write + Send>,
     written: u64,
+    /// A write has failed in the middle of a line.
+    is_torn: bool,
     rotation: Rotation,
 }
 
@@ -43,14 +45,20 @@ impl AuditLog {
     /// When the file, or its directory, cannot be made or written.
     pub fn open(path: &Path, rotation: Rotation) -> Result<AuditLog> {
         if path == Path::new("-") {
-            return Ok(AuditLog { path: None, out: Box::new(io::stdout()), written: 0, rotation });
+            return Ok(AuditLog {
+                path: None,
+                out: Box::new(io::stdout()),
+                written: 0,
+                is_torn: false,
+                rotation,
+            });
         }
         let doing = || format!("--audit-log-path {}", path.display());
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
             fs::create_dir_all(directory).with_context(doing)?;
         }
         let (file, written) = append(path).with_context(doing)?;
-        Ok(AuditLog { path: Some(path.to_owned()), out: Box::new(file), written, rotation })
+        Ok(AuditLog { path: Some(path.to_owned()), out: Box::new(file), written, is_torn: false, rotation })
     }
 
     /// Writes what comes, until nobody sends any more.
@@ -87,14 +95,32 @@ impl AuditLog {
                 renamed => renamed?,
             }
             let (file, written) = append(&path)?;
-            (self.out, self.written) = (Box::new(file), written);
+            (self.out, self.written, self.is_torn) = (Box::new(file), written, false);
             if let Err(error) = tidy(&path, self.rotation, now) {
                 tracing::warn!("tidying up old audit logs: {error}");
             }
         }
-        self.out.write_all(&text)?;
-        self.out.flush()?;
-        self.written += length;
+        if self.is_torn {
+            // Or the next event, which counts as kept, could not be read.
+            self.put(b"\n")?;
+        }
+        self.put(&text)?;
+        self.out.flush()
+    }
+
+    /// As `write_all`, and knows how far it has come.
+    fn put(&mut self, mut text: &[u8]) -> io::Result<()> {
+        while !text.is_empty() {
+            let (done, rest) = match self.out.write(text) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(length) => text.split_at(length),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return Err(error),
+            };
+            self.written += done.len() as u64;
+            self.is_torn = !done.ends_with(b"\n");
+            text = rest;
+        }
         Ok(())
     }
 }
@@ -194,5 +220,22 @@ mod tests {
         assert_eq!(write("last", 30).1, ["audit-2026-02-01T21-00-00.500.log.gz", "audit.log"]);
         fs::remove_file(&path).unwrap();
         assert_eq!(write("after that", 1).0, "after that\n");
+    }
+
+    #[test]
+    fn an_event_after_a_full_disk_has_a_line_of_its_own() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
+        let mut log = AuditLog::open(&path, Rotation::default()).unwrap();
+        let event = || [Entry { event: "event".into(), kept: None }];
+        // With room for nothing, and for a part.
+        for (room, expect) in [(0, "event\n"), (3, "event\n\nevent\n")] {
+            let full = Box::new(io::Cursor::new(vec![0_u8; room].into_boxed_slice()));
+            let file = std::mem::replace(&mut log.out, full);
+            log.write(&event(), Timestamp::UNIX_EPOCH).unwrap_err();
+            log.out = file;
+            log.write(&event(), Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), expect);
+        }
     }
 }
