@@ -22,6 +22,7 @@ pub mod x509;
 pub(crate) mod x509_direct;
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use apimachinery::field::aggregate_messages;
@@ -429,7 +430,10 @@ fn has_blank(headers: &HeaderMap) -> bool {
 }
 
 /// What was found out about tokens, or other texts, a moment ago, by their hash. Full, it forgets all.
-pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], (Timestamp, T)>>);
+pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], Cached<T>>>);
+
+/// When it holds, and what.
+type Cached<T> = (Range<Timestamp>, T);
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {
@@ -440,19 +444,20 @@ impl<T> Default for Cache<T> {
 impl<T: Clone> Cache<T> {
     pub(crate) fn get(&self, token: &str, now: Timestamp) -> Option<T> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (until, found) = entries.get(&hash(token))?;
-        (now < *until).then(|| found.clone())
+        let (holds, found) = entries.get(&hash(token))?;
+        // Not before it was found either, or it would last for as long as the clock is set back.
+        holds.contains(&now).then(|| found.clone())
     }
 
     pub(crate) fn put(&self, token: &str, now: Timestamp, until: Timestamp, found: T) {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.len() >= TOKEN_CACHE_ENTRIES {
-            entries.retain(|_, (until, _)| now < *until);
+            entries.retain(|_, (holds, _)| holds.contains(&now));
             if entries.len() >= TOKEN_CACHE_ENTRIES {
                 entries.clear();
             }
         }
-        entries.insert(hash(token), (until, found));
+        entries.insert(hash(token), (now..until, found));
     }
 
     fn clear(&self) {

@@ -538,3 +538,12 @@ fn client_certificates() {
     verifier.rotate(other.pem.as_bytes()).unwrap();
     assert_eq!(ask(&good, &none), Err(401));
 }
+
+#[test]
+fn a_clock_that_is_set_back_keeps_no_token_known() {
+    let cache = Cache::<u8>::default();
+    cache.put("token", now(), now() + TOKEN_CACHE, 1);
+    assert_eq!(cache.get("token", now()), Some(1));
+    assert_eq!(cache.get("token", now() + TOKEN_CACHE), None);
+    assert_eq!(cache.get("token", now() - TOKEN_CACHE), None);
+}
