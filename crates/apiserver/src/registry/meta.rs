@@ -266,6 +266,9 @@ pub enum Graceful {
 /// How many seconds a kind with grace gives an object, from what the client asked for.
 pub type Grace = fn(&Value, Option<i64>) -> i64;
 
+/// A longer period is stored as it was given, and ends after so many seconds: 292 years, all that a duration of Go's holds.
+const LONGEST_GRACE: i64 = i64::MAX / 1_000_000_000;
+
 /// The graceful part of a deletion; `grace` is `None` for kinds without.
 pub fn before_delete(
     object: &mut Value,
@@ -294,8 +297,8 @@ pub fn before_delete(
         let mut period = wanted;
         let stored =
             object["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
-        let begun = stored.map_or(now.as_second(), |at| at.as_second() - current);
-        let mut end = begun + wanted;
+        let begun = stored.map_or(now.as_second(), |at| at.as_second() - current.min(LONGEST_GRACE));
+        let mut end = begun + wanted.min(LONGEST_GRACE);
         if end < now.as_second() {
             // The period is over already.
             end = now.as_second();
@@ -311,7 +314,7 @@ pub fn before_delete(
     }
     let period = grace(object, options.grace_period_seconds);
     options.grace_period_seconds = Some(period);
-    let end = Timestamp::from_second(now.as_second() + period).unwrap_or(now);
+    let end = Timestamp::from_second(now.as_second() + period.min(LONGEST_GRACE)).unwrap_or(now);
     set(object, "deletionTimestamp", Some(time(end)));
     set(object, "deletionGracePeriodSeconds", Some(json!(period)));
     bump_generation(object);

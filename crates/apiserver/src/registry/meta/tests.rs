@@ -66,6 +66,19 @@ fn graceful_deletion() {
 }
 
 #[test]
+fn a_grace_may_be_of_any_length() {
+    let pod_grace: Grace = |_, asked| asked.unwrap_or(30);
+    let mut object = json!({"metadata": {"name": "p"}});
+    let far = "2262-04-11T23:48:56Z";
+    for (asked, end) in [(i64::MAX, far), (i64::MAX - 1, far), (1 << 40, far), (30, "1970-01-01T00:02:10Z")] {
+        let mut options = DeleteOptions { grace_period_seconds: Some(asked), ..DeleteOptions::default() };
+        assert_eq!(before_delete(&mut object, &mut options, at(100), Some(pod_grace)), Graceful::Update);
+        assert_eq!(object["metadata"]["deletionTimestamp"], end);
+        assert_eq!(object["metadata"]["deletionGracePeriodSeconds"].as_i64(), Some(asked));
+    }
+}
+
+#[test]
 fn an_unchanged_object_is_not_written() {
     let old = json!({"metadata": {"name": "a", "resourceVersion": "5"}, "data": {"k": "v"}});
     assert!(same_but_version(&json!({"metadata": {"name": "a"}, "data": {"k": "v"}}), &old));
