@@ -16,6 +16,8 @@ pub enum Due {
     Unusable,
     /// Less than a third of its life is left.
     Old,
+    /// It is not valid yet: the clock has been set back.
+    Early,
     /// It lives longer than certificates are to live now.
     Long,
     /// It lacks a name or an address that is wanted now.
@@ -93,6 +95,9 @@ pub fn due(pem: Option<&str>, signed: bool, subject: &Subject, validity: i64, no
     if old(&facts, now) {
         return Some(Due::Old);
     }
+    if early(&facts, now) {
+        return Some(Due::Early);
+    }
     if life(&facts) > validity {
         return Some(Due::Long);
     }
@@ -104,6 +109,12 @@ pub fn due(pem: Option<&str>, signed: bool, subject: &Subject, validity: i64, no
 /// Less than a third of the life of the certificate is left.
 pub fn old(facts: &Facts, now: Timestamp) -> bool {
     facts.not_after - now.as_second() < life(facts) / 3
+}
+
+/// It is not valid yet, and a new one would be, whichever of the two clocks is right. One that is far behind, as on a machine that
+/// starts in 1970, would make certificates that have run out once it is set.
+pub fn early(facts: &Facts, now: Timestamp) -> bool {
+    (1..life(facts) / 3).contains(&(facts.not_before - now.as_second()))
 }
 
 /// Seconds from when the certificate was made until it ends.
@@ -139,6 +150,16 @@ mod tests {
         let facts = facts(&authority.pair.certificate).unwrap();
         assert!(!old(&facts, at(AUTHORITY_DAYS * 2 / 3 - 1)));
         assert!(old(&facts, at(AUTHORITY_DAYS * 2 / 3 + 1)));
+    }
+
+    #[test]
+    fn renewal_comes_when_the_clock_was_ahead() {
+        let authority = Authority::new("kubernetes", None, at(0)).unwrap();
+        let subject = Subject::client("a", &[]);
+        let pair = authority.sign(&subject, at(0)).unwrap();
+        let on = |day| due(Some(&pair.certificate), true, &subject, YEAR, at(day));
+        assert_eq!((on(0), on(-1), on(-LEAF_DAYS)), (None, Some(Due::Early), None));
+        assert!(early(&facts(&authority.pair.certificate).unwrap(), at(-1)));
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Store {
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
     }
 
-    /// The authority of that name: made when missing, renewed with its own key when old. An authority whose key
+    /// The authority of that name: made when missing, renewed with its own key when old or early. An authority whose key
     /// is there but whose certificate is not a certificate is an error, never silently replaced: everything
     /// that trusts it would be cut off.
     pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<Authority> {
@@ -75,7 +75,7 @@ impl Store {
         };
         let facts = plan::facts(&pair.certificate)
             .with_context(|| format!("{} is not a certificate", self.certificate_path(name).display()))?;
-        if !plan::old(&facts, now) {
+        if !plan::old(&facts, now) && !plan::early(&facts, now) {
             return Ok(Authority { pair });
         }
         let authority = Authority::new(common_name, Some(&pair.key), now)?;
