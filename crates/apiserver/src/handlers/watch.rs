@@ -2,7 +2,7 @@
 
 use std::{
     future::Future,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Waker, ready},
     time::Duration,
@@ -16,7 +16,10 @@ use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt;
 use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::{
+    task::coop::unconstrained,
+    time::{Instant, Sleep, sleep_until},
+};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::{
@@ -201,7 +204,9 @@ impl Idle {
             (self.shutdown.is_cancelled(), self.timer.is_elapsed())
         } else {
             self.registered = Some(cx.waker().clone());
-            (self.shut_down.as_mut().poll(cx).is_ready(), self.timer.as_mut().poll(cx).is_ready())
+            // In a task that has used up its budget the timer would not be set, and it is not asked again.
+            let timer = pin!(unconstrained(self.timer.as_mut()));
+            (self.shut_down.as_mut().poll(cx).is_ready(), timer.poll(cx).is_ready())
         };
         if over {
             return Poll::Ready(Occasion::Shutdown);
@@ -375,5 +380,22 @@ impl http_body::Body for WatchBody {
         }
         this.unbroken += 1;
         Poll::Ready(Some(Ok(Frame::data(this.out.take()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_begins_on_a_busy_connection_ends_in_time() {
+        let mut idle = Idle::new(Duration::from_secs(1), false, CancellationToken::new());
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        let occasion = tokio::time::timeout(BOOKMARK, std::future::poll_fn(|cx| idle.poll(cx))).await;
+        assert!(matches!(occasion, Ok(Occasion::Deadline)));
     }
 }
