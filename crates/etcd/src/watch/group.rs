@@ -20,10 +20,18 @@ struct State {
     batches: VecDeque<Arc<Batch>>,
     /// `batches` holds everything in the range from this revision on.
     complete_from: i64,
-    /// One place per stream, filled while the stream waits.
-    wakers: Vec<Option<Waker>>,
+    /// One per stream.
+    places: Vec<Place>,
     /// Places of streams that left.
     free: Vec<usize>,
+}
+
+#[derive(Default)]
+struct Place {
+    /// While the stream waits.
+    waker: Option<Waker>,
+    /// The revision of the batch that ended its last wait: it misses nothing before that, however long it has waited.
+    woken_by: i64,
 }
 
 /// What a group has for a watcher.
@@ -32,8 +40,8 @@ pub(super) enum Ready {
     Batches(i64),
     /// Nothing; the waker has been kept if one was given.
     Nothing,
-    /// The group does not reach back so far: read up to and including this revision elsewhere.
-    Behind(i64),
+    /// The group does not reach back so far: read these revisions, both included, elsewhere.
+    Behind { from: i64, to: i64 },
 }
 
 impl Group {
@@ -42,7 +50,7 @@ impl Group {
         let state = State {
             batches: VecDeque::new(),
             complete_from: revision + 1,
-            wakers: Vec::new(),
+            places: Vec::new(),
             free: Vec::new(),
         };
         Group { range, state: Mutex::new(state) }
@@ -52,15 +60,15 @@ impl Group {
     pub(super) fn enter(&self) -> usize {
         let mut state = self.state.lock();
         state.free.pop().unwrap_or_else(|| {
-            state.wakers.push(None);
-            state.wakers.len() - 1
+            state.places.push(Place::default());
+            state.places.len() - 1
         })
     }
 
     pub(super) fn leave(&self, place: usize) {
         let mut state = self.state.lock();
-        if let Some(waker) = state.wakers.get_mut(place) {
-            *waker = None;
+        if let Some(left) = state.places.get_mut(place) {
+            *left = Place::default();
             state.free.push(place);
         }
     }
@@ -72,8 +80,13 @@ impl Group {
         {
             state.complete_from = dropped.revision + 1;
         }
+        for place in &mut state.places {
+            if let Some(waker) = place.waker.take() {
+                place.woken_by = batch.revision;
+                wake.push(waker);
+            }
+        }
         state.batches.push_back(batch);
-        wake.extend(state.wakers.iter_mut().filter_map(Option::take));
     }
 
     /// Lets go of batches that the window does not hold any more.
@@ -92,11 +105,11 @@ impl Group {
         let mut state = self.state.lock();
         state.batches.clear();
         state.complete_from = revision + 1;
-        wake.extend(state.wakers.iter_mut().filter_map(Option::take));
+        wake.extend(state.places.iter_mut().filter_map(|place| place.waker.take()));
     }
 
     pub(super) fn wake_all(&self, wake: &mut Vec<Waker>) {
-        wake.extend(self.state.lock().wakers.iter_mut().filter_map(Option::take));
+        wake.extend(self.state.lock().places.iter_mut().filter_map(|place| place.waker.take()));
     }
 
     /// What there is from revision `next` on, up to `max` batches, put into `into`. `published` must have been
@@ -111,7 +124,9 @@ impl Group {
     ) -> Ready {
         let mut state = self.state.lock();
         if next < state.complete_from {
-            return Ready::Behind(state.complete_from - 1);
+            let place = waker.and_then(|(place, _)| state.places.get(place));
+            let from = place.map_or(next, |place| next.max(place.woken_by));
+            return Ready::Behind { from, to: state.complete_from - 1 };
         }
         // Most watchers miss no batch or one.
         let behind = state.batches.iter().rev().take(2).take_while(|batch| batch.revision >= next).count();
@@ -122,9 +137,9 @@ impl Group {
         let here = state.batches.len();
         if at == here {
             if let Some((place, waker)) = waker
-                && let Some(kept) = state.wakers.get_mut(place)
+                && let Some(kept) = state.places.get_mut(place)
             {
-                kept.get_or_insert_with(|| waker.clone()).clone_from(waker);
+                kept.waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
             }
             return Ready::Nothing;
         }

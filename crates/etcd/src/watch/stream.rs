@@ -105,9 +105,8 @@ impl WatchStream {
                 self.next = self.next.max(published + 1);
                 Ok(false)
             }
-            Ready::Behind(to) => {
-                let (batches, next) =
-                    self.shared.events(&self.group.range, self.next, to, TAKE, self.prev_kv)?;
+            Ready::Behind { from, to } => {
+                let (batches, next) = self.shared.events(&self.group.range, from, to, TAKE, self.prev_kv)?;
                 self.ready.extend(batches);
                 self.next = next;
                 if self.ready.is_empty() {

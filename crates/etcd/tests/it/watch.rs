@@ -141,6 +141,29 @@ fn a_watcher_that_is_too_late_is_told() {
 }
 
 #[test]
+fn who_has_waited_through_a_compaction_is_not_too_late() {
+    let (store, mut writer) = open(500);
+    let mut waiting = store.watch(Watch::new(KeyRange::key("/a")));
+    let _neighbour = store.watch(Watch::new(KeyRange::key("/a")));
+    assert!(drain(&mut waiting).is_empty());
+    for n in 0..10 {
+        put(&store, &mut writer, "/b", n.to_string()).expect("put");
+    }
+    let asking = store.clone();
+    let mut asked: Pin<Box<dyn Future<Output = _>>> = Box::pin(async move { asking.compact(8).await });
+    assert!(super::world::poll(&mut asked).is_none());
+    while writer.step(Duration::ZERO).busy {}
+    assert_eq!(store.compact_revision(), 8);
+    // It is out of the window as soon as it is in.
+    let revision = put(&store, &mut writer, "/a", "x".repeat(600)).expect("put");
+    assert_eq!(revisions(&drain(&mut waiting)), [revision]);
+    // The next in its place has not waited.
+    drop(waiting);
+    let mut late = store.watch(Watch::new(KeyRange::key("/a")).start_revision(2));
+    assert!(matches!(&drain(&mut late)[..], [Err(Error::Compacted { .. })]));
+}
+
+#[test]
 fn all_events_of_a_revision_come_together() {
     let (store, mut writer) = open(1 << 20);
     let mut all = store.watch(Watch::new(KeyRange::prefix("/")));
