@@ -30,6 +30,8 @@ pub struct WatchStream {
     /// The next revision to look for, after those in `ready`.
     next: i64,
     ready: VecDeque<Arc<Batch>>,
+    /// It has read a stretch of what it has missed, and there is more.
+    has_read: bool,
     ended: bool,
 }
 
@@ -45,6 +47,7 @@ impl WatchStream {
             prev_kv: watch.prev_kv,
             next,
             ready: VecDeque::new(),
+            has_read: false,
             ended: false,
         }
     }
@@ -80,14 +83,14 @@ impl WatchStream {
         loop {
             match self.next().now_or_never() {
                 Some(next) => return Some(next.unwrap_or(Err(Error::Stopped))),
-                // A stretch of the log without events of ours takes more than one look.
+                // Catching up takes more than one look.
                 None if self.progress() < published => {}
                 None => return None,
             }
         }
     }
 
-    /// Fills `ready`; true when that was possible at once, false when the waker has been kept.
+    /// Fills `ready`; true when it is worth looking again at once, false when the waker will be woken.
     fn fill(&mut self, cx: &Context<'_>) -> Result<bool, Error> {
         // Read before the group is asked: what it does not have by then comes later and wakes.
         let stopped = self.shared.hub.stopped();
@@ -105,15 +108,18 @@ impl WatchStream {
                 self.next = self.next.max(published + 1);
                 Ok(false)
             }
+            // Others run between two stretches: who drops most events would go through all of the log without a pause.
+            Ready::Behind { .. } if self.has_read => {
+                self.has_read = false;
+                cx.waker().wake_by_ref();
+                Ok(false)
+            }
             Ready::Behind { from, to } => {
                 let (batches, next) = self.shared.events(&self.group.range, from, to, TAKE, self.prev_kv)?;
                 self.ready.extend(batches);
                 self.next = next;
-                if self.ready.is_empty() {
-                    // A stretch of the log without events of ours: let others run before the next one.
-                    cx.waker().wake_by_ref();
-                }
-                Ok(!self.ready.is_empty())
+                self.has_read = next <= to;
+                Ok(true)
             }
         }
     }

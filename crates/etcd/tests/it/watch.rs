@@ -107,6 +107,29 @@ fn a_slow_watcher_reads_the_log_and_misses_nothing() {
     assert_eq!(slow.progress(), 3001);
 }
 
+/// The events that a stream gives before it lets others run.
+fn without_a_pause(stream: &mut WatchStream, waker: &Waker) -> usize {
+    let mut events = 0;
+    while let Poll::Ready(Some(batch)) = Pin::new(&mut *stream).poll_next(&mut Context::from_waker(waker)) {
+        events += batch.expect("a batch").events.len();
+    }
+    events
+}
+
+#[test]
+fn who_catches_up_lets_others_run() {
+    let (store, mut writer) = open(500);
+    let mut slow = store.watch(Watch::new(KeyRange::all()));
+    for n in 0..300 {
+        put(&store, &mut writer, "/a", n.to_string()).expect("put");
+    }
+    let (waker, wakes) = count_wakes();
+    let first = without_a_pause(&mut slow, &waker);
+    assert!((1..100).contains(&first), "{first}");
+    assert_eq!(wakes(), 1);
+    assert_eq!(first + drain(&mut slow).len(), 300);
+}
+
 #[test]
 fn a_watcher_that_is_too_late_is_told() {
     let (store, mut writer) = open(500);

@@ -369,6 +369,7 @@ impl World {
                             watcher.keys
                         );
                         watcher.next = batch.revision + 1;
+                        idle = 0;
                     }
                     Poll::Ready(Some(Err(Error::Compacted { compact_revision }))) => {
                         ensure!(
