@@ -630,6 +630,8 @@ impl Shared {
         }
         let mut cursor = self.segments.cursor();
         let mut batches = Vec::new();
+        // The versions before are read from elsewhere, and a deletion of a mebibyte is a few bytes here.
+        let mut earlier = 0;
         for revision in from.max(first)..=to {
             // A store that follows another one has a state to begin with, and no events of it.
             let next = || Error::Compacted { compact_revision: view.compact_revision.max(revision + 1) };
@@ -643,13 +645,14 @@ impl Shared {
                 };
                 if keys.contains(&kv.key) {
                     let prev = if prev_kv { self.before(&view, &kv.key, revision)? } else { None };
+                    earlier += prev.as_ref().map_or(0, |prev| prev.size());
                     events.push(Event { kind, kv, prev });
                 }
             }
             if !events.is_empty() {
                 batches.push(Arc::new(Batch { revision, events }));
             }
-            if batches.len() == max || cursor.read > READ || revision - from > 4096 {
+            if batches.len() == max || cursor.read + earlier > READ || revision - from > 4096 {
                 return Ok((batches, revision + 1));
             }
         }

@@ -131,6 +131,21 @@ fn who_catches_up_lets_others_run() {
 }
 
 #[test]
+fn who_catches_up_holds_few_of_the_versions_before() {
+    let config = Config { window_bytes: 500, ..Config::default() };
+    let (store, mut writer) = Store::open(config, Arc::new(SimDisk::new())).expect("an empty disk opens");
+    for n in 0..8 {
+        put(&store, &mut writer, &format!("/{n}"), "x".repeat(300 << 10)).expect("put");
+    }
+    let mut slow = store.watch(Watch::new(KeyRange::all()));
+    for n in 0..8 {
+        put(&store, &mut writer, &format!("/{n}"), "small").expect("put");
+    }
+    assert_eq!(without_a_pause(&mut slow, Waker::noop()), 1);
+    assert_eq!(drain(&mut slow).len(), 7);
+}
+
+#[test]
 fn a_watcher_that_is_too_late_is_told() {
     let (store, mut writer) = open(500);
     let mut behind = store.watch(Watch::new(KeyRange::all()));
