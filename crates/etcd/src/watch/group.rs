@@ -65,12 +65,14 @@ impl Group {
         })
     }
 
-    pub(super) fn leave(&self, place: usize) {
+    /// True when nobody is left.
+    pub(super) fn leave(&self, place: usize) -> bool {
         let mut state = self.state.lock();
         if let Some(left) = state.places.get_mut(place) {
             *left = Place::default();
             state.free.push(place);
         }
+        state.free.len() == state.places.len()
     }
 
     pub(super) fn push(&self, batch: Arc<Batch>, wake: &mut Vec<Waker>) {

@@ -134,11 +134,10 @@ impl Hub {
         (group.enter(), group, revision)
     }
 
-    pub(super) fn leave(&self, group: &Arc<Group>, place: usize) {
-        group.leave(place);
+    pub(super) fn leave(&self, group: &Group, place: usize) {
+        // Locked first, so that nobody joins in between.
         let mut state = self.state.lock();
-        // The index and the leaving stream.
-        if Arc::strong_count(group) == 2 {
+        if group.leave(place) {
             state.groups.remove(&group.range);
         }
     }
@@ -270,5 +269,15 @@ mod tests {
             assert_eq!(count(), ranges.len() - (left + 1).saturating_sub(ranges.len()), "{left}");
         }
         assert!(hub.state.lock().groups.lengths.is_empty());
+    }
+
+    #[test]
+    fn a_group_goes_when_its_last_two_leave_at_once() {
+        let hub = Hub::new(1, 100);
+        let both = [(); 2].map(|()| hub.join(&KeyRange::key("a")));
+        for (place, group, _) in &both {
+            hub.leave(group, *place);
+        }
+        assert_eq!(hub.state.lock().groups.all().count(), 0);
     }
 }
