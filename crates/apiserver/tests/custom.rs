@@ -771,6 +771,23 @@ async fn the_end_of_a_definition_leaves_its_successor_alone() {
 }
 
 #[tokio::test]
+async fn no_patch_leaves_an_object_without_its_kind() {
+    let world = world().await;
+    world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    for nothing in [Value::Null, json!("")] {
+        let patch = json!({"kind": nothing, "apiVersion": nothing});
+        assert_eq!(world.patch("merge", &format!("{WIDGETS}/a"), patch).await.code, 422);
+    }
+    world.get(WIDGETS).await.ok();
+
+    // A built-in one gets it back.
+    world.post("/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": "a"}})).await.ok();
+    let path = "/api/v1/namespaces/default/configmaps/a";
+    world.patch("merge", path, json!({"kind": null, "apiVersion": null, "data": {"a": "b"}})).await.ok();
+    world.patch("json", path, json!([{"op": "test", "path": "/kind", "value": "ConfigMap"}])).await.ok();
+}
+
+#[tokio::test]
 async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
     let world = world().await;
     let mut other = widgets();

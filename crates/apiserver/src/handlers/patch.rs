@@ -161,12 +161,12 @@ pub(super) fn apply(
     let (given, kind) = (top("apiVersion"), top("kind"));
     let same = given == api_version && kind == expected.kind;
     // Upstream knows what a built-in object is: after a strategic patch it does not look, after others it fills in the kind.
-    let is_known =
-        custom.is_none() && (patch_type == PatchType::Strategic || given == api_version && kind.is_empty());
+    let is_unsaid = kind.is_empty() && (given.is_empty() || given == api_version);
+    let is_known = custom.is_none() && (patch_type == PatchType::Strategic || is_unsaid);
     if !same && is_known {
         value["apiVersion"] = json!(api_version);
         value["kind"] = json!(expected.kind);
-    } else if !(same || given.is_empty() && kind.is_empty()) {
+    } else if !same {
         // Upstream reads the result as what it says it is.
         return Err(invalid(match kind == expected.kind {
             true => format!("no kind {kind:?} is registered for version {given:?}"),
