@@ -788,6 +788,19 @@ async fn no_patch_leaves_an_object_without_its_kind() {
 }
 
 #[tokio::test]
+async fn what_is_stored_as_another_kind_or_none_spoils_no_list() {
+    let world = world().await;
+    for (name, head) in [("a", r#""apiVersion":"example.com/v1","kind":"Gadget","#), ("b", "")] {
+        let metadata = json!({"name": name, "namespace": "default", "uid": name});
+        let stored = format!(r#"{{{head}"metadata":{metadata},"spec":{{"size":1}}}}"#);
+        let key = format!("/registry/example.com/widgets/default/{name}");
+        world.store.put(etcd::Put::new(key, stored)).await.unwrap();
+    }
+    let list = world.get(WIDGETS).await.ok();
+    assert_eq!(list["items"].as_array().unwrap().iter().filter(|it| it["kind"] == "Widget").count(), 2);
+}
+
+#[tokio::test]
 async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
     let world = world().await;
     let mut other = widgets();

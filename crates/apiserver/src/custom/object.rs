@@ -63,6 +63,10 @@ impl Custom {
             self.keep_to_schema(&mut object);
         }
         object["apiVersion"] = self.api_version().into();
+        // What an earlier definition of this name has left behind must not fail the lists that it is in.
+        if object["kind"].as_str() != Some(&*self.definition.kind) {
+            object["kind"] = Value::from(&*self.definition.kind);
+        }
         if object["metadata"]["generation"].as_i64().unwrap_or(0) == 0 {
             object["metadata"]["generation"] = json!(1);
         }
