@@ -415,6 +415,20 @@ async fn parameters() {
     w.post(DEPLOYMENTS, deployment("d", 5)).await.ok();
 }
 
+#[tokio::test]
+async fn a_mutation_makes_no_other_kind() {
+    let w = World::new().await;
+    for field in ["kind", "apiVersion"] {
+        let source = format!("[JSONPatch{{op: 'replace', path: '/{field}', value: 'other'}}]");
+        let mutation = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": source}});
+        let spec = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
+        policy(&w, "mutating", "p", spec, json!({})).await;
+        assert_eq!(w.post(MAPS, map("m", json!({}))).await.code, 500);
+        assert_eq!(w.get(&format!("{MAPS}/m")).await.code, 404);
+        gone(&w, "mutating", "p").await;
+    }
+}
+
 /// Mutations, and what has become of the object.
 #[tokio::test]
 async fn mutations() {

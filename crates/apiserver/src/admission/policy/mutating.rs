@@ -229,6 +229,11 @@ fn mutated(
             patch::patch(&value, input.object)
         }
     })?;
+    // Nothing looks at them later, and they are stored.
+    if ["apiVersion", "kind"].into_iter().any(|field| patched[field] != input.object[field]) {
+        let why = format!("policy '{}' made another kind of the object", invocation.policy.name);
+        return Err(Failure::Request(Box::new(Status::internal(why))));
+    }
     patch::settle(patched, target, types, kind)
 }
 
