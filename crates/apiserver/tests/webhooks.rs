@@ -668,6 +668,20 @@ async fn a_hook_moves_nothing_into_another_namespace() {
 }
 
 #[tokio::test]
+async fn a_hook_renames_nothing_that_the_url_names() {
+    let hooks = Hooks::new(|_, _| {
+        Reply::Response(patch(json!([{"op": "add", "path": "/metadata/name", "value": "other"}])))
+    })
+    .await;
+    let w = World::new().await;
+    ask_about(&w, &hooks, "mutating", "CREATE", "configmaps").await;
+    let config = br#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}"#.to_vec();
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    assert_eq!(w.send("PATCH", &format!("{MAPS}/a?fieldManager=m"), &headers, config).await.code, 400);
+    assert_eq!(w.post(MAPS, config_map("a", &[])).await.ok()["metadata"]["name"], "other");
+}
+
+#[tokio::test]
 async fn managed_fields_that_a_hook_spoils_are_put_back() {
     let spoil = json!([{"op": "remove", "path": "/metadata/managedFields/0/fieldsType"}]);
     let (hooks, w) =

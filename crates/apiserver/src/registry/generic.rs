@@ -351,12 +351,14 @@ impl Scope<'_> {
 
     /// Creates an object. `object` is decoded, defaulted and in the resource's version.
     pub async fn create(&self, object: Value, options: &WriteOptions) -> Result<Outcome, Status> {
-        self.create_as(object, options, Owners::Recorded).await
+        self.create_as(object, None, options, Owners::Recorded).await
     }
 
+    /// `name`: the one in the URL, if an update creates.
     async fn create_as(
         &self,
         mut object: Value,
+        name: Option<&str>,
         options: &WriteOptions,
         owners: Owners,
     ) -> Result<Outcome, Status> {
@@ -376,6 +378,9 @@ impl Scope<'_> {
         self.admit(Operation::Create, &mut object, None, options.into()).await?;
         // Once more: controllers act in the namespace that an object names, wherever it is stored.
         meta::match_namespace(&mut object, namespace)?;
+        if let Some(name) = name {
+            meta::match_name(&object, name)?;
+        }
         self.deduplicate_owners(&mut object, true);
         let generates = meta::name(&object).is_empty() && !meta::text(&object, "generateName").is_empty();
         let mut attempts = if generates { NAME_ATTEMPTS } else { 1 };
@@ -536,7 +541,7 @@ impl Scope<'_> {
                 self.check_uid(&key, &object, "")?;
                 meta::set(&mut object, "resourceVersion", None);
                 self.server.authorize_create(self)?;
-                match self.create_as(object, options, owners).await {
+                match self.create_as(object, Some(self.name), options, owners).await {
                     // Somebody was faster: then it is an update after all.
                     Err(status) if status.is_already_exists() && creations.next().is_some() => continue,
                     done => return done.map(|outcome| (outcome, true)),
