@@ -682,6 +682,18 @@ async fn a_hook_renames_nothing_that_the_url_names() {
 }
 
 #[tokio::test]
+async fn an_older_version_from_a_hook_is_a_conflict() {
+    let hooks = Hooks::new(|_, _| {
+        Reply::Response(patch(json!([{"op": "add", "path": "/metadata/resourceVersion", "value": "1"}])))
+    })
+    .await;
+    let w = World::new().await;
+    ask_about(&w, &hooks, "mutating", "UPDATE", "configmaps").await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    assert_eq!(w.put(&format!("{MAPS}/a"), config_map("a", &[("a", "b")])).await.code, 409);
+}
+
+#[tokio::test]
 async fn managed_fields_that_a_hook_spoils_are_put_back() {
     let spoil = json!([{"op": "remove", "path": "/metadata/managedFields/0/fieldsType"}]);
     let (hooks, w) =

@@ -624,6 +624,10 @@ impl Scope<'_> {
         }
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;
         meta::match_namespace(&mut new, namespace)?;
+        // Admission may have put an older copy in its place.
+        if ![0, kv.mod_revision.unsigned_abs()].contains(&meta::resource_version(&new)?) {
+            return Err(Status::modified(&self.resource.group, &self.resource.plural, self.name));
+        }
         self.deduplicate_owners(&mut new, true);
         conversion::agree(&self.resource.group, &self.resource.kind, &mut new);
         let hooks = hooks(self.resource);
