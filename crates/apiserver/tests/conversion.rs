@@ -44,7 +44,8 @@ async fn serving(hooks: &Hooks) -> World {
     tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
     let version = |name: &str, field: &str, storage: bool| {
         let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
-        let schema = json!({"type": "object", "properties": {"spec": spec}});
+        let free = json!({"x-kubernetes-preserve-unknown-fields": true});
+        let schema = json!({"type": "object", "properties": {"spec": spec, "free": free}});
         json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": schema}})
     };
     let conversion = json!({"strategy": "Webhook",
@@ -125,6 +126,27 @@ async fn policies_see_the_version_that_they_ask_for() {
     ] {
         assert!(metrics.lines().any(|it| it.starts_with(line)), "{line}");
     }
+}
+
+#[tokio::test]
+async fn what_is_converted_has_as_many_levels_as_any_object() {
+    let hooks = Hooks::new(|_, asked| {
+        let mut asked = asked.clone();
+        for object in asked["objects"].as_array_mut().unwrap() {
+            let levels = object["spec"]["length"].as_u64().or(object["spec"]["size"].as_u64()).unwrap();
+            object["free"] = (0..levels).fold(json!(1), |inner, _| json!([inner]));
+        }
+        convert(&asked)
+    })
+    .await;
+    let w = serving(&hooks).await;
+    let mut widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 150}});
+    w.post("/apis/example.com/v1/widgets", widget.clone()).await.ok();
+    assert_eq!(w.get("/apis/example.com/v2/widgets/a").await.code, 200);
+    // No more, either, when it is stored.
+    widget["apiVersion"] = "example.com/v2".into();
+    widget["spec"] = json!({"length": 186});
+    assert_eq!(w.post("/apis/example.com/v2/widgets", widget).await.code, 413);
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use crate::{
 /// How long a conversion may take, and how large its answer may be.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 const LARGEST: usize = 16 << 20;
-/// A review is full when it has so many bytes of stored objects.
+/// A review has one object, or no more than so many bytes of stored ones: its answer is read within the memory of one.
 const FULL: usize = 1 << 20;
 
 /// A resource whose objects a webhook converts, and the webhook.
@@ -84,7 +84,7 @@ impl ApiServer {
         let (mut objects, mut places) = (Vec::new(), Vec::new());
         let (mut bytes, mut done) = (0, 0);
         for (place, kv) in kvs.iter_mut().enumerate() {
-            if bytes >= FULL {
+            if bytes > 0 && bytes + kv.value.len() > FULL {
                 break;
             }
             done += 1;
@@ -193,7 +193,8 @@ impl ApiServer {
                 apart(|| self.convert(custom, webhook, &api_version, vec![object.clone()].into())).await?;
             let mut converted = one.pop().ok_or_else(|| Status::internal("a conversion lost its object"))?;
             stored.coerce(&mut converted).map_err(Status::internal)?;
-            return stored.encode(&converted);
+            let value = stored.encode(&converted)?;
+            return crate::storage::check_readable(resource, &converted, value.len()).map(|()| value);
         }
         crate::storage::encode_after(resource, object, replaced)
     }
@@ -250,8 +251,8 @@ impl ApiServer {
         let answer = answer.map_err(|why| {
             failed(Failure::Call)(why.to_string().trim_start_matches("failed to call webhook: ").to_owned())
         })?;
-        let answer: Value =
-            serde_json::from_slice(&answer).map_err(|why| failed(Failure::Call)(why.to_string()))?;
+        // Not serde's reader, which takes fewer levels than an object may have.
+        let (answer, _) = json::parse(&answer).map_err(|why| failed(Failure::Call)(why.to_string()))?;
         let converted = read(&answer, &review_version, &uid).map_err(failed(Failure::Malformed))?;
         if converted.len() != objects.len() {
             let failure = if converted.is_empty() { Failure::Nothing } else { Failure::Partial };
