@@ -1,6 +1,8 @@
 //! Discovery of extension servers among our own: which groups and versions there are besides those in the tables, and
 //! in which order all of them stand (upstream's `handler_discovery.go` and `handler_apis.go`).
 
+use std::collections::BTreeMap;
+
 use apimachinery::gvk::api_version;
 use etcd::Store;
 use tree::{Map, Value, json};
@@ -227,17 +229,14 @@ pub(super) fn converted(list: &Value, version: &str) -> Value {
         .filter_map(|row| Some((row["name"].as_str()?, row)))
         .collect();
     let mut resources: Vec<Map> = Vec::new();
-    let mut at = |name: &str, row: &Value| -> usize {
-        if let Some(at) = resources.iter().position(|resource| resource["resource"] == name) {
-            return at;
-        }
-        let scope = if row["namespaced"] == true { "Namespaced" } else { "Cluster" };
-        resources.push(Map::from_iter([("resource", name.into()), ("scope", scope.into())]));
-        resources.len() - 1
-    };
-    let places: Vec<usize> =
-        rows.iter().map(|(name, row)| at(name.split('/').next().unwrap_or_default(), row)).collect();
-    for (&(name, row), at) in rows.iter().zip(places) {
+    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+    for (name, row) in rows {
+        let main = name.split('/').next().unwrap_or_default();
+        let at = *places.entry(main).or_insert_with(|| {
+            let scope = if row["namespaced"] == true { "Namespaced" } else { "Cluster" };
+            resources.push(Map::from_iter([("resource", main.into()), ("scope", scope.into())]));
+            resources.len() - 1
+        });
         let Some(out) = resources.get_mut(at) else { continue };
         match name.split_once('/') {
             None => {
@@ -270,6 +269,14 @@ pub(super) fn converted(list: &Value, version: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Too many for each to be looked for among all.
+    #[test]
+    fn very_many_resources() {
+        let rows: tree::List = (0..60_000).map(|number| json!({"name": number.to_string()})).collect();
+        let entry = converted(&json!({ "resources": rows }), "v1");
+        assert_eq!(entry["resources"].as_array().unwrap().len(), 60_000);
+    }
 
     #[test]
     fn what_others_say() {
