@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -146,10 +146,8 @@ async fn dial(to: &Address) -> Result<TcpStream, String> {
 }
 
 async fn dial_at(address: SocketAddr) -> std::io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Else who follows a log would wait for ever for a node that has lost its power.
-    socket.set_keepalive(true)?;
-    let stream = socket.connect(address).await?;
+    // Kept alive: else who follows a log would wait for ever for a node that has lost its power.
+    let stream = linux::listener::dial(address).await?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
@@ -186,6 +184,7 @@ fn undialled(to: &Address, error: &std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use tokio::io::duplex;
+    use tokio::net::TcpSocket;
 
     use super::*;
 
