@@ -68,6 +68,27 @@ fn one_that_is_marked_as_an_authority_is_checked_like_any() {
     assert!(!jane(&trusted, &|it| it.custom_extensions = vec![unknown.clone()], 2027));
 }
 
+#[test]
+fn of_a_long_chain_the_first_are_looked_at() {
+    let named = |name: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params
+    };
+    let (root, mut between) = (Authority::new(), named("between"));
+    between.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let (key, janes) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let jane = named("jane").signed_by(&janes, &rcgen::Issuer::from_params(&between, &key)).unwrap();
+    let between = between.signed_by(&key, &root.issuer).unwrap();
+    let verifier = Verifier::new(root.pem().as_bytes()).unwrap();
+    for (before, after, good) in [(0, 0, true), (4, 100, true), (5, 0, false)] {
+        let others = |count: usize| vec![root.issuer.der().to_vec(); count];
+        let chain = [vec![jane.der().to_vec()], others(before), vec![between.der().to_vec()], others(after)];
+        let found = verifier.authenticate(&chain.concat().into(), "2027-06-01T00:00:00Z".parse().unwrap());
+        assert_eq!(found.is_ok(), good, "{before} {after}");
+    }
+}
+
 fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Arc<SingleCertAndKey> {
     let key = tls::provider().key_provider.load_private_key(key).unwrap();
     Arc::new(CertifiedKey::new(chain, key).into())

@@ -165,7 +165,7 @@ fn verifier(authorities: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCer
         return Err(Error("no certificate in it".into()));
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-    verifier.build().map_err(|e| Error(e.to_string()))
+    verifier.build().map(client::handshake::bounded).map_err(|e| Error(e.to_string()))
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.

@@ -113,6 +113,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<Loaded, TlsError> 
             let algorithms = provider.signature_verification_algorithms;
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
                 .build()
+                .map(handshake::bounded)
                 .map_err(|e| fail(path, e.to_string()))?;
             let named = verifier.root_hint_subjects().to_vec();
             let any = AnyClient { named, algorithms, verify: handshake::verify };

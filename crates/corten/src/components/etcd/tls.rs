@@ -179,7 +179,8 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .with_crls(revoked.context("reading --client-crl-file")?)
             .allow_unknown_revocation_status();
-        builder.with_client_cert_verifier(verifier.build().context("reading --trusted-ca-file")?)
+        let verifier = verifier.build().context("reading --trusted-ca-file")?;
+        builder.with_client_cert_verifier(client::handshake::bounded(verifier))
     } else {
         builder.with_no_client_auth()
     };
