@@ -255,3 +255,17 @@ async fn status_and_flags() {
     without.gates = Gates::parse("ComponentFlagz=false").unwrap();
     assert_eq!(World::with(without).get("/flagz").await.code, 404);
 }
+
+#[tokio::test]
+async fn documents_are_made_one_after_the_other() {
+    let w = World::new().await;
+    let turn = w.server.openapi.turn().await;
+    let mut document = Box::pin(w.get("/openapi/v3"));
+    for _ in 0..3 {
+        assert!(futures::poll!(&mut document).is_pending());
+    }
+    assert!(w.server.flow.is_busy(), "it waits with its seat");
+    w.get("/version").await.ok();
+    drop(turn);
+    document.await.ok();
+}

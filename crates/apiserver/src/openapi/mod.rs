@@ -51,6 +51,7 @@ pub struct Documents {
     /// By path and whether in protobuf, the oldest first.
     kept: Mutex<Vec<((String, bool), Bytes)>>,
     fingerprint: OnceLock<String>,
+    turns: tokio::sync::Mutex<()>,
 }
 
 /// The custom resources that are served.
@@ -68,6 +69,15 @@ impl Documents {
     /// The documents of what is served.
     pub fn new(served: Served) -> Self {
         Self { served, ..Self::default() }
+    }
+
+    /// Whoever asks for a document holds this. Making one takes a thread for long, and nothing preempts it: so one thread at most
+    /// does it, and the other requests wait here, with their seats, instead of in front of everybody's.
+    pub async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.turns.lock().await;
+        // Also where there is only one thread.
+        tokio::task::yield_now().await;
+        turn
     }
 
     /// The resources of a document, by its path.

@@ -208,6 +208,7 @@ impl ApiServer {
             }
             return handlers::resource(self, user, info, query, request, arrived.deadline).await;
         }
+        let _turn = if info.path.starts_with("/openapi/") { Some(self.openapi.turn().await) } else { None };
         let special = apart(|| health::handle(self, info, query))
             .await
             .or_else(|| metrics::handle(self, info, query, &request))
