@@ -363,3 +363,24 @@ async fn a_long_answer_keeps_its_seat_but_not_for_ever() {
     idle().await;
     assert!(unread.into_body().collect().await.is_err());
 }
+
+#[tokio::test]
+async fn so_does_a_long_object_until_it_is_read() {
+    use http_body_util::BodyExt as _;
+    let w = World::new().await;
+    let idle = async || {
+        while w.server.flow.is_busy() {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    let long = json!({"metadata": {"name": "a"}, "data": {"a": "abcdefg".repeat(100_000)}});
+    assert_eq!(w.post(MAPS, long.clone()).await.ok()["data"], long["data"]);
+    let length = w.get(&format!("{MAPS}/a")).await.text.len();
+    idle().await;
+    let mut unread = w.raw("GET", &format!("{MAPS}/a?timeout=2s"), &[], Vec::new()).await.into_body();
+    let first = unread.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert_eq!(http_body::Body::size_hint(&unread).exact(), Some((length - first.len()) as u64));
+    assert!(w.server.flow.is_busy());
+    idle().await;
+    assert!(unread.collect().await.is_err());
+}
