@@ -90,6 +90,18 @@ async fn anonymous_reaches_only_public_information() {
 }
 
 #[tokio::test]
+async fn refusals_stay_short() {
+    let world = World::with(config(true));
+    let answer = get(&world, &format!("/api/v1/namespaces/a/pods/{}", "&".repeat(60_000)), "").await;
+    assert_eq!((answer.code, &*answer.text), (403, "Forbidden\n"));
+    let group = "g".repeat(1000);
+    let mut headers = vec![("impersonate-group", group.as_str()); 200];
+    headers.push(("authorization", "Bearer jane-token"));
+    let answer = ask(&world, "GET", "/api", &headers, Value::Null).await;
+    assert_eq!((answer.code, answer.text.len() < 10_000), (400, true));
+}
+
+#[tokio::test]
 async fn no_anonymous_requests() {
     let world = cluster(false).await;
     for path in ["/healthz", "/api", "/api/v1/pods", "/nonsense"] {

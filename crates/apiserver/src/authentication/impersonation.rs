@@ -83,15 +83,16 @@ fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     }
 }
 
-/// A user as upstream shows one (`%#v`).
+/// A user as upstream shows one (`%#v`), but only the beginning of each list: in HTTP/2 one byte repeats a header of kilobytes.
 fn shown(user: &UserInfo) -> String {
+    const SHOWN: usize = 4;
     let list = |values: &[String]| {
-        let values: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
+        let values: Vec<String> = values.iter().take(SHOWN).map(|value| format!("{value:?}")).collect();
         format!("[]string{{{}}}", values.join(", "))
     };
     let groups = if user.groups.is_empty() { "[]string(nil)".to_owned() } else { list(&user.groups) };
     let extra: Vec<String> =
-        user.extra.iter().map(|(key, values)| format!("{key:?}:{}", list(values))).collect();
+        user.extra.iter().take(SHOWN).map(|(key, values)| format!("{key:?}:{}", list(values))).collect();
     let extra = match extra.is_empty() {
         true => "(nil)".to_owned(),
         false => format!("{{{}}}", extra.join(", ")),

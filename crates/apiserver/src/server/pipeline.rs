@@ -21,6 +21,8 @@ use crate::{
 
 /// How long a token waits at most for what other servers have written.
 const CATCHING_UP: Duration = Duration::from_secs(10);
+/// Bytes of what a stranger is told about a fault. It quotes the request, and waits in memory, without a seat, until it is read.
+const MOST_TOLD: u64 = 16 << 10;
 
 /// From where a request came, and how long it may take.
 struct Arrived<'a> {
@@ -382,6 +384,12 @@ fn not_let_in(mut answer: Response<Body>) -> Response<Body> {
 
 /// Also what is answered before anybody is asked who they are: else one such request would make a connection known.
 fn to_a_stranger(mut answer: Response<Body>) -> Response<Body> {
+    let code = answer.status();
+    if code.as_u16() >= 400 && http_body::Body::size_hint(answer.body()).lower() > MOST_TOLD {
+        let marks = std::mem::take(answer.extensions_mut());
+        answer = response::text(code.as_u16(), code.canonical_reason().unwrap_or_default());
+        *answer.extensions_mut() = marks;
+    }
     answer.extensions_mut().insert(Stranger);
     answer
 }
