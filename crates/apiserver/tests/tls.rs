@@ -189,6 +189,20 @@ async fn strangers_keep_no_connection() {
     let _ = timeout(Duration::from_secs(3600), silent.read_u8()).await.unwrap();
 }
 
+#[tokio::test]
+async fn many_headers_but_not_any_number() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let stream = TokioIo::new(connect(&authority, address, "http/1.1").await);
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let many = (0..1000).fold(request("GET", "/version"), |request, _| request.header("a", "b"));
+    let answer = sender.send_request(many.body(Full::<Bytes>::default()).unwrap()).await.unwrap();
+    assert_eq!(answer.status(), 200);
+    assert_eq!(w.send("GET", "/version", &vec![("a", "b"); 3000], Vec::new()).await.code, 431);
+}
+
 /// HTTP/2 by hand: hyper's client neither pings when asked to nor shows a GOAWAY.
 struct Frames(TlsStream<TcpStream>);
 

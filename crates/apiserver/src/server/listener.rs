@@ -24,6 +24,7 @@ use tokio_util::{
 use super::{
     ApiServer, Peer,
     conduct::{Conduct, Stranger},
+    pipeline::MAX_HEADERS,
     streams::Streams,
     tls::Acceptor,
 };
@@ -181,6 +182,7 @@ async fn connection(
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER)
+        .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEADER_BYTES as usize);
     builder
         .http2()

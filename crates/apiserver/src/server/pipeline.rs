@@ -23,6 +23,8 @@ use crate::{
 const CATCHING_UP: Duration = Duration::from_secs(10);
 /// Bytes of what a stranger is told about a fault. It quotes the request, and waits in memory, without a seat, until it is read.
 const MOST_TOLD: u64 = 16 << 10;
+/// Headers of one request: enough for a proxy to name a thousand groups. In HTTP/2 one takes a byte to send, and far more to keep.
+pub(super) const MAX_HEADERS: usize = 2048;
 
 /// From where a request came, and how long it may take.
 struct Arrived<'a> {
@@ -48,6 +50,9 @@ impl ApiServer {
     }
 
     async fn respond(self: &Arc<Self>, peer: Peer, request: Request<Body>) -> Response<Body> {
+        if request.headers().len() > MAX_HEADERS {
+            return to_a_stranger(response::text(431, "Request Header Fields Too Large"));
+        }
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
         if headers::Extra::is_preflight(origin.as_ref(), request.method()) {
