@@ -20,7 +20,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("api", &["apimachinery", "tree"]),
     ("kinds", &["apimachinery", "api", "apiextensions", "cel", "tree"]),
     ("etcd", &["linux", "outbound"]),
-    ("client", &["apimachinery", "api", "outbound", "tree"]),
+    ("client", &["apimachinery", "api", "linux", "outbound", "tree"]),
     ("cri", &["oci"]),
     (
         "apiserver",

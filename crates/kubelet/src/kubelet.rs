@@ -98,8 +98,7 @@ impl Kubelet {
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],
         };
         let address = SocketAddr::new(config.address, config.port);
-        let listener =
-            linux::listener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+        let listener = linux::tcp::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         let server = Server::build(&config, listener, client.clone())?;
         let healthz = match config.healthz {
             Some(address) => {

@@ -1,6 +1,5 @@
 //! The way to a server: straight, or through a proxy (`--egress-selector-config-file`), and TLS on it.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -133,23 +132,7 @@ async fn tunnel(stream: &mut Stream, proxy: &str, to: &str) -> Result<(), String
 }
 
 async fn dial(to: &Address) -> Result<TcpStream, String> {
-    let mut failure = std::io::Error::other("no address");
-    let found = lookup_host((to.host.as_str(), to.port)).await;
-    let addresses: Vec<SocketAddr> = found.map_err(|e| undialled(to, &e))?.collect();
-    for address in addresses {
-        match dial_at(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
-        }
-    }
-    Err(undialled(to, &failure))
-}
-
-async fn dial_at(address: SocketAddr) -> std::io::Result<TcpStream> {
-    // Kept alive: else who follows a log would wait for ever for a node that has lost its power.
-    let stream = linux::listener::dial(address).await?;
-    let _ = stream.set_nodelay(true);
-    Ok(stream)
+    linux::tcp::connect(&to.host, to.port).await.map_err(|e| undialled(to, &e))
 }
 
 /// Speaks TLS on a connection to a server that must be `name`.

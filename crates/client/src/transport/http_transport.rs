@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::{Body, Transport, TransportError, tcp, tls};
+use super::{Body, Transport, TransportError, tls};
 use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
@@ -203,7 +203,7 @@ impl Inner {
     }
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
-        let stream = tcp::connect(&self.host, self.port).await?;
+        let stream = linux::tcp::connect(&self.host, self.port).await?;
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

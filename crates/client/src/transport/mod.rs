@@ -1,7 +1,6 @@
 //! What carries a request to an API server.
 
 mod http_transport;
-mod tcp;
 mod tls;
 
 use bytes::Bytes;

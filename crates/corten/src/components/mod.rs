@@ -181,6 +181,8 @@ impl Leadership {
 
 /// Go's durations as far as they are used here: `40s`, `1m30s`, `500ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    // The one number that needs no unit, in Go.
+    let text = if text == "0" { "0s" } else { text };
     let span: jiff::SignedDuration = text.parse().map_err(|error| format!("{error}"))?;
     Duration::try_from(span).map_err(|error| format!("{error}"))
 }
@@ -221,7 +223,7 @@ fn node_name(given: Option<&str>) -> Result<String> {
 mod tests {
     #[test]
     fn durations() {
-        for (text, expect) in [("40s", 40), ("1m30s", 90), ("2h", 7200)] {
+        for (text, expect) in [("0", 0), ("40s", 40), ("1m30s", 90), ("2h", 7200)] {
             assert_eq!(super::duration(text).unwrap().as_secs(), expect, "{text}");
         }
         assert!(super::duration("-1s").is_err());

@@ -181,7 +181,7 @@ pub async fn start_with(
     identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::Agreement,
 ) -> Result<Serving> {
-    let listener = linux::listener::bind(address).await.with_context(|| {
+    let listener = linux::tcp::bind(address).await.with_context(|| {
         format!("binding the API server to {address}; --secure-port chooses another port")
     })?;
     let address = listener.local_addr()?;
