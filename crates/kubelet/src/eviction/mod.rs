@@ -182,8 +182,9 @@ async fn relieve(
         let candidate = observe::candidate(context, &handle, signal, apart).await;
         candidates.push(candidate);
     }
+    let coming = if signal.is_disk() { 0 } else { coming(context, pods, signal).await };
     let (going, reading) = (awaited(pods), observe::reading(context, images, signal));
-    match plan::relief(&context.config.eviction, shortage, reading, going.is_some(), &candidates) {
+    match plan::relief(&context.config.eviction, shortage, reading, going.is_some(), coming, &candidates) {
         Relief::Nothing => None,
         Relief::Wait => going,
         Relief::Evict(victim) => {
@@ -191,6 +192,19 @@ async fn relieve(
             evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
         }
     }
+}
+
+/// The memory or the process ids of the pods that were told to go at once.
+async fn coming(context: &Context, pods: &Pods, signal: Signal) -> u64 {
+    let mut sum: u64 = 0;
+    for handle in pods.list() {
+        let notice = handle.desired.borrow().evicted.clone();
+        if notice.is_some_and(|notice| notice.grace <= plan::AT_ONCE && notice.is_awaited()) {
+            let has = observe::candidate(context, &handle, signal, false).await.used;
+            sum = sum.saturating_add(has.unwrap_or_default());
+        }
+    }
+    sum
 }
 
 /// Frees what no pod needs: the containers and logs of pods whose end the API knows, and unused images.

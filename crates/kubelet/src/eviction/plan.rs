@@ -180,18 +180,22 @@ pub enum Relief<'a> {
 }
 
 /// `reading` is from after the measuring, which takes its time. `one_is_going`: an evicted pod is about to be gone.
+/// `coming`: what those that were told to go at once still have of what is short.
 pub fn relief<'a>(
     settings: &Eviction,
     shortage: Shortage,
     reading: Option<Reading>,
     one_is_going: bool,
+    coming: u64,
     all: &'a [Candidate],
 ) -> Relief<'a> {
     // A pod that is going for its limits is no candidate, and may well be the one that has filled the disk.
     if one_is_going && shortage.signal.is_disk() {
         return Relief::Wait;
     }
-    let chosen = shortage.after(reading).and_then(|shortage| victim(settings, &shortage, all));
+    // A pod that has just been evicted for the disk may have taken the memory too: no other goes in its place.
+    let lasting = shortage.after(reading).filter(|left| left.available.saturating_add(coming) < left.enough);
+    let chosen = lasting.and_then(|shortage| victim(settings, &shortage, all));
     chosen.map_or(Relief::Nothing, Relief::Evict)
 }
 

@@ -149,12 +149,24 @@ fn the_last_reading_decides() {
     ] {
         let short = Shortage { enough: 110 << 20, ..shortage(signal, true) };
         let reading = left.map(|left| Reading { available: left << 20, capacity: 1 << 30 });
-        let got = match relief(&Eviction::default(), short, reading, one_is_going, &all) {
+        let got = match relief(&Eviction::default(), short, reading, one_is_going, 0, &all) {
             Relief::Nothing => "nothing".to_owned(),
             Relief::Wait => "wait".to_owned(),
             Relief::Evict(victim) => victim.message,
         };
         assert!(got.contains(expect), "{signal:?} {left:?} {one_is_going}: {got}");
+    }
+}
+
+#[test]
+fn nobody_goes_in_place_of_a_pod_that_is_going() {
+    let all = [candidate("p", 0, "0", Some(1))];
+    // 50 MiB are missing.
+    let reading = Some(Reading { available: 50 << 20, capacity: 1 << 30 });
+    for (coming, expect) in [(49_u64, true), (50, false)] {
+        let short = shortage(Signal::Memory, true);
+        let got = relief(&Eviction::default(), short, reading, true, coming << 20, &all);
+        assert_eq!(matches!(got, Relief::Evict(_)), expect, "{coming}");
     }
 }
 
