@@ -229,8 +229,8 @@ fn unknown(path: &str) -> Status {
 impl Server {
     pub(super) async fn answer(self, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        if !grpc::is_call(&parts.headers) {
-            return Box::pin(self.answer_plainly(parts, body)).await;
+        if peer.only_pages || !grpc::is_call(&parts.headers) {
+            return Box::pin(self.answer_plainly(parts, body, peer.only_pages)).await;
         }
         let path = parts.uri.path();
         let Some(place) = place(path) else { return grpc::response(Err(unknown(path))) };
@@ -240,10 +240,12 @@ impl Server {
     }
 
     /// What is no call of gRPC.
-    async fn answer_plainly(self, parts: Parts, body: Incoming) -> Response<Body> {
+    async fn answer_plainly(self, parts: Parts, body: Incoming, only_pages: bool) -> Response<Body> {
         // Over HTTP/2 hyper sends what it is given even to a HEAD, and clients reset the stream.
         let headless = parts.method == Method::HEAD && parts.version == Version::HTTP_2;
-        let mut answer = if let Some(v2) = self.v2().filter(|_| parts.uri.path().starts_with("/v2/")) {
+        let mut answer = if only_pages {
+            self.page(&parts.method, &parts.uri).await
+        } else if let Some(v2) = self.v2().filter(|_| parts.uri.path().starts_with("/v2/")) {
             v2.answer_to(Request::from_parts(parts, body)).await.map(Body::V2)
         } else if self.has_gateway(parts.uri.path()) {
             self.through_gateway(parts, body).await

@@ -40,6 +40,8 @@ pub type Tls = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
 pub struct Peer {
     /// See [`super::Caller`].
     pub common_name: Option<Arc<str>>,
+    /// It has come in where only health and metrics are served.
+    pub only_pages: bool,
 }
 
 impl Peer {
@@ -48,7 +50,7 @@ impl Peer {
         let name = certificate
             .as_ref()
             .and_then(|(_, certificate)| certificate.subject().iter_common_name().last()?.as_str().ok());
-        Peer { common_name: name.filter(|name| !name.is_empty()).map(Arc::from) }
+        Peer { common_name: name.filter(|name| !name.is_empty()).map(Arc::from), only_pages: false }
     }
 }
 
@@ -89,6 +91,7 @@ impl Listener {
 struct Answers<F> {
     begin: fn(Server, Arc<Peer>, Request<Incoming>) -> F,
     pool: Pool<F>,
+    only_pages: bool,
 }
 
 trait Answer: Future<Output = Response<Body>> + Send + 'static {}
@@ -100,14 +103,21 @@ pub fn serve(
     server: Server,
     listener: Listener,
     tls: Option<Tls>,
+    only_pages: bool,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(server, listener, tls, shutdown))
+    Box::pin(accept(server, listener, tls, only_pages, shutdown))
 }
 
-async fn accept(server: Server, listener: Listener, tls: Option<Tls>, shutdown: CancellationToken) {
+async fn accept(
+    server: Server,
+    listener: Listener,
+    tls: Option<Tls>,
+    only_pages: bool,
+    shutdown: CancellationToken,
+) {
     let connections = TaskTracker::new();
-    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default() });
+    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default(), only_pages });
     loop {
         let accepted = tokio::select! {
             biased;
@@ -167,7 +177,7 @@ pub async fn serve_one(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     shutdown: CancellationToken,
 ) {
-    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default() });
+    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default(), only_pages: false });
     drive(server, answers, stream, Peer::default(), shutdown).await;
 }
 
@@ -192,7 +202,7 @@ async fn drive<F: Answer>(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(server.config().keep_alive_interval)
         .keep_alive_timeout(server.config().keep_alive_timeout);
-    let peer = Arc::new(peer);
+    let peer = Arc::new(Peer { only_pages: answers.only_pages, ..peer });
     let service = service_fn(move |request| {
         let answer = answers.pool.put((answers.begin)(server.clone(), Arc::clone(&peer), request));
         async { Ok::<_, std::convert::Infallible>(answer.await) }

@@ -34,6 +34,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::HeaderMap;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 pub use auth::{BadTokens, Tokens};
@@ -119,7 +120,12 @@ impl Server {
 
     /// Serves connections until `shutdown`, then lets calls in flight end. `tls` is asked at every handshake.
     pub async fn serve(&self, listener: impl Into<Listener>, tls: Option<Tls>, shutdown: CancellationToken) {
-        connection::serve(self.clone(), listener.into(), tls, shutdown).await;
+        connection::serve(self.clone(), listener.into(), tls, false, shutdown).await;
+    }
+
+    /// As [`Server::serve`], but only health, metrics and the version: such a port is commonly open to anybody.
+    pub async fn serve_pages(&self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
+        connection::serve(self.clone(), listener.into(), tls, true, shutdown).await;
     }
 
     /// Serves one connection that somebody else has accepted, as those of [`Server::serve`] without TLS.

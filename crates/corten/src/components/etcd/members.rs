@@ -10,6 +10,7 @@ use bytes::Bytes;
 use etcd::client::{Client, Config, Tls, within};
 use etcd::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use etcd::raft::{ClientTls, introduce};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -302,5 +303,33 @@ async fn damage_is_repaired_by_the_others() {
     let (value, last) = eventually(async || members.read(2, &tls, 2).await).await;
     assert!(value == FIRST && last != again && Damage::noted(&data).is_none());
     members.agree(&tls, "3").await;
+    members.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_port_for_metrics_has_no_keys() {
+    let mut members = Members::new();
+    // That of a member which is not started.
+    let address = format!("127.0.0.1:{}", members.ports[1][0]);
+    let alone = format!("--initial-cluster=m0={}", members.peer(0));
+    let metrics = format!("--listen-metrics-urls=http://{address}");
+    members.start(0, &["--auto-tls", "--peer-auto-tls", &alone, &metrics]);
+    let ask = async |what: &str, kind: &str| {
+        let mut stream = tokio::net::TcpStream::connect(address.as_str()).await?;
+        let request =
+            format!("{what} HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        std::io::Result::Ok(answer)
+    };
+    let lives = eventually(async || ask("GET /livez", "text/plain").await.map_err(|e| e.to_string())).await;
+    assert!(lives.starts_with("HTTP/1.1 200"), "{lives}");
+    for (what, kind) in
+        [("POST /v3/kv/range", "application/json"), ("POST /etcdserverpb.KV/Range", "application/grpc")]
+    {
+        let answer = ask(what, kind).await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 404"), "{what}: {answer}");
+    }
     members.end().await;
 }

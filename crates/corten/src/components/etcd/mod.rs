@@ -99,7 +99,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
         None => (None, Vec::new()),
     };
     let mut listeners = Vec::new();
-    for listen in options.clients.iter().chain(&options.metrics) {
+    for (at, listen) in options.clients.iter().chain(&options.metrics).enumerate() {
         let Listen { address, secure } = *listen;
         if secure && tls.is_none() {
             bail!(
@@ -107,7 +107,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
             );
         }
         let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
-        listeners.push((listener, tls.clone().filter(|_| secure)));
+        listeners.push((listener, tls.clone().filter(|_| secure), at < options.clients.len()));
     }
 
     let disk = TimedDisk::new(Arc::new(RealDisk::new(&options.data)));
@@ -144,9 +144,14 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
         Server::new(store.clone(), etcd::server::Config { syncs, ..options.server }, tokens, world());
     let serving: Vec<_> = listeners
         .into_iter()
-        .map(|(listener, tls)| {
+        .map(|(listener, tls, for_clients)| {
             let (server, shutdown) = (server.clone(), shutdown.clone());
-            tokio::spawn(async move { server.serve(listener, tls, shutdown).await })
+            tokio::spawn(async move {
+                match for_clients {
+                    true => server.serve(listener, tls, shutdown).await,
+                    false => server.serve_pages(listener, tls, shutdown).await,
+                }
+            })
         })
         .collect();
     let clients: Vec<String> = options.clients.iter().map(|listen| listen.address.to_string()).collect();
