@@ -214,13 +214,13 @@ impl Replica {
     }
 
     /// Blocks until [`Store::stop`], or until the member has ended. `now` is a clock that never goes back; only
-    /// differences matter.
-    pub fn run(mut self, mut now: impl FnMut() -> Duration) {
+    /// differences matter. Gives back the failure that has ended it; to be removed is none.
+    pub fn run(mut self, mut now: impl FnMut() -> Duration) -> Option<Error> {
         loop {
             let time = now();
             let step = self.step(time);
             if step.ended {
-                return;
+                return self.ended.take().filter(|error| !matches!(error, Error::Removed));
             }
             let timeout = if step.busy { Duration::ZERO } else { step.next.saturating_sub(time) };
             if !self.shared.queue.wait(Some(timeout)) {
@@ -229,6 +229,7 @@ impl Replica {
         }
         self.hand_over(now);
         self.finish();
+        None
     }
 
     /// Lets another member lead, so that nobody has to notice first that this one is gone.

@@ -134,9 +134,9 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let writer = std::thread::Builder::new()
         .name("store".to_owned())
         .spawn(move || {
-            replica.run(move || begin.elapsed());
-            // Also when the cluster has removed this member, or its disk has failed.
-            ended.cancel();
+            // Also when the cluster has removed this member, its disk has failed, or the thread panics.
+            let _ended = ended.drop_guard();
+            replica.run(move || begin.elapsed())
         })
         .context("starting the store's thread")?;
 
@@ -174,7 +174,11 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let joined = tokio::task::spawn_blocking(move || writer.join()).await?;
     silence.cancel();
     talking.join_all().await;
-    joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))
+    match joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))? {
+        // Whoever starts only what has failed must hear of it. Damage that was noted is repaired here.
+        Some(error) if Damage::noted(&options.data).is_none() => Err(error).context("the store has failed"),
+        _ => Ok(()),
+    }
 }
 
 /// A directory of upstream's etcd is left as it is, and who gives it is told how to take it over.
