@@ -448,10 +448,12 @@ impl Replica {
 
     fn tell_status(&self) {
         let (raft, tail) = (&self.node.raft, self.node.store());
+        // Who waits for room hears nobody: what it knows of a leader is old, and its watches are to go elsewhere.
+        let deaf = self.unwritten.is_some() && !raft.prs().is_singleton();
         if let Some(status) = &self.shared.status {
             let mut status = status.lock();
             *status = Status {
-                leader: if self.ended.is_some() { 0 } else { raft.leader_id },
+                leader: if self.ended.is_some() || deaf { 0 } else { raft.leader_id },
                 raft_term: raft.term,
                 raft_index: raft.raft_log.committed,
                 raft_applied_index: tail.standing.index,

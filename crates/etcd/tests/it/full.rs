@@ -1,9 +1,11 @@
 //! A disk without room.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd::disk::{Faults, SimDisk};
 use etcd::*;
+use futures::FutureExt as _;
 
 use super::world::{put, small};
 
@@ -109,4 +111,47 @@ fn a_store_opens_without_room_for_a_whole_segment() {
         assert_eq!(store.revision(), revision);
         assert_eq!(store.get(b"/a").expect("the key").value, "after");
     }
+}
+
+#[test]
+fn a_member_without_room_knows_no_leader() {
+    let all: Vec<Member> = (1..=3).map(|id| Member { id, ..Member::default() }).collect();
+    let disks = [1, 2, 3].map(SimDisk::seeded);
+    let (outbox, sent) = std::sync::mpsc::channel();
+    let (mut stores, mut replicas) = (Vec::new(), Vec::new());
+    for (member, disk) in all.iter().zip(&disks) {
+        let (from, outbox) = (member.id, outbox.clone());
+        let config = etcd::Config { cluster_id: 7, member: member.clone(), ..small() };
+        let start = etcd::raft::Start::Bootstrap(all.clone());
+        let cluster = etcd::raft::Config { start, seed: from, ..Default::default() };
+        let send = move |outgoing: etcd::raft::Outgoing| drop(outbox.send((from, outgoing)));
+        let (store, replica) =
+            etcd::raft::Replica::open(config, cluster, Arc::new(disk.clone()), send).expect("opens");
+        stores.push(store);
+        replicas.push(replica);
+    }
+    let mut now = Duration::ZERO;
+    let mut until = |is_so: &dyn Fn() -> bool| {
+        (0..2000).any(|_| {
+            now += Duration::from_millis(20);
+            for replica in &mut replicas {
+                replica.step(now);
+            }
+            for (from, outgoing) in sent.try_iter() {
+                replicas[outgoing.to as usize - 1].mailbox().deliver(from, &outgoing.message);
+            }
+            is_so()
+        })
+    };
+    assert!(until(&|| stores.iter().all(|store| store.status().leader != 0)));
+    let leader = stores[0].status().leader as usize - 1;
+    let other = (leader + 1) % 3;
+    disks[other].set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
+    assert!(until(&|| {
+        let txn = Txn { success: vec![Op::put("/a".to_owned(), "x".repeat(100))], ..Default::default() };
+        drop(stores[leader].txn(txn).now_or_never());
+        stores[other].status().leader == 0
+    }));
+    disks[other].set_faults(Faults::default());
+    assert!(until(&|| stores[other].status().leader != 0));
 }
