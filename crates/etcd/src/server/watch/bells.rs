@@ -46,6 +46,11 @@ impl Bells {
         !self.0.rung.lock().is_empty()
     }
 
+    /// How many have rung by now.
+    pub fn count(&self) -> usize {
+        self.0.rung.lock().len()
+    }
+
     /// The next one of those that have rung by now.
     pub fn rung(&self) -> Option<i64> {
         self.0.rung.lock().pop_front()

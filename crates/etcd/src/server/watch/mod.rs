@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream;
+use futures::{FutureExt as _, stream};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::call::wants_leader;
@@ -94,11 +94,24 @@ impl Server {
 impl Watches {
     /// The next answers.
     async fn next(&mut self) -> Result<Bytes, Status> {
+        // A stream that always has events never waits for news, and must hear its client all the same.
+        if !self.asked_all && self.ended.is_none() && self.bells.rings() {
+            let asked = self.messages.next::<WatchRequest>(self.server.metrics()).now_or_never();
+            match asked.transpose()? {
+                Some(Some(request)) => self.request(request),
+                Some(None) => self.asked_all = true,
+                None => {}
+            }
+        }
         loop {
-            while self.answers.len() < TOGETHER
+            // Each once: a watch that catches up rings again at once.
+            let mut turns = self.bells.count();
+            while turns > 0
+                && self.answers.len() < TOGETHER
                 && self.ended.is_none()
                 && let Some(id) = self.bells.rung()
             {
+                turns -= 1;
                 self.take(id);
             }
             // Whoever waits keeps nothing.
@@ -111,6 +124,9 @@ impl Watches {
             }
             if let Some(status) = self.ended.take() {
                 return Err(status);
+            }
+            if self.bells.rings() {
+                tokio::task::yield_now().await;
             }
             match self.news().await? {
                 News::Asked(Some(request)) => self.request(request),

@@ -151,3 +151,29 @@ async fn fragments() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_watch_that_catches_up_can_be_cancelled() {
+    let served = Served::new(Config::default()).await;
+    for _ in 0..2000 {
+        let success = vec![etcd::Op::put("a".to_owned(), "1".to_owned())];
+        served.store.txn(etcd::Txn { success, ..Default::default() }).await.expect("puts");
+    }
+    let mut client = served.client.clone();
+    let delete = pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() };
+    client.kv.delete_range(delete).await.expect("deletes");
+    // One that always has something to say, and one that has nothing until the end.
+    for filters in [vec![], vec![i32::from(FilterType::Noput)]] {
+        let mut watching = Watching::new(&mut client).await;
+        let create = pb::WatchCreateRequest { start_revision: 2, filters, ..prefix("a") };
+        watching.ask(RequestUnion::CreateRequest(create));
+        watching.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
+        loop {
+            let answer = watching.next().await;
+            assert!(answer.events.iter().all(|event| event.r#type == 0), "it has gone on to the deletion");
+            if answer.canceled {
+                break;
+            }
+        }
+    }
+}
