@@ -175,7 +175,7 @@ impl Watches {
         let revision = self.server.store().revision();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                let answer = match self.create(request) {
+                let answer = match self.create(request, revision) {
                     Ok(watch_id) => WatchResponse { watch_id, created: true, ..Default::default() },
                     Err(cancel_reason) => WatchResponse {
                         watch_id: NO_WATCH,
@@ -197,13 +197,13 @@ impl Watches {
         }
     }
 
-    /// The new watch's id, or why there is none.
-    fn create(&mut self, request: WatchCreateRequest) -> Result<i64, String> {
+    /// The new watch's id, or why there is none. The client is told that it is made at `revision`.
+    fn create(&mut self, request: WatchCreateRequest, revision: i64) -> Result<i64, String> {
         if request.start_revision < 0 {
             return Err(errors::COMPACTED.text.into());
         }
         let rules = self.server.rules();
-        let watch = watcher::watch(&request);
+        let watch = watcher::watch(&request, revision);
         let permitted =
             self.server.who(&self.caller, &rules).and_then(|who| rules.may_read(who.as_ref(), &watch.keys));
         // With the code, as Go prints errors of gRPC.

@@ -69,11 +69,13 @@ pub struct Watcher {
     told: bool,
 }
 
-/// What a request asks to watch. No key is the first.
-pub fn watch(request: &WatchCreateRequest) -> Watch {
+/// What a request asks to watch. No key is the first, and no revision the one after `now`, whatever is committed
+/// before the watch is there.
+pub fn watch(request: &WatchCreateRequest, now: i64) -> Watch {
     let key = if request.key.is_empty() { &Bytes::from_static(b"\0") } else { &request.key };
     let keys = range(key, &request.range_end);
-    Watch { keys, start_revision: request.start_revision, prev_kv: request.prev_kv }
+    let start_revision = if request.start_revision == 0 { now + 1 } else { request.start_revision };
+    Watch { keys, start_revision, prev_kv: request.prev_kv }
 }
 
 impl Watcher {
@@ -164,5 +166,18 @@ impl Watcher {
     /// Asked at each tick.
     pub fn wants_progress(&mut self) -> bool {
         self.progress_notify && !std::mem::take(&mut self.told)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_from_now_begins_after_the_revision_that_is_told() {
+        for (start_revision, expect) in [(0, 8), (3, 3)] {
+            let request = WatchCreateRequest { start_revision, ..Default::default() };
+            assert_eq!(watch(&request, 7).start_revision, expect);
+        }
     }
 }
