@@ -68,6 +68,12 @@ impl Hub {
         self.revision.load(Ordering::Acquire)
     }
 
+    /// As [`Hub::revision`], once what is being published is through: no watcher has been given anything later.
+    pub(crate) fn settled(&self) -> i64 {
+        let _state = self.state.lock();
+        self.revision()
+    }
+
     pub(crate) fn stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }

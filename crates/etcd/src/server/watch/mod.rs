@@ -270,7 +270,7 @@ impl Watches {
     /// Says at which revision all watches stand, once they have told everything. Where there are none, or one that
     /// begins later, nothing is said.
     fn tell_progress(&mut self) {
-        let revision = self.server.store().published();
+        let revision = self.server.store().shared().hub.settled();
         let begun = self.watchers.values().all(|watcher| watcher.begins_by(revision));
         if self.watchers.is_empty() || !begun {
             self.progress_wanted = false;
@@ -281,7 +281,7 @@ impl Watches {
     }
 
     fn tick(&mut self) {
-        let revision = self.server.store().published();
+        let revision = self.server.store().shared().hub.settled();
         let stand = |watcher: &mut Watcher| watcher.wants_progress() && watcher.stands_at(revision);
         let quiet: Vec<i64> =
             self.watchers.iter_mut().filter_map(|(id, watcher)| stand(watcher).then_some(*id)).collect();
