@@ -597,7 +597,7 @@ impl Shared {
             return Ok(kv);
         }
         let entry = self.segments.entry(revision)?.ok_or_else(|| self.compacted())?;
-        let found = entry.version(key);
+        let found = entry.version(key).map(|kv| self.segments.share(kv));
         found.ok_or_else(|| Error::History(format!("revision {revision} does not hold the key").into()))
     }
 
@@ -644,6 +644,7 @@ impl Shared {
                     _ => continue,
                 };
                 if keys.contains(&kv.key) {
+                    let kv = self.segments.share(kv);
                     let prev = if prev_kv { self.before(&view, &kv.key, revision)? } else { None };
                     earlier += prev.as_ref().map_or(0, |prev| prev.size());
                     events.push(Event { kind, kv, prev });

@@ -7,6 +7,7 @@
 
 pub(crate) mod aside;
 pub(crate) mod codec;
+mod held;
 pub(crate) mod import;
 pub(crate) mod record;
 pub(crate) mod recovery;

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::codec::Reader;
+use super::held::Held;
 use super::record::{self, HEADER, Header};
 use crate::disk::File;
 use crate::error::Error;
+use crate::kv::KeyValue;
 use crate::mvcc::Entry;
 use crate::sync::Mutex;
 
@@ -46,6 +48,7 @@ pub(crate) struct Segments {
     positions: Mutex<Positions>,
     /// What a reader has found wrong; empty while all is well.
     damage: tokio::sync::watch::Sender<String>,
+    held: Held,
 }
 
 /// The position of each revision from `first` on.
@@ -94,6 +97,7 @@ impl Segments {
 
     /// Forgets where revisions before `revision` are.
     pub(crate) fn forget_before(&self, revision: i64) {
+        self.held.sweep();
         let mut positions = self.positions.lock();
         while positions.first < revision && positions.list.pop_front().is_some() {
             positions.first += 1;
@@ -105,7 +109,17 @@ impl Segments {
         // In this order: a segment goes only after the revisions in it.
         let open = self.open.lock().clone();
         let positions = self.positions.lock().clone();
-        Segments { open: Mutex::new(open), positions: Mutex::new(positions), damage: self.damage.clone() }
+        Segments {
+            open: Mutex::new(open),
+            positions: Mutex::new(positions),
+            damage: self.damage.clone(),
+            held: Held::default(),
+        }
+    }
+
+    /// See [`Held::share`].
+    pub(crate) fn share(&self, read: Arc<KeyValue>) -> Arc<KeyValue> {
+        self.held.share(read)
     }
 
     /// See [`crate::Store::damage`].

@@ -202,6 +202,19 @@ fn who_has_waited_through_a_compaction_is_not_too_late() {
 }
 
 #[test]
+fn readers_of_the_log_share_what_they_hold() {
+    let (store, mut writer) = open(0);
+    let revision = put(&store, &mut writer, "/a", "old").expect("put");
+    put(&store, &mut writer, "/a", "new").expect("put");
+    let list = || store.range(&Range::new(KeyRange::all()).revision(revision)).expect("a range").kvs;
+    let first = list();
+    assert_eq!(first[0].value, "old");
+    assert!(Arc::ptr_eq(&first[0], &list()[0]));
+    let seen = drain(&mut store.watch(Watch::new(KeyRange::all()).start_revision(revision)));
+    assert!(Arc::ptr_eq(&first[0], &seen[0].as_ref().expect("a batch").events[0].kv));
+}
+
+#[test]
 fn all_events_of_a_revision_come_together() {
     let (store, mut writer) = open(1 << 20);
     let mut all = store.watch(Watch::new(KeyRange::prefix("/")));
