@@ -34,7 +34,10 @@ use crate::{
     registry::strategy,
     response,
     server::{Body, BoxError, flow},
-    storage,
+    storage::{
+        self,
+        encoding::{LONG, holding},
+    },
 };
 
 /// About how often a watcher that wants bookmarks gets one while nothing happens.
@@ -130,7 +133,7 @@ fn random_lifetime(call: &Call<'_>) -> Duration {
     call.server.settings.min_watch.mul_f64(1.0 + part)
 }
 
-/// Frames to be sent. One alone is sent as it is, shared with the other watchers; several are put together.
+/// Frames to be sent. One alone is sent as it is, shared with the other watchers; several are put together, but for long ones.
 #[derive(Default)]
 struct Out {
     one: Bytes,
@@ -161,9 +164,19 @@ impl Out {
         self.length
     }
 
+    /// The next piece; frames may be left.
     fn take(&mut self) -> Bytes {
-        let Out { one, several, .. } = std::mem::take(self);
-        if several.is_empty() { one } else { several.concat().into() }
+        let Out { one, mut several, .. } = std::mem::take(self);
+        if several.is_empty() {
+            return one;
+        }
+        if let Some(long) = several.iter().position(|frame| frame.len() >= LONG) {
+            several.drain(long.max(1)..).for_each(|frame| self.push(frame));
+        }
+        match several.as_slice() {
+            [alone] => alone.clone(),
+            short => short.concat().into(),
+        }
     }
 }
 
@@ -305,7 +318,8 @@ impl WatchBody {
                 Ok(Some(frame)) => {
                     self.sent = event.kv.mod_revision;
                     self.events.inc();
-                    self.out.push(frame);
+                    // Who reads the event from the log later finds the frame only while its version lives.
+                    self.out.push(if frame.len() >= LONG { holding(frame, event.kv.clone()) } else { frame });
                 }
                 Ok(None) => {}
                 Err(status) => return self.fail(&status),
@@ -388,6 +402,18 @@ mod tests {
     use tokio::task::coop::{consume_budget, has_budget_remaining};
 
     use super::*;
+
+    #[test]
+    fn a_long_frame_is_not_copied_for_its_neighbours() {
+        let (mut out, long) = (Out::default(), Bytes::from(vec![b'x'; LONG]));
+        for frame in [Bytes::from("a"), Bytes::from("b"), long.clone(), long.clone(), Bytes::from("c")] {
+            out.push(frame);
+        }
+        assert_eq!(out.take(), "ab");
+        assert_eq!([out.take().as_ptr(), out.take().as_ptr()], [long.as_ptr(); 2]);
+        assert_eq!(out.take(), "c");
+        assert!(out.is_empty());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_that_begins_on_a_busy_connection_ends_in_time() {

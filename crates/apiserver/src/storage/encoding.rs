@@ -29,6 +29,22 @@ use super::{
 
 /// So much room may stay unused behind a frame.
 const SLACK: usize = 96;
+/// A frame of so many bytes is shared for as long as somebody holds it, whether there is room to keep it or not.
+pub const LONG: usize = 64 << 10;
+
+/// The same bytes, which keep `held` alive.
+pub fn holding<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
+    struct Holding<T> {
+        bytes: Bytes,
+        _held: T,
+    }
+    impl<T> AsRef<[u8]> for Holding<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    Bytes::from_owner(Holding { bytes, _held: held })
+}
 
 /// A watch frame and where its parts lie.
 #[derive(Clone, Debug)]
@@ -188,14 +204,23 @@ impl Kept {
             Self::Converted(_, kv) => kv.value.len() + size_of::<KeyValue>(),
         }
     }
+
+    /// The same, with a frame that keeps this alive.
+    fn lend(self: &Arc<Self>) -> Self {
+        let mut lent = Self::clone(self);
+        if let Self::Json(_, Made { frame: Frame { bytes, .. }, .. }) | Self::Other(_, bytes) = &mut lent {
+            *bytes = holding(std::mem::take(bytes), Arc::clone(self));
+        }
+        lent
+    }
 }
 
 /// What is kept with a key-value: its encodings, while there is room, and its selectable fields.
 pub struct Cell {
     kept: Mutex<Vec<Kept>>,
     /// Held while a frame is made, in JSON or in another form (which may need the one in JSON): who wants the same
-    /// one at the same moment waits for it.
-    making: [Mutex<()>; 2],
+    /// one at the same moment waits for it. In it is the last long one, for as long as somebody holds that.
+    making: [Mutex<Weak<Kept>>; 2],
     read_lately: AtomicBool,
     fields: OnceLock<BTreeMap<String, String>>,
     object: OnceLock<Option<Arc<Value>>>,
@@ -376,12 +401,21 @@ impl Encodings {
         if let Some(found) = kept() {
             return Ok(found);
         }
-        let _making = lock(&cell.making[making]);
+        let mut lent = lock(&cell.making[making]);
         if let Some(found) = kept() {
             return Ok(found);
         }
+        if let Some(found) = lent.upgrade().and_then(|held| find(&held.lend())) {
+            return Ok(found);
+        }
         self.made.fetch_add(1, Relaxed);
-        let (new, value) = make()?;
+        let (mut new, mut value) = make()?;
+        if new.size() >= LONG {
+            let held = Arc::new(new);
+            *lent = Arc::downgrade(&held);
+            new = held.lend();
+            value = find(&new).unwrap_or(value);
+        }
         self.add(&cell, new);
         Ok(value)
     }
@@ -573,6 +607,19 @@ mod tests {
         assert_eq!(replaced(&now).map(|(_, made)| made.frame.bytes()), Some(json.bytes()));
         drop(before);
         assert!(replaced(&now).is_none());
+    }
+
+    #[test]
+    fn a_frame_too_long_to_keep_is_shared_while_it_is_held() {
+        let (encodings, kv) = (Encodings::new(4000), KeyValue::default());
+        let rest = format!(r#""metadata":{{}},"a":"{}"}}"#, "a".repeat(LONG));
+        let read = || encodings.frame(&kv, 0, || frame(&rest)).unwrap().bytes();
+        let (first, second) = (read(), read());
+        assert_eq!(first.as_ptr(), second.as_ptr());
+        assert_eq!((encodings.made(), encodings.used()), (1, 0));
+        drop((first, second));
+        read();
+        assert_eq!(encodings.made(), 2);
     }
 
     #[test]
