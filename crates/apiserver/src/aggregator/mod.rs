@@ -119,10 +119,7 @@ impl Aggregator {
 
     /// Takes in what has been written since the last time.
     fn catch_up(&self, store: &Store) {
-        let clear = || {
-            self.write(|known| known.clear());
-        };
-        self.followed.catch_up(store, clear, |_, _, name, object| self.observe(name, object));
+        self.followed.catch_up(store, |_, _, name, object| self.observe(name, object));
     }
 
     fn write(&self, change: impl FnOnce(&mut BTreeMap<String, Arc<Service>>)) {

@@ -1,6 +1,7 @@
 //! Keeps what authorizers know level with the store, by watch. Nothing runs on its own: a decision first takes
 //! in what has been written since the last one.
 
+use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
@@ -40,93 +41,107 @@ impl Followed {
 
     /// Takes in everything that has been answered, roles always, the rest if `node`.
     pub fn catch_up(&self, node: bool, authorizer: &Authorizer) {
-        self.rbac.catch_up(
-            &self.store,
-            || authorizer.rbac.clear(),
-            |r, ns, name, object| {
-                authorizer.rbac.observe(&r.plural, ns, name, object);
-            },
-        );
+        self.rbac.catch_up(&self.store, |r, ns, name, object| {
+            authorizer.rbac.observe(&r.plural, ns, name, object);
+        });
         if node {
-            self.node.catch_up(
-                &self.store,
-                || authorizer.node.clear(),
-                |r, ns, name, object| {
-                    authorizer.node.observe(&r.plural, ns, name, object);
-                },
-            );
+            self.node.catch_up(&self.store, |r, ns, name, object| {
+                authorizer.node.observe(&r.plural, ns, name, object);
+            });
         }
     }
 }
 
-/// Resources that are known together: all of them level with the store, or none.
+/// Resources that are kept level with the store together.
+///
+/// Whoever has found it level goes on without a lock, while the next one may read all anew. So what is known is never
+/// emptied: an object is replaced or said to be gone, and a request always finds those that stay.
 pub(crate) struct Set {
     resources: Vec<&'static Resource>,
     seen: Seen,
-    /// One for each resource; none before the first load and after one broke.
-    streams: Mutex<Vec<WatchStream>>,
+    /// One for each resource.
+    sources: Mutex<Vec<Source>>,
+}
+
+#[derive(Default)]
+struct Source {
+    /// None before the first load and after it broke.
+    stream: Option<WatchStream>,
+    /// Of the objects that were told of and are not gone.
+    keys: HashSet<Box<[u8]>>,
 }
 
 impl Set {
     pub(crate) fn new(resources: Vec<&'static Resource>) -> Self {
-        Self { resources, seen: Seen::default(), streams: Mutex::default() }
+        let sources = Mutex::new(resources.iter().map(|_| Source::default()).collect());
+        Self { resources, seen: Seen::default(), sources }
     }
 
-    pub(crate) fn catch_up(
-        &self,
-        store: &Store,
-        clear: impl Fn(),
-        observe: impl Fn(&Resource, &str, &str, Option<&Value>),
-    ) {
+    pub(crate) fn catch_up(&self, store: &Store, observe: impl Fn(&Resource, &str, &str, Option<&Value>)) {
         let Some(now) = self.seen.behind(store).filter(|_| !self.resources.is_empty()) else { return };
-        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        let level = self.seen.leads_to(now)
-            && self.resources.len() == streams.len()
-            && self.resources.iter().zip(streams.iter_mut()).all(|(r, stream)| drain(r, stream, &observe));
-        if !level {
-            // The first time, or a stream fell behind the compaction: from the beginning.
-            streams.clear();
-            clear();
-            for resource in &self.resources {
-                match load(store, resource, &observe) {
-                    Some(stream) => streams.push(stream),
-                    // The store stops. What is not known is not allowed.
-                    None => return clear(),
-                }
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_events = self.seen.leads_to(now);
+        for (resource, source) in self.resources.iter().zip(sources.iter_mut()) {
+            let level = by_events && source.drain(resource, &observe);
+            // The first time, or the stream fell behind the compaction: from the beginning.
+            if !level && source.load(store, resource, &observe).is_none() {
+                return;
             }
         }
         self.seen.reach(now);
     }
 }
 
-/// Takes in what has come; false when the stream has broken.
-fn drain(
-    resource: &Resource,
-    stream: &mut WatchStream,
-    observe: &impl Fn(&Resource, &str, &str, Option<&Value>),
-) -> bool {
-    while let Some(next) = stream.next_published() {
-        let Ok(batch) = next else { return false };
-        for event in &batch.events {
-            let value = (event.kind == EventKind::Put).then_some(event.kv.value.as_ref());
-            tell(resource, &event.kv.key, value, observe);
+impl Source {
+    /// Takes in what has come; false when there is no stream or it has broken.
+    fn drain(
+        &mut self,
+        resource: &Resource,
+        observe: &impl Fn(&Resource, &str, &str, Option<&Value>),
+    ) -> bool {
+        let Some(stream) = &mut self.stream else { return false };
+        while let Some(next) = stream.next_published() {
+            let Ok(batch) = next else { return false };
+            for event in &batch.events {
+                let key: &[u8] = &event.kv.key;
+                let value = (event.kind == EventKind::Put).then_some(event.kv.value.as_ref());
+                if value.is_none() {
+                    self.keys.remove(key);
+                } else if !self.keys.contains(key) {
+                    self.keys.insert(Box::from(key));
+                }
+                tell(resource, key, value, observe);
+            }
         }
+        true
     }
-    true
-}
 
-/// Reads every object and gives a stream of what comes after.
-fn load(
-    store: &Store,
-    resource: &Resource,
-    observe: &impl Fn(&Resource, &str, &str, Option<&Value>),
-) -> Option<WatchStream> {
-    let prefix = storage::prefix(resource, "").ok()?;
-    let found = store.range(&Range::prefix(prefix.clone())).ok()?;
-    for kv in &found.kvs {
-        tell(resource, &kv.key, Some(&kv.value), observe);
+    /// Tells of every object, then of those that are gone, and watches from there.
+    fn load(
+        &mut self,
+        store: &Store,
+        resource: &Resource,
+        observe: &impl Fn(&Resource, &str, &str, Option<&Value>),
+    ) -> Option<()> {
+        self.stream = None;
+        let prefix = storage::prefix(resource, "").ok()?;
+        let found = store.range(&Range::prefix(prefix.clone())).ok()?;
+        let there: HashSet<&[u8]> = found.kvs.iter().map(|kv| &kv.key[..]).collect();
+        for kv in &found.kvs {
+            self.keys.insert(Box::from(&kv.key[..]));
+            tell(resource, &kv.key, Some(&kv.value), observe);
+        }
+        self.keys.retain(|key| {
+            let stays = there.contains(&key[..]);
+            if !stays {
+                tell(resource, key, None, observe);
+            }
+            stays
+        });
+        self.stream =
+            Some(store.watch(Watch::new(KeyRange::prefix(prefix)).start_revision(found.revision + 1)));
+        Some(())
     }
-    Some(store.watch(Watch::new(KeyRange::prefix(prefix)).start_revision(found.revision + 1)))
 }
 
 fn tell(
@@ -161,6 +176,44 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn reading_anew_forgets_only_what_is_gone() {
+        let resource = api::resource("", "v1", "configmaps").unwrap();
+        let (store, writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
+        let set = Set::new(vec![resource]);
+        let look = || {
+            let told = Mutex::new(Vec::new());
+            let note = |_: &Resource, _: &str, name: &str, _: Option<&Value>| {
+                told.lock().unwrap().push(name.to_owned());
+            };
+            set.catch_up(&store, note);
+            told.into_inner().unwrap()
+        };
+        let told = std::thread::scope(|threads| {
+            threads.spawn(|| writer.run(|| Duration::ZERO));
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let put = |name: &str| {
+                let key = format!("/registry/configmaps/default/{name}");
+                runtime.block_on(store.put(Put::new(key, "k8s\0"))).unwrap();
+            };
+            put("stays");
+            let first = look();
+            // As if the stream had broken, and a deletion had been missed.
+            {
+                let mut sources = set.sources.lock().unwrap();
+                sources[0].stream = None;
+                sources[0].keys.insert(Box::from(&b"/registry/configmaps/default/gone"[..]));
+            }
+            put("new");
+            let second = look();
+            store.stop();
+            (first, second)
+        });
+        assert_eq!(told.0, ["stays"]);
+        assert_eq!(told.1, ["new", "stays", "gone"]);
+        assert_eq!(set.sources.lock().unwrap()[0].keys.len(), 2);
+    }
+
     /// Between a state that can be read and its events there is a moment, and here somebody always looks in it.
     #[test]
     fn nothing_is_missed() {
@@ -172,7 +225,7 @@ mod tests {
             let note = |_: &Resource, _: &str, name: &str, _: Option<&Value>| {
                 seen.lock().unwrap().insert(name.to_owned());
             };
-            set.catch_up(&store, || (), note);
+            set.catch_up(&store, note);
         };
         let done = AtomicBool::new(false);
         std::thread::scope(|threads| {

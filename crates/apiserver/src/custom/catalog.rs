@@ -2,7 +2,7 @@
 //! so that a definition is served the moment its status says so.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
@@ -131,11 +131,15 @@ impl Catalog {
     fn load(&self) -> Option<WatchStream> {
         let prefix = storage::prefix(self.crds?, "").ok()?;
         let found = self.store.range(&Range::prefix(prefix.clone())).ok()?;
-        let gone: Vec<Entry> = {
-            let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-            std::mem::take(&mut *known).into_values().collect()
-        };
-        gone.iter().for_each(|(definition, _)| definition.current.cancel());
+        // Others look things up meanwhile: what stays is never missing.
+        let there: BTreeSet<Key> = found.kvs.iter().filter_map(|kv| key_of(&kv.key)).collect();
+        self.known.write().unwrap_or_else(PoisonError::into_inner).retain(|at, (definition, _)| {
+            let stays = there.contains(at);
+            if !stays {
+                definition.current.cancel();
+            }
+            stays
+        });
         for kv in &found.kvs {
             self.observe(&kv.key, Some(kv));
         }
@@ -144,10 +148,7 @@ impl Catalog {
     }
 
     fn observe(&self, key: &[u8], kv: Option<&Arc<KeyValue>>) {
-        let key = String::from_utf8_lossy(key);
-        let name = key.rsplit('/').next().unwrap_or_default();
-        let Some((plural, group)) = name.split_once('.') else { return };
-        let at = (Box::from(group), Box::from(plural));
+        let Some(at) = key_of(key) else { return };
         let before = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&at).cloned();
         let before = before.map(|(definition, _)| definition);
         let entry = kv.and_then(|kv| Definition::read(self.crds?, kv, before.as_deref(), &self.shutdown));
@@ -165,6 +166,13 @@ impl Catalog {
         drop(known);
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
+}
+
+/// What the definition under a key of the store defines.
+fn key_of(key: &[u8]) -> Option<Key> {
+    let key = String::from_utf8_lossy(key);
+    let (plural, group) = key.rsplit('/').next()?.split_once('.')?;
+    Some((Box::from(group), Box::from(plural)))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -253,17 +253,10 @@ impl Policies {
         let followed = self.followed.get_or_init(|| {
             Set::new(PLURALS.iter().filter_map(|plural| api::resource(GROUP, "v1", plural)).collect())
         });
-        followed.catch_up(
-            store,
-            || {
-                *self.known() = Known::default();
-                self.changed.store(true, Ordering::Release);
-            },
-            |resource, _, name, object| {
-                self.known().observe(&resource.plural, name, object);
-                self.changed.store(true, Ordering::Release);
-            },
-        );
+        followed.catch_up(store, |resource, _, name, object| {
+            self.known().observe(&resource.plural, name, object);
+            self.changed.store(true, Ordering::Release);
+        });
         if self.changed.load(Ordering::Acquire) {
             let mut known = self.known();
             // Whoever waited for the lock finds the work done.

@@ -40,11 +40,6 @@ impl Node {
         graph.observe(resource, namespace, name, object);
     }
 
-    /// Forgets everything.
-    pub fn clear(&self) {
-        *self.graph.write().unwrap_or_else(PoisonError::into_inner) = Graph::default();
-    }
-
     pub fn graph(&self) -> RwLockReadGuard<'_, Graph> {
         self.graph.read().unwrap_or_else(PoisonError::into_inner)
     }

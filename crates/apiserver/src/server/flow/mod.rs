@@ -193,11 +193,7 @@ impl FlowControl {
     /// Takes in the schemas and levels that were written since the last request.
     fn catch_up(&self, store: &etcd::Store) {
         let objects = || self.objects.lock().unwrap_or_else(PoisonError::into_inner);
-        let clear = || {
-            objects().clear();
-            self.changed.store(true, Ordering::Release);
-        };
-        self.followed.catch_up(store, clear, |resource, _, name, object| {
+        self.followed.catch_up(store, |resource, _, name, object| {
             let key = (resource.plural.to_string(), name.to_owned());
             match object {
                 Some(object) => drop(objects().insert(key, object.clone())),
