@@ -205,13 +205,15 @@ impl FlowControl {
             return;
         }
         let objects = objects();
-        if self.changed.swap(false, Ordering::AcqRel) {
+        if self.changed.load(Ordering::Acquire) {
             let of = |plural: &'static str| {
                 objects.iter().filter(move |((p, _), _)| p == plural).map(|(_, object)| object)
             };
             let rules = Rules::new(of("flowschemas"), of("prioritylevelconfigurations"));
             self.levels.set(rules.levels());
             self.rules.store(Arc::new(rules));
+            // Only now: who finds nothing changed goes by the rules without waiting.
+            self.changed.store(false, Ordering::Release);
         }
     }
 
