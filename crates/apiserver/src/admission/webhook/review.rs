@@ -200,15 +200,41 @@ struct Response {
     #[serde(default)]
     allowed: Option<bool>,
     #[serde(default)]
-    status: Option<Status>,
+    status: Option<serde_json::Value>,
     #[serde(default)]
     patch: Option<String>,
     #[serde(default)]
     patch_type: Option<String>,
     #[serde(default)]
-    audit_annotations: Option<BTreeMap<String, String>>,
+    audit_annotations: Option<BTreeMap<String, Option<String>>>,
     #[serde(default)]
-    warnings: Option<Vec<String>>,
+    warnings: Option<Vec<Option<String>>>,
+}
+
+/// A `status` as Go reads it: `null` is nothing, and numbers have a sign. A refusal that we cannot read would count as a
+/// failed call, which `failurePolicy: Ignore` lets pass.
+fn status(mut said: serde_json::Value) -> Result<Status, serde_json::Error> {
+    drop_nulls(&mut said);
+    for (pointer, most) in
+        [("/code", i64::from(u16::MAX)), ("/details/retryAfterSeconds", i64::from(u32::MAX))]
+    {
+        if let Some(place) = said.pointer_mut(pointer)
+            && let Some(number) = place.as_i64()
+        {
+            *place = serde_json::Value::from(number.clamp(0, most));
+        }
+    }
+    serde_json::from_value(said)
+}
+
+fn drop_nulls(value: &mut serde_json::Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, field| !field.is_null());
+        fields.values_mut().for_each(drop_nulls);
+    } else if let Some(items) = value.as_array_mut() {
+        items.retain(|item| !item.is_null());
+        items.iter_mut().for_each(drop_nulls);
+    }
 }
 
 /// Reads an answer to the question `uid`.
@@ -247,6 +273,8 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
         )));
     }
     let response = answered.response.ok_or_else(|| content("webhook response was absent".to_owned()))?;
+    let status = response.status.map(status).transpose().map_err(|e| syntax(&e))?;
+    let annotations = response.audit_annotations.into_iter().flatten();
     let patch = response.patch.unwrap_or_default();
     let patch = STANDARD.decode(patch.as_bytes()).map_err(|e| Error::Syntax(e.to_string()))?;
     let mut patch_type = response.patch_type;
@@ -286,9 +314,9 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
         allowed: response.allowed.unwrap_or(false),
         patch: if mutating { patch } else { Vec::new() },
         patch_type: patch_type.unwrap_or_default(),
-        status: response.status,
-        warnings: response.warnings.unwrap_or_default(),
-        audit_annotations: response.audit_annotations.unwrap_or_default(),
+        status,
+        warnings: response.warnings.into_iter().flatten().flatten().collect(),
+        audit_annotations: annotations.map(|(key, text)| (key, text.unwrap_or_default())).collect(),
     })
 }
 
@@ -460,9 +488,26 @@ mod tests {
             check(V1, mutating, v1(response), Err(&format!("received invalid webhook response: {why}")));
         }
         for garbage in
-            ["", "[", "7", "[]", r#"{"response":7}"#, r#"{"response":{"uid":"u","status":{"code":-1}}}"#]
+            ["", "[", "7", "[]", r#"{"response":7}"#, r#"{"response":{"uid":"u","status":{"code":"x"}}}"#]
         {
             assert!(matches!(read(V1, true, "u", garbage.as_bytes()), Err(Error::Syntax(_))), "{garbage}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_that_go_reads_is_a_refusal() {
+        for (more, code) in [
+            (r#""status":{"code":429,"details":{"retryAfterSeconds":-1}}"#, 429),
+            (r#""status":{"code":-1}"#, 400),
+            (r#""status":{"code":70000}"#, 500),
+            (r#""status":{"code":403,"message":null,"metadata":null,"details":{"causes":[null]}}"#, 403),
+            (r#""status":null,"warnings":[null],"auditAnnotations":{"a":null}"#, 400),
+        ] {
+            let body = format!(r#"{{"response":{{"allowed":false,{more}}}}}"#);
+            let answer = read(Version::V1beta1, false, "u", body.as_bytes()).unwrap();
+            assert!(!answer.allowed, "{more}");
+            let refused = refusal("w", answer.status);
+            assert_eq!((refused.code, refused.retry_after_seconds()), (code, None), "{more}");
         }
     }
 
