@@ -14,6 +14,11 @@ pub use duration::{format_duration, parse_duration};
 /// Seconds since 1970 of Go's zero `time.Time` (year 1).
 pub const GO_ZERO: i64 = -62_135_596_800;
 
+/// The first second of the year 0.
+pub(crate) const EARLIEST: i64 = -62_167_219_200;
+/// The last second of the year 9999.
+pub(crate) const LATEST: i64 = 253_402_300_799;
+
 /// A point in time as protobuf carries it; no leap seconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment {

@@ -192,3 +192,12 @@ async fn an_autoscalers_annotation_that_does_not_fit_says_nothing() {
     w.post(all, autoscaler).await.ok();
     assert_eq!(w.get(all).await.ok()["items"][0]["spec"]["targetCPUUtilizationPercentage"], 80);
 }
+
+#[tokio::test]
+async fn a_time_that_has_no_year_of_four_digits_in_utc() {
+    let w = World::new().await;
+    for time in ["9999-12-31T23:59:59-01:00", "0000-01-01T00:00:00+01:00"] {
+        let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "firstTimestamp": time});
+        assert_eq!(w.post("/api/v1/namespaces/default/events", event).await.code, 400, "{time}");
+    }
+}

@@ -227,11 +227,11 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::IntOrString, Scalar::Number(text)) => Err(literal(text)),
         (Shape::Time, Scalar::String(text)) => {
             let at = time::parse(&text).map_err(|e| Misfit::Text(e.to_string()))?;
-            Ok(time_value(at.seconds))
+            Ok(time_value(writable(at)?.seconds))
         }
         (Shape::MicroTime, Scalar::String(text)) => {
             let at = time::parse_micro(&text).map_err(|e| Misfit::Text(e.to_string()))?;
-            Ok(micro_time_value(at))
+            Ok(micro_time_value(writable(at)?))
         }
         (Shape::Duration, Scalar::String(text)) => {
             let nanos = time::parse_duration(&text).map_err(|e| Misfit::Text(e.to_string()))?;
@@ -243,6 +243,14 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), _) => Ok(Value::Null),
         (_, found) => Err(Misfit::Kind(kind(&found))),
     }
+}
+
+/// An offset can take a time out of the years that have four digits. Nobody could read it once it is written in UTC.
+fn writable(at: time::Moment) -> Result<time::Moment, Misfit> {
+    if !(time::EARLIEST..=time::LATEST).contains(&at.seconds) {
+        return Err(Misfit::Text("the time is outside of the years 0 to 9999 in UTC".into()));
+    }
+    Ok(at)
 }
 
 pub(super) fn time_value(seconds: i64) -> Value {

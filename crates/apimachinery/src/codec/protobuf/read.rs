@@ -6,7 +6,7 @@ use super::Error;
 use crate::codec::MAX_DEPTH;
 pub(super) use crate::codec::budget::room;
 use crate::schema::{Wire, WirePlan};
-use crate::time::Moment;
+use crate::time::{self, Moment};
 
 /// One value on the wire.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -253,7 +253,7 @@ pub(super) fn moment(bytes: &[u8]) -> Result<Option<Moment>, Error> {
     }
     let nanos = u32::try_from(nanos).unwrap_or(0).min(999_999_999) / 1_000 * 1_000;
     // beyond the years 0 to 9999 Go fails to write it
-    let seconds = seconds.clamp(-62_167_219_200, 253_402_300_799);
+    let seconds = seconds.clamp(time::EARLIEST, time::LATEST);
     let at = Moment { seconds, nanos };
     Ok((!at.is_zero()).then_some(at))
 }
