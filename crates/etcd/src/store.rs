@@ -628,6 +628,10 @@ impl Shared {
         if let Some(recent) = self.hub.recent(keys, from, to, max) {
             return Ok(recent);
         }
+        // A restored store has the state of the revision that it begins with, and not what changed in it.
+        if from > 1 && from == view.compact_revision && from < first {
+            return Err(Error::Compacted { compact_revision: from + 1 });
+        }
         let mut cursor = self.segments.cursor();
         let mut batches = Vec::new();
         // The versions before are read from elsewhere, and a deletion of a mebibyte is a few bytes here.

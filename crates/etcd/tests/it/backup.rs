@@ -30,6 +30,11 @@ fn a_restored_store_is_the_same() {
     assert_eq!(restored.hash().hash, hash.hash);
     assert_eq!(restored.revision(), hash.revision);
     assert_eq!(restored.compact_revision(), hash.revision);
+    // The event of that revision is not in a backup, and is not passed over.
+    let missed = restored.watch(Watch::new(KeyRange::all()).start_revision(hash.revision)).next_published();
+    assert!(
+        matches!(missed, Some(Err(Error::Compacted { compact_revision })) if compact_revision == hash.revision + 1)
+    );
     assert_eq!(put(&restored, &mut writer, "/1", "new").expect("put"), hash.revision + 1);
     // The last key that was written too, which no log of this store holds.
     put(&restored, &mut writer, "/199", "new").expect("put");
