@@ -127,8 +127,8 @@ pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
         // Copied, so that it goes out in one frame and can be compressed as one piece.
         (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
-        (Format::Json, true) => bytes(code, "application/json", indent(&json)),
-        (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json)),
+        (Format::Json, true) => bytes(code, "application/json", indent(&json, 0)),
+        (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json).map_or(json, Bytes::from)),
         (Format::Protobuf, _) => match serde_json::from_slice(&json).ok().as_ref().and_then(protobuf) {
             Some(packed) => bytes(code, Format::Protobuf.media_type(), packed),
             None => bytes(code, "application/json", json),
@@ -136,11 +136,10 @@ pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     }
 }
 
-fn yaml(json: &[u8]) -> Vec<u8> {
-    match serde_json::from_slice::<Value>(json) {
-        Ok(value) => apimachinery::codec::yaml::to_string(&value).into_bytes(),
-        Err(_) => json.to_vec(),
-    }
+/// JSON text as YAML; `None` for what is too large to be read. That can go out as it is, since JSON is YAML.
+pub fn yaml(text: &[u8]) -> Option<Vec<u8>> {
+    let (value, _) = json::parse(text).ok()?;
+    Some(apimachinery::codec::yaml::to_string(&value).into_bytes())
 }
 
 /// An object or list in upstream's envelope; `None` for what has no message.
@@ -248,10 +247,10 @@ fn escape(mut text: &str, out: &mut String) {
     out.push_str(text);
 }
 
-/// JSON text indented by two spaces, as Go's `json.MarshalIndent`. The text must be valid JSON.
-pub fn indent(json: &[u8]) -> Vec<u8> {
+/// JSON text indented by two spaces, as Go's `json.MarshalIndent`, for a place `depth` levels down. The text must be valid JSON.
+pub fn indent(json: &[u8], mut depth: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let (mut depth, mut in_string, mut escaped) = (0usize, false, false);
+    let (mut in_string, mut escaped) = (false, false);
     let newline = |out: &mut Vec<u8>, depth: usize| {
         out.push(b'\n');
         out.resize(out.len() + 2 * depth, b' ');
@@ -308,7 +307,7 @@ mod tests {
     fn indentation() {
         let json = br#"{"a":[1,{"b":"x,:{\"y"}],"c":{},"d":[ ],"e":null}"#;
         let expect = "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x,:{\\\"y\"\n    }\n  ],\n  \"c\": {},\n  \"d\": [],\n  \"e\": null\n}";
-        assert_eq!(String::from_utf8(indent(json)).unwrap(), expect);
+        assert_eq!(String::from_utf8(indent(json, 0)).unwrap(), expect);
     }
 
     #[test]

@@ -205,6 +205,16 @@ async fn long_lists_come_in_pieces_and_compressed() {
     let mut text = String::new();
     std::io::Read::read_to_string(&mut flate2::read::GzDecoder::new(&bytes[..]), &mut text).unwrap();
     assert_eq!(text, plain.text);
+    for (accept, query) in [("application/yaml", ""), ("application/json", "?pretty=true")] {
+        let mut body =
+            w.raw("GET", &format!("{MAPS}{query}"), &[("accept", accept)], vec![]).await.into_body();
+        let mut pieces = Vec::new();
+        while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
+            pieces.push(frame.unwrap().into_data().unwrap());
+        }
+        assert!(pieces.len() > 1, "{accept}");
+        assert_eq!(apimachinery::codec::yaml::parse(&pieces.concat()).unwrap().0, plain.ok(), "{accept}");
+    }
     let deleted = w.delete(MAPS).await.ok();
     assert_eq!(names(&deleted).len(), 60);
     assert!(names(&w.get(MAPS).await.ok()).is_empty());

@@ -2,14 +2,14 @@
 
 use std::{
     collections::VecDeque,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
     vec,
 };
 
 use apimachinery::{codec::protobuf::envelope, labels, schema::ResourceRef, status::Status};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use etcd::KeyValue;
 use http::Response;
 use http_body::Frame;
@@ -19,6 +19,7 @@ use tokio_util::sync::DropGuard;
 
 use super::{
     Call,
+    layout::Layout,
     options::ListOptions,
     table::{self, Shown},
     transform::ListMeta,
@@ -96,18 +97,12 @@ pub(super) fn respond(
         found.items = decoded.into_iter().map(|(_, kv)| kv).collect();
     }
     let mut body = ListBody::new(storage.clone(), call.resource.clone(), shape, found, &meta)?;
-    let media_type = match output.format {
-        Format::Protobuf => output.format.media_type(),
-        _ => Format::Json.media_type(),
-    };
-    if output.format == Format::Yaml || output.format == Format::Json && output.pretty {
-        let mut all = BytesMut::new();
-        while let Some(chunk) = body.chunk()? {
-            all.extend_from_slice(&chunk);
+    let media_type = output.format.media_type();
+    if let Some(layout) = Layout::of(output) {
+        if body.items.len() == 0 {
+            return Ok(response::json_text(200, body.chunk()?.unwrap_or_default(), output));
         }
-        let mut response = response::json_text(200, all.freeze(), output);
-        response::compress(&call.headers, &mut response);
-        return Ok(response);
+        body.lay_out(layout)?;
     }
     let first = body.chunk()?.unwrap_or_default();
     if body.is_done() {
@@ -179,8 +174,9 @@ struct ListBody {
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
-    /// Fields that follow the items, in JSON.
-    tail: String,
+    /// What follows the items, but for protobuf.
+    end: Vec<u8>,
+    layout: Option<Layout>,
     first: bool,
     done: bool,
     /// Made already, to be sent first.
@@ -188,6 +184,8 @@ struct ListBody {
     /// Pieces that were made to know their length, before those that are still to be made.
     made: VecDeque<Vec<u8>>,
     gzip: Option<Gzip>,
+    /// A piece that is dear to make has just been made.
+    has_worked: bool,
     _busy: Option<DropGuard>,
 }
 
@@ -205,12 +203,14 @@ impl ListBody {
             shape,
             items: found.items.into_iter(),
             head: None,
-            tail: String::new(),
+            end: b"]}\n".into(),
+            layout: None,
             first: true,
             done: false,
             pending: None,
             made: VecDeque::new(),
             gzip: None,
+            has_worked: false,
             _busy: None,
         };
         body.head = Some(body.make_head(meta)?);
@@ -230,7 +230,7 @@ impl ListBody {
             // Upstream has no struct for these, so that their keys are sorted.
             Shape::Json if custom::of(&self.resource).is_some() => {
                 let (kind, metadata) = (custom::list_kind(&self.resource), meta.of_custom_objects());
-                self.tail = format!(r#","kind":"{kind}","metadata":{metadata}"#);
+                self.end = format!("],\"kind\":\"{kind}\",\"metadata\":{metadata}}}\n").into();
                 return Ok(format!(r#"{{"apiVersion":"{}","items":["#, self.resource.api_version()).into());
             }
             Shape::Json => {
@@ -269,6 +269,14 @@ impl ListBody {
         Ok(out)
     }
 
+    /// Before the first piece, of a list in JSON that has items.
+    fn lay_out(&mut self, layout: Layout) -> Result<(), Status> {
+        let around = self.head.as_ref().and_then(|head| layout.around(head, &self.end));
+        let (head, end) = around.ok_or_else(|| Status::internal("the list cannot be laid out"))?;
+        (self.head, self.end, self.layout) = (Some(head), end, Some(layout));
+        Ok(())
+    }
+
     fn is_done(&self) -> bool {
         self.done
     }
@@ -291,7 +299,7 @@ impl ListBody {
         self.done = true;
         match self.shape {
             Shape::Protobuf | Shape::ProtobufMetadata(_) => envelope::end(&mut out),
-            _ => out.extend_from_slice(format!("]{}}}\n", self.tail).as_bytes()),
+            _ => out.extend_from_slice(&self.end),
         }
         Ok(Some(out.into()))
     }
@@ -325,9 +333,21 @@ impl ListBody {
             }
             return Ok(());
         }
-        if !std::mem::take(&mut self.first) {
-            out.push(b',');
-        }
+        let is_first = std::mem::take(&mut self.first);
+        let Some(layout) = self.layout else {
+            if !is_first {
+                out.push(b',');
+            }
+            return self.json_item(kv, out);
+        };
+        let mut json = Vec::new();
+        self.json_item(kv, &mut json)?;
+        layout.item(&json, is_first, out);
+        Ok(())
+    }
+
+    fn json_item(&self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
+        let (storage, resource) = (&self.storage, &self.resource);
         match &self.shape {
             Shape::Table { version, options, columns, now } => {
                 let row = match storage.row(resource, kv) {
@@ -368,10 +388,15 @@ impl http_body::Body for ListBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
         loop {
+            // Others run in between, and the runtime looks for new requests. Its first poll is all that a yield does.
+            if std::mem::take(&mut this.has_worked) && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+            this.has_worked = this.layout.is_some() || this.gzip.is_some();
             let chunk = match this.pending.take() {
                 Some(chunk) => Ok(Some(chunk)),
                 None => this.chunk(),

@@ -8,6 +8,7 @@ mod create;
 mod delete;
 mod frames;
 mod get;
+mod layout;
 mod list;
 pub mod options;
 mod patch;
