@@ -189,8 +189,9 @@ impl Endpoint {
 fn may_pass(failure: &Error) -> bool {
     match failure {
         Error::Configuration(_) => false,
-        // What could not be reached at all is down; what broke off may be restarting.
-        Error::Transport(text) => text.contains("deadline exceeded") || text.contains("reset"),
+        // What could not be reached at all is down; what broke off may be restarting. What is late has had its time:
+        // the request that waits needs the rest of its own for whoever is asked next.
+        Error::Transport(text) => text.contains("reset"),
         Error::Code(code, _) => matches!(code, 429 | 500 | 503 | 504),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use apiserver::authentication::{self, configuration, jwt, oidc, token_webhook};
 use apiserver::authorization::configuration::WebhookSettings;
@@ -84,6 +85,10 @@ async fn answer(
         let good = request.headers().get("authorization").is_some_and(|value| value == "Bearer t");
         let claims = Bytes::from(state.lock().unwrap().claims.clone());
         return Ok(Response::builder().status(if good { 200 } else { 401 }).body(Full::new(claims)).unwrap());
+    }
+    if path == "/silent" {
+        state.lock().unwrap().asked.push((path, Value::Null));
+        return std::future::pending().await;
     }
     let bytes = request.into_body().collect().await.unwrap().to_bytes();
     let review: Value = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -374,15 +379,20 @@ async fn tokens_that_a_webhook_knows() {
 }
 
 #[tokio::test]
+async fn a_webhook_that_is_late_is_not_asked_again() {
+    let outside = Outside::new().await;
+    let endpoint = outside.endpoint("silent").retrying_after(Duration::ZERO);
+    let failure = endpoint.post(&json!({}), Duration::from_millis(300)).await.unwrap_err();
+    assert!(failure.to_string().contains("deadline exceeded"), "{failure}");
+    // On a busy machine even the first question may not have arrived.
+    assert!(outside.asked().len() <= 1);
+}
+
+#[tokio::test]
 async fn rights_that_a_webhook_knows() {
     let outside = Outside::new().await;
     let hook = |policy: &str, condition: &str, path: &str| {
-        let mut settings = WebhookSettings::of_flags(
-            "",
-            "v1",
-            std::time::Duration::from_secs(60),
-            std::time::Duration::ZERO,
-        );
+        let mut settings = WebhookSettings::of_flags("", "v1", Duration::from_secs(60), Duration::ZERO);
         settings.failure_policy = policy.into();
         let conditions = match condition {
             "" => Vec::new(),
