@@ -10,6 +10,7 @@ use apiserver::authorization::{Asked, Mode, webhook};
 use apiserver::remote::Endpoint;
 use apiserver::server::{Config, Peer, body, tls};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, service::service_fn};
@@ -271,6 +272,29 @@ async fn issuers() {
         let request = Request::get(path).body(body("")).unwrap();
         assert_eq!(world.server.handle(Peer::Plain, request).await.status(), code, "{path}");
     }
+}
+
+#[tokio::test]
+async fn one_fetch_of_keys_serves_all_who_wait_for_it() {
+    let outside = Outside::new().await;
+    outside.said.lock().unwrap().keys = vec![json!("no key")].into();
+    let issuer = believing(ISSUER, &outside, &[]).unwrap().remove(0);
+    let token = key().sign(&json!({"iss": outside.url, "aud": "us", "exp": 1_700_003_600})).unwrap();
+    let now = jiff::Timestamp::from_second(1_700_000_000).unwrap();
+    // Also if it fails.
+    for found in futures::future::join_all((0..10).map(|_| issuer.authenticate(&token, now))).await {
+        assert!(found.is_err_and(|why| why.contains("reading the keys")));
+    }
+    let paths: Vec<String> = outside.asked().into_iter().map(|(path, _)| path).collect();
+    assert_eq!(paths, ["/.well-known/openid-configuration", "/keys"]);
+    // And it goes on when who began it has left.
+    assert!(issuer.authenticate(&token, now).now_or_never().is_none());
+    let asked = async {
+        while outside.asked().is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), asked).await.unwrap();
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 //! rotated whenever the issuer does it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -169,13 +170,18 @@ pub struct Keys {
     discovery: Endpoint,
     authorities: Option<String>,
     known: ArcSwapOption<Vec<Key>>,
-    fetching: Mutex<Fetching>,
+    fetching: Arc<Mutex<Fetching>>,
+    /// How many fetches have ended, well or not.
+    ended: AtomicU64,
 }
+
+type Fetched = Result<Arc<Vec<Key>>, String>;
 
 #[derive(Default)]
 struct Fetching {
     keys: Option<Endpoint>,
     failed: Option<(Instant, String)>,
+    last: Option<Fetched>,
 }
 
 impl Keys {
@@ -190,36 +196,47 @@ impl Keys {
         };
         let discovery = Endpoint::of(&url, authorities).map_err(|e| e.to_string())?;
         let authorities = authorities.map(str::to_owned);
-        let (known, fetching) = (ArcSwapOption::empty(), Mutex::default());
-        Ok(Self { issuer: issuer.into(), discovery, authorities, known, fetching })
+        let (known, fetching, ended) = (ArcSwapOption::empty(), Arc::default(), AtomicU64::new(0));
+        Ok(Self { issuer: issuer.into(), discovery, authorities, known, fetching, ended })
     }
 
     /// Whether one of the issuer's keys signed this. Keys are fetched if none of those known did.
     ///
     /// # Errors
     /// Why it is not believed.
-    pub async fn verify(&self, token: &Token<'_>) -> Result<(), String> {
-        let known = self.known.load_full();
-        if known.as_ref().is_some_and(|keys| token.is_signed_by(keys)) {
+    pub async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<(), String> {
+        let ended = self.ended.load(Ordering::Acquire);
+        if self.known.load_full().is_some_and(|keys| token.is_signed_by(&keys)) {
             return Ok(());
         }
-        let mut fetching = self.fetching.lock().await;
-        // Somebody may have fetched while this one waited.
-        let newer =
-            self.known.load_full().filter(|keys| known.as_ref().is_none_or(|old| !Arc::ptr_eq(old, keys)));
-        let keys = match newer {
-            Some(keys) => keys,
-            None => {
-                let keys = Arc::new(self.fetch(&mut fetching).await?);
-                self.known.store(Some(keys.clone()));
-                keys
-            }
-        };
-        drop(fetching);
+        let keys = self.fetched_after(ended).await?;
         match token.is_signed_by(&keys) {
             true => Ok(()),
             false => Err("failed to verify signature: failed to verify id token signature".into()),
         }
+    }
+
+    /// What a fetch has brought that was not among the first `ended`. All who wait for one share it, also if it fails:
+    /// anybody can make up tokens, and a try for each would keep all others waiting.
+    async fn fetched_after(self: &Arc<Self>, ended: u64) -> Fetched {
+        let mut state = self.fetching.clone().lock_owned().await;
+        if let Some(last) = &state.last
+            && self.ended.load(Ordering::Acquire) != ended
+        {
+            return last.clone();
+        }
+        // A task of its own, or whoever began it could break it off for all by giving up.
+        let own = self.clone();
+        let fetch = tokio::spawn(async move {
+            let found = own.fetch(&mut state).await.map(Arc::new);
+            if let Ok(keys) = &found {
+                own.known.store(Some(keys.clone()));
+            }
+            state.last = Some(found.clone());
+            own.ended.fetch_add(1, Ordering::Release);
+            found
+        });
+        fetch.await.map_err(|e| format!("fetching keys: {e}"))?
     }
 
     async fn fetch(&self, state: &mut Fetching) -> Result<Vec<Key>, String> {

@@ -22,7 +22,7 @@ const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
 pub struct Issuer {
     url: String,
     rules: Rules,
-    keys: keys::Keys,
+    keys: Arc<keys::Keys>,
     mapper: claims::Mapper,
     /// Of the groups, if a claim says them.
     distributed: Option<distributed::Distributed>,
@@ -62,7 +62,7 @@ impl Issuer {
             url: settings.url.clone(),
             rules: Rules { audiences: settings.audiences.clone(), algorithms: algorithms.to_vec() },
             distributed,
-            keys: keys::Keys::new(&settings.url, &settings.discovery_url, authorities)?,
+            keys: Arc::new(keys::Keys::new(&settings.url, &settings.discovery_url, authorities)?),
             mapper,
         })
     }
@@ -104,7 +104,7 @@ impl Rules {
     async fn check(
         &self,
         token: &keys::Token<'_>,
-        keys: &keys::Keys,
+        keys: &Arc<keys::Keys>,
         now: Timestamp,
     ) -> Result<Timestamp, String> {
         self.check_audience(&token.claims)?;
