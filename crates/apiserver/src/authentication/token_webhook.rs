@@ -22,7 +22,28 @@ pub struct Webhook {
     holds: SignedDuration,
     /// The server's own audiences: what a user is for whose review names none.
     own: Vec<String>,
-    cache: Cache<Result<Option<Authenticated>, String>>,
+    answers: Answers,
+}
+
+type Answer = Result<Option<Authenticated>, String>;
+
+/// What the program has said. Refusals are apart: anybody can make up tokens until a cache is full and forgets all.
+#[derive(Default)]
+struct Answers {
+    users: Cache<Answer>,
+    refusals: Cache<Answer>,
+}
+
+impl Answers {
+    fn get(&self, key: &str, now: Timestamp) -> Option<Answer> {
+        // Where a token has had both answers, the safe one counts.
+        self.refusals.get(key, now).or_else(|| self.users.get(key, now))
+    }
+
+    fn put(&self, key: &str, now: Timestamp, until: Timestamp, answer: Answer) {
+        let cache = if matches!(answer, Ok(Some(_))) { &self.users } else { &self.refusals };
+        cache.put(key, now, until, answer);
+    }
 }
 
 impl Webhook {
@@ -39,7 +60,7 @@ impl Webhook {
                 "unsupported authentication webhook version {version:?}, supported versions are \"v1\", \"v1beta1\""
             )));
         }
-        Ok(Self { endpoint, version: version.into(), holds, own, cache: Cache::default() })
+        Ok(Self { endpoint, version: version.into(), holds, own, answers: Answers::default() })
     }
 
     /// # Errors
@@ -54,7 +75,7 @@ impl Webhook {
         let audiences = audiences.or((!self.own.is_empty()).then_some(&self.own));
         // Quoted, since a token may have any character: no part of it can pass for an audience.
         let key = format!("{audiences:?}{token}");
-        if let Some(known) = self.cache.get(&key, now) {
+        if let Some(known) = self.answers.get(&key, now) {
             return known;
         }
         let mut spec = json!({ "token": token });
@@ -77,7 +98,7 @@ impl Webhook {
         };
         let found = self.read(&answer["status"], audiences);
         if !self.holds.is_zero() {
-            self.cache.put(&key, now, now + self.holds, found.clone());
+            self.answers.put(&key, now, now + self.holds, found.clone());
         }
         found
     }
@@ -114,4 +135,22 @@ impl Webhook {
 
 fn strings(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authentication::TOKEN_CACHE_ENTRIES;
+
+    #[test]
+    fn made_up_tokens_push_no_user_out() {
+        let (answers, now, until) = (Answers::default(), Timestamp::UNIX_EPOCH, Timestamp::MAX);
+        let jane: Answer = Ok(Some(authenticated(UserInfo::new("jane", &[])).into()));
+        answers.put("good", now, until, jane.clone());
+        for number in 0..=TOKEN_CACHE_ENTRIES {
+            answers.put(&number.to_string(), now, until, Ok(None));
+        }
+        assert_eq!(answers.get("good", now), Some(jane));
+        assert_eq!(answers.get(&TOKEN_CACHE_ENTRIES.to_string(), now), Some(Ok(None)));
+    }
 }
