@@ -801,6 +801,18 @@ async fn what_is_stored_as_another_kind_or_none_spoils_no_list() {
 }
 
 #[tokio::test]
+async fn managed_fields_are_not_stored_deeper_than_they_can_be_read() {
+    let world = world().await;
+    let mut object = widget("a", json!({"size": 1}));
+    // As a text they pass the limit of a body.
+    let fields = r#"{"f:a":"#.repeat(190) + "{}" + &"}".repeat(190);
+    object["metadata"]["managedFields"] = json!([{"manager": "m", "operation": "Update",
+        "apiVersion": "example.com/v1", "fieldsType": "FieldsV1", "fieldsV1": fields}]);
+    assert_eq!(world.post(WIDGETS, object).await.code, 413);
+    world.get(WIDGETS).await.ok();
+}
+
+#[tokio::test]
 async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
     let world = world().await;
     let mut other = widgets();

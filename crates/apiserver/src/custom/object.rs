@@ -3,7 +3,7 @@
 
 use apiextensions::structural::{defaults, defaults::Nulls, metadata, prune};
 use apimachinery::{
-    codec::{json, normal, whole},
+    codec::{MAX_DEPTH, json, normal, whole},
     field::Path,
     gvk, managed_fields,
     status::Status,
@@ -98,17 +98,17 @@ impl Custom {
     /// An object as it is stored: in the definition's storage version, without a resourceVersion.
     ///
     /// # Errors
-    /// It does not fit that version.
+    /// It does not fit that version, or its managed fields are too deep to be read again.
     pub fn encode(&self, object: &Value) -> Result<Bytes, Status> {
         let stored = self.definition.storage;
         if stored == self.version {
-            return Ok(to_store(object));
+            return to_store(object);
         }
         let mut object = object.clone();
         let other = Custom { definition: self.definition.clone(), version: stored, tag: 0 };
         object["apiVersion"] = other.api_version().into();
         other.coerce(&mut object).map_err(Status::internal)?;
-        Ok(to_store(&object))
+        to_store(&object)
     }
 
     /// Whether bytes are stored in this version, or have been converted to it, after which they name none.
@@ -151,11 +151,25 @@ fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, String> {
 
 /// The very bytes that upstream stores: keys in order, and a line's end. Servers tell by the bytes whether a write changes anything,
 /// so over one etcd each would else store anew what the other has stored.
-fn to_store(object: &Value) -> Bytes {
+fn to_store(object: &Value) -> Result<Bytes, Status> {
+    let object = managed_fields::unfolded(object);
+    // Whoever has looked at the object so far saw them as texts. Around them are a list, its items, the object and its metadata.
+    if is_deeper(&object["metadata"]["managedFields"], MAX_DEPTH - 4) {
+        return Err(Status::request_entity_too_large("the managed fields have too many levels"));
+    }
     let mut out = Vec::with_capacity(512);
-    json::write_value(&managed_fields::unfolded(object), &mut out);
+    json::write_value(&object, &mut out);
     out.push(b'\n');
-    out.into()
+    Ok(out.into())
+}
+
+/// Whether a value has more than so many levels of objects and lists.
+fn is_deeper(value: &Value, levels: usize) -> bool {
+    match value {
+        Value::Object(map) => levels == 0 || map.values().any(|inner| is_deeper(inner, levels - 1)),
+        Value::Array(list) => levels == 0 || list.iter().any(|inner| is_deeper(inner, levels - 1)),
+        _ => false,
+    }
 }
 
 /// An object as it is answered: apiVersion and kind first, where frames expect them; then by name.
