@@ -813,6 +813,21 @@ async fn managed_fields_are_not_stored_deeper_than_they_can_be_read() {
 }
 
 #[tokio::test]
+async fn what_is_too_large_with_the_defaults_of_the_stored_version_is_read_without() {
+    let mut definition = widgets();
+    let ports = "/spec/versions/1/schema/openAPIV3Schema/properties/spec/properties/ports/items/properties";
+    definition.pointer_mut(ports).unwrap()["note"] =
+        json!({"type": "string", "default": "x".repeat(200_000)});
+    let world = serving(definition).await;
+    let ports: Vec<Value> = (0..400).map(|at| json!({"name": at.to_string()})).collect();
+    let mut object = widget("a", json!({"size": 1, "ports": ports}));
+    object["apiVersion"] = "example.com/v1beta1".into();
+    world.post(&WIDGETS.replace("v1", "v1beta1"), object).await.ok();
+    assert_eq!(world.get(WIDGETS).await.ok()["items"][0]["spec"]["ports"][0], json!({"name": "0"}));
+    world.delete(&format!("{WIDGETS}/a")).await.ok();
+}
+
+#[tokio::test]
 async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
     let world = world().await;
     let mut other = widgets();

@@ -96,8 +96,8 @@ impl ApiServer {
                 continue;
             }
             let unreadable = |why| Status::internal(format_args!("unable to decode a stored object: {why}"));
-            let (mut object, _) = json::parse(&kv.value).map_err(unreadable)?;
-            custom.default_as_stored(&mut object)?;
+            let read = || json::parse(&kv.value).map(|(object, _)| object).map_err(unreadable);
+            let (mut object, _) = custom.read_as_stored(read)?;
             meta::set(&mut object, "resourceVersion", Some(kv.mod_revision.to_string().into()));
             objects.push(object);
             places.push(place);

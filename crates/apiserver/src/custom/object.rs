@@ -54,12 +54,15 @@ impl Custom {
         let broken = |why: &dyn std::fmt::Display| {
             Status::internal(format_args!("unable to decode a stored object: {why}"))
         };
-        let (mut object, _) = json::parse(bytes).map_err(|why| broken(&why))?;
-        if !object.is_object() {
-            return Err(broken(&"not an object"));
-        }
-        metadata::drop_malformed(&mut object, &resource(), metadata_type());
-        if self.default_as_stored(&mut object)? != Some(self.version) {
+        let (mut object, version) = self.read_as_stored(|| {
+            let (mut object, _) = json::parse(bytes).map_err(|why| broken(&why))?;
+            if !object.is_object() {
+                return Err(broken(&"not an object"));
+            }
+            metadata::drop_malformed(&mut object, &resource(), metadata_type());
+            Ok(object)
+        })?;
+        if version != Some(self.version) {
             self.keep_to_schema(&mut object);
         }
         object["apiVersion"] = self.api_version().into();
@@ -75,16 +78,25 @@ impl Custom {
     }
 
     /// What is read gets the defaults of the version that it was stored in, whichever is asked for (page "Extend the
-    /// Kubernetes API with CustomResourceDefinitions", "Defaulting"). That version's place, if the object names one.
-    pub(super) fn default_as_stored(&self, object: &mut Value) -> Result<Option<usize>, Status> {
+    /// Kubernetes API with CustomResourceDefinitions", "Defaulting"). The object that `read` gives, and that version's
+    /// place, if it names one.
+    pub(super) fn read_as_stored(
+        &self,
+        read: impl Fn() -> Result<Value, Status>,
+    ) -> Result<(Value, Option<usize>), Status> {
+        let mut object = read()?;
         let named = object["apiVersion"].as_str().and_then(|api_version| gvk::split(api_version).ok());
         let place = named.and_then(|(_, version)| self.definition.position(version));
         if let Some(version) = place {
             let stored = Custom { definition: self.definition.clone(), version, tag: 0 };
-            stored.keep_to_schema(object);
-            stored.default(object)?;
+            stored.keep_to_schema(&mut object);
+            // It came in another version, or before the defaults. Rather without them than failing every list, and its deletion.
+            if stored.default(&mut object).is_err() {
+                object = read()?;
+                stored.keep_to_schema(&mut object);
+            }
         }
-        Ok(place)
+        Ok((object, place))
     }
 
     /// [`Custom::coerce`] of what is stored, which cannot be refused any more.
