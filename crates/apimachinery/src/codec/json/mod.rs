@@ -59,7 +59,8 @@ pub fn parse_like(bytes: &[u8], like: Option<&Value>, earlier: Option<&Parts>) -
     Ok(Parsed { value, duplicates, has_doubles, parts: parts.unwrap_or_default() })
 }
 
-/// Appends JSON without its spaces, escaped as Go does; its keys keep their order. Errors as [`parse`].
+/// Appends JSON without its spaces, escaped as Go does; its keys keep their order, and a number that no double holds
+/// becomes a text. Errors otherwise as [`parse`].
 pub fn compact(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
     if lex::settled(bytes) == Some(bytes.len()) {
         out.extend_from_slice(bytes);
@@ -123,6 +124,8 @@ fn compact_value(lexer: &mut Lexer, token: Token, out: &mut Vec<u8>) -> Result<(
             out.push(b']');
         }
         Token::String(text) => write_string(&text, out),
+        // It would fail a whole list for every client that reads without types. To refuse it would fail what is stored already.
+        Token::Number(text) if number(text).is_err() => write_string(text, out),
         Token::Number(text) => out.extend_from_slice(text.as_bytes()),
         Token::Bool(flag) => out.extend_from_slice(if flag { b"true" } else { b"false" }),
         Token::Null => out.extend_from_slice(b"null"),

@@ -206,3 +206,9 @@ fn unstructured_numbers_and_type_meta() {
         Err("json: cannot unmarshal number into Go struct field .kind of type string".into())
     );
 }
+
+#[test]
+fn what_is_compacted_can_be_read_without_a_type() {
+    let compact = compacted(br#"{"f:a": 1e999, "f:b": 1e3}"#).unwrap();
+    assert_eq!(compact, r#"{"f:a":"1e999","f:b":1e3}"#);
+}
