@@ -144,7 +144,7 @@ pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
             std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        std::fs::rename(&temporary, path)
+        etcd::disk::rename_durably(&temporary, path)
     };
     write().with_context(|| format!("writing {}", path.display()))
 }

@@ -3,7 +3,7 @@
 
 pub mod plan;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufWriter, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use apimachinery::clock::Clock;
 use etcd::Store;
 use etcd::bbolt::Snapshot;
 use etcd::client::Client;
+use etcd::disk::{create_anew, rename_durably};
 use kinds::cron::Schedule;
 use tokio_util::sync::CancellationToken;
 
@@ -117,12 +118,7 @@ pub fn save(store: &Store, path: &Path) -> Result<()> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    let written = write(store, &part).and_then(|()| {
-        fs::rename(&part, path)?;
-        let directory =
-            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        Ok(File::open(directory)?.sync_all()?)
-    });
+    let written = write(store, &part).and_then(|()| Ok(rename_durably(&part, path)?));
     if written.is_err() {
         // It takes room, and there may be too little.
         let _ = fs::remove_file(&part);
@@ -131,10 +127,9 @@ pub fn save(store: &Store, path: &Path) -> Result<()> {
 }
 
 fn write(store: &Store, part: &Path) -> Result<()> {
-    use std::os::unix::fs::OpenOptionsExt;
     let snapshot = Snapshot::new(store)?;
     // Secrets are in it.
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(part)?;
+    let file = create_anew(part)?;
     let mut out = BufWriter::with_capacity(1 << 20, file);
     snapshot.write(&mut out)?;
     Ok(out.into_inner().map_err(|error| error.into_error())?.sync_all()?)
@@ -149,4 +144,21 @@ pub fn list(directory: &Path) -> Result<Vec<String>> {
     };
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     names.collect::<Result<_>>().with_context(|| format!("reading {}", directory.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_that_waits_for_a_snapshot_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [other, part, path] = ["other", "a.db.part", "a.db"].map(|name| dir.path().join(name));
+        fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, part).unwrap();
+        let disk = Arc::new(etcd::disk::SimDisk::new());
+        let (store, _writer) = Store::open(etcd::Config::default(), disk).unwrap();
+        save(&store, &path).unwrap();
+        assert!(fs::read(&other).unwrap() == b"kept" && !path.is_symlink());
+    }
 }

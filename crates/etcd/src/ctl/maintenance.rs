@@ -1,8 +1,7 @@
 //! `alarm`, `compaction`, `defrag`, `downgrade`, `snapshot`, `version`.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
@@ -162,11 +161,10 @@ pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
     let part = PathBuf::from(part);
     let done = async {
         let failed = |error: std::io::Error| format!("could not open {} ({error})", part.display());
-        let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part);
-        let mut file = options.map_err(failed)?;
+        let mut file = crate::disk::create_anew(&part).map_err(failed)?;
         receive(client, &mut file).await?;
         file.sync_all().map_err(|error| format!("writing {}: {error}", part.display()))?;
-        std::fs::rename(&part, path)
+        crate::disk::rename_durably(&part, path)
             .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))
     };
     let done = done.await;

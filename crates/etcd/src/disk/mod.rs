@@ -9,7 +9,7 @@ mod sim;
 use std::io;
 use std::sync::Arc;
 
-pub use real::{RealDisk, read_only};
+pub use real::{RealDisk, create_anew, read_only, rename_durably};
 pub use sim::{Faults, SimDisk};
 
 /// One flat directory. Names made, renamed or removed are durable only after `sync_dir`.

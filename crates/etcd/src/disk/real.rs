@@ -89,6 +89,25 @@ pub fn read_only(path: &Path) -> io::Result<Arc<dyn File>> {
     Ok(Arc::new(RealFile(fs::File::open(path)?)))
 }
 
+/// Makes a file for its owner alone. What lies there is left from a crash, or in `/tmp` anybody's file or link.
+///
+/// # Errors
+/// Also when what lies there cannot be removed.
+pub fn create_anew(path: &Path) -> io::Result<fs::File> {
+    let _ = fs::remove_file(path);
+    RealDisk::options().create_new(true).open(path)
+}
+
+/// Gives a file another name in its directory, which a loss of power does not take back.
+///
+/// # Errors
+/// The system's.
+pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::File::open(directory)?.sync_all()
+}
+
 struct RealFile(fs::File);
 
 impl File for RealFile {

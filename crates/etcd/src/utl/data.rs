@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::BufWriter;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{ERROR, Failure, open, reason, upstream};
 use crate::bbolt::{Snapshot, rewrite};
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk, RealDisk, create_anew, rename_durably};
 use crate::store::{Config, Store};
 use crate::writer::Writer;
 
@@ -86,11 +86,11 @@ pub(super) fn write_file(
     part.push(".part");
     let part = Path::new(&part);
     let written = (|| {
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part)?;
+        let file = create_anew(part)?;
         let mut out = BufWriter::with_capacity(1 << 20, file);
         write(&mut out)?;
         out.into_inner().map_err(|error| error.into_error())?.sync_all()?;
-        Ok(fs::rename(part, to)?)
+        Ok(rename_durably(part, to)?)
     })();
     if written.is_err() {
         // The first error is the one to tell.
