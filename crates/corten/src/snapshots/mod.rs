@@ -15,6 +15,7 @@ use etcd::Store;
 use etcd::bbolt::Snapshot;
 use etcd::client::Client;
 use etcd::disk::{create_anew, rename_durably};
+use jiff::Timestamp;
 use kinds::cron::Schedule;
 use tokio_util::sync::CancellationToken;
 
@@ -82,8 +83,7 @@ impl Snapshots {
                 continue;
             }
             let (directory, retention, state) = (self.directory.clone(), self.retention, Arc::clone(&state));
-            let taken =
-                tokio::task::spawn_blocking(move || take(&state, &directory, plan::name(now), retention));
+            let taken = tokio::task::spawn_blocking(move || take(&state, &directory, now, retention));
             match taken.await.map_err(anyhow::Error::from).and_then(|taken| taken) {
                 Ok(path) => {
                     tracing::info!(path = %path.display(), "snapshot taken");
@@ -96,9 +96,13 @@ impl Snapshots {
 }
 
 /// Writes a snapshot under its name once it is whole, and removes those that are too many. Blocks, within a runtime.
-fn take(state: &State, directory: &Path, name: String, retention: usize) -> Result<PathBuf> {
+fn take(state: &State, directory: &Path, now: Timestamp, retention: usize) -> Result<PathBuf> {
     fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
-    let path = directory.join(name);
+    // First, for the room that they take. One that stays is no reason to go without a snapshot.
+    for name in list(directory)?.iter().filter(|name| plan::abandoned(name, now)) {
+        let _ = fs::remove_file(directory.join(name));
+    }
+    let path = directory.join(plan::name(now));
     match state {
         State::Here(store) => save(store, &path)?,
         State::Elsewhere(etcd) => {
@@ -106,7 +110,7 @@ fn take(state: &State, directory: &Path, name: String, retention: usize) -> Resu
             saved.map_err(anyhow::Error::msg)?;
         }
     }
-    for name in plan::surplus(&list(directory)?, retention) {
+    for name in plan::surplus(&list(directory)?, retention, now) {
         let old = directory.join(name);
         fs::remove_file(&old).with_context(|| format!("removing {}", old.display()))?;
     }

@@ -8,6 +8,9 @@ const BEFORE: &str = "snapshot-";
 const AFTER: &str = ".db";
 const TIME: &str = "%Y-%m-%dT%H%M%SZ";
 
+/// Seconds that no snapshot takes.
+const WRITTEN_WITHIN: i64 = 3600;
+
 /// `snapshot-2026-12-22T120000Z.db`: in the order of their names is in the order of their times.
 pub fn name(at: Timestamp) -> String {
     format!("{BEFORE}{}{AFTER}", at.strftime(TIME))
@@ -34,12 +37,20 @@ pub fn due(
     schedule.next(newest.unwrap_or(begin), zone)
 }
 
-/// The names to remove so that the newest `retention` snapshots stay. Others' files stay too.
-pub fn surplus(names: &[String], retention: usize) -> Vec<&str> {
-    let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(|name| taken(name).is_some()).collect();
+/// The names to remove so that the newest `retention` snapshots stay. Others' files stay too, and so do those from the
+/// future, which do not count: nobody knows whether the clock was wrong then or is now.
+pub fn surplus(names: &[String], retention: usize, now: Timestamp) -> Vec<&str> {
+    let past = |name: &&str| taken(name).is_some_and(|taken| taken <= now);
+    let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(past).collect();
     ours.sort_unstable();
     ours.truncate(ours.len().saturating_sub(retention));
     ours
+}
+
+/// Whether this is the beginning of a snapshot whose writer has died. `corten snapshot save` may be at a younger one.
+pub fn abandoned(name: &str, now: Timestamp) -> bool {
+    let begun = name.strip_suffix(".part").and_then(taken);
+    begun.is_some_and(|begun| now.as_second() - begun.as_second() > WRITTEN_WITHIN)
 }
 
 #[cfg(test)]
@@ -91,7 +102,23 @@ mod tests {
             "snapshot-2026-12-21T120000Z.db",
         ];
         let names = names.map(str::to_owned);
-        assert_eq!(surplus(&names, 2), ["snapshot-2026-12-21T000000Z.db"]);
-        assert_eq!(surplus(&names, 9), Vec::<&str>::new());
+        let now = at("2026-12-22T12:00:00Z");
+        assert_eq!(surplus(&names, 2, now), ["snapshot-2026-12-21T000000Z.db"]);
+        assert_eq!(surplus(&names, 9, now), Vec::<&str>::new());
+    }
+
+    #[test]
+    fn those_from_the_future_push_no_new_one_out() {
+        let [old, now, ahead] =
+            ["2026-12-21T12:00:00Z", "2026-12-22T12:00:00Z", "2036-01-01T00:00:00Z"].map(at);
+        assert_eq!(surplus(&[old, now, ahead].map(name), 1, now), [name(old).as_str()]);
+    }
+
+    #[test]
+    fn only_old_beginnings_of_ours_are_abandoned() {
+        let check = |name| abandoned(name, at("2026-12-22T12:00:00Z"));
+        assert!(check("snapshot-2026-12-22T000000Z.db.part"));
+        assert!(!check("snapshot-2026-12-22T115900Z.db.part"));
+        assert!(!check("snapshot-2026-12-22T000000Z.db") && !check("mine.db.part"));
     }
 }
