@@ -64,12 +64,15 @@ impl Store {
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
     }
 
-    /// The authority of that name: made when missing, renewed with its own key when old or early. An authority whose key
-    /// is there but whose certificate is not a certificate is an error, never silently replaced: everything
-    /// that trusts it would be cut off.
+    /// The authority of that name: made when missing, renewed with its own key when old or early. A key that is there is never
+    /// replaced, nor a certificate that is none or has lost its key: everything that trusts it would be cut off.
     pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<Authority> {
         let Some(pair) = self.pair(name)? else {
-            let authority = Authority::new(common_name, None, now)?;
+            let (key, certificate) = (self.key_path(name), self.certificate_path(name));
+            if certificate.exists() {
+                return Err(half(&certificate, &key));
+            }
+            let authority = Authority::new(common_name, self.read(&key)?.as_deref(), now)?;
             self.write(name, &authority.pair)?;
             return Ok(authority);
         };
@@ -112,11 +115,23 @@ impl Store {
         if let Some(both) = self.read(&private)?.zip(self.read(&public)?) {
             return Ok(both);
         }
+        if private.exists() {
+            return Err(half(&private, &public));
+        }
         let (key, public_key) = service_account_key()?;
-        write_file(&private, key.as_bytes(), 0o600)?;
+        // In this order a crash leaves nothing that can have signed.
         write_file(&public, public_key.as_bytes(), 0o644)?;
+        write_file(&private, key.as_bytes(), 0o600)?;
         Ok((key, public_key))
     }
+}
+
+fn half(there: &Path, missing: &Path) -> anyhow::Error {
+    anyhow::anyhow!(
+        "{} is missing: put it back, or remove {} too for a new pair, which nobody trusts yet",
+        missing.display(),
+        there.display()
+    )
 }
 
 /// Whether the authority's key has signed the certificate.
@@ -147,4 +162,27 @@ pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         etcd::disk::rename_durably(&temporary, path)
     };
     write().with_context(|| format!("writing {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_file_does_not_cost_the_other_of_its_pair() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let remove = |name: &str| std::fs::remove_file(dir.path().join(name)).unwrap();
+        let authority =
+            || store.authority("ca", "kubernetes", Timestamp::from_second(1_800_000_000).unwrap());
+        let key = authority().unwrap().pair.key;
+        remove("ca.crt");
+        assert!(authority().unwrap().pair.key == key);
+        remove("ca.key");
+        assert!(authority().is_err());
+
+        store.service_account_key().unwrap();
+        remove("sa.pub");
+        assert!(store.service_account_key().is_err());
+    }
 }
