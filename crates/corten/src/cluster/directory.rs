@@ -171,6 +171,10 @@ impl Directory {
     pub fn store(&self) -> PathBuf {
         self.root.join("store")
     }
+    /// What `corten snapshot restore` makes, until it takes the store's place.
+    pub fn restored_store(&self) -> PathBuf {
+        self.root.join("store.new")
+    }
     /// Where the store answers as an etcd.
     pub fn etcd_socket(&self) -> PathBuf {
         self.root.join("etcd.sock")

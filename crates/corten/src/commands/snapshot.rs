@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::client::Client;
-use etcd::disk::{RealDisk, read_only};
+use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 
 use super::{Which, process};
 use crate::cluster::Directory;
@@ -67,6 +67,10 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     }
     match process::claim(&directory.pid_file())? {
         Ok(_claim) if settings.etcd.is_none() => {
+            // Opening would make an empty one.
+            if !directory.store().join("meta").exists() {
+                bail!("there is no store in {}", directory.store().display());
+            }
             let opened = wiring::store::open(&directory.store(), &world)?;
             let saved = snapshots::save(&opened.store, &file);
             opened.close();
@@ -118,6 +122,8 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
                 "the state is in the etcd of --etcd-servers: `corten etcdutl snapshot restore` makes its members"
             );
         }
+    } else if !directory.store().join("meta").exists() && !snapshots::list(&directory.store())?.is_empty() {
+        bail!("{} is not a cluster's store; is --data-dir right?", directory.store().display());
     }
     directory.create()?;
     let _claim = match process::claim(&directory.pid_file())? {
@@ -133,7 +139,12 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     }
     let contents = Contents::open(snapshot).with_context(|| format!("reading {}", file.display()))?;
     let (store, fresh, before) =
-        (directory.store(), directory.root.join("store.new"), directory.root.join("store.before-restore"));
+        (directory.store(), directory.restored_store(), directory.root.join("store.before-restore"));
+    // `corten etcd` may run on it, and would go on writing to what is put aside.
+    let old = RealDisk::new(&store);
+    if store.exists() && !old.lock().with_context(|| format!("locking {}", store.display()))? {
+        bail!("another process has {} open", store.display());
+    }
     remove(&fresh)?;
     std::fs::create_dir_all(&fresh).with_context(|| format!("making {}", fresh.display()))?;
     let wanted = Restore {
@@ -148,7 +159,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         std::fs::rename(&store, &before).with_context(|| format!("moving {}", store.display()))?;
         println!("the state until now is kept in {}", before.display());
     }
-    std::fs::rename(&fresh, &store).with_context(|| format!("moving {}", fresh.display()))?;
+    rename_durably(&fresh, &store).with_context(|| format!("moving {}", fresh.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
     Ok(())
 }
@@ -159,5 +170,49 @@ fn remove(path: &Path) -> Result<()> {
             Err(error).with_context(|| format!("removing {}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(root: &Path) -> (Directory, Settings) {
+        let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
+        let settings: Settings = tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges,
+        }))
+        .unwrap();
+        let directory = Directory::new(root).unwrap();
+        directory.save(&settings).unwrap();
+        (directory, settings)
+    }
+
+    #[test]
+    fn a_store_that_is_open_and_a_strangers_directory_stay() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, _) = cluster(temporary.path());
+        let file = temporary.path().join("a.db");
+        let opened = wiring::store::open(&directory.store(), &wiring::World::real()).unwrap();
+        snapshots::save(&opened.store, &file).unwrap();
+        assert!(restore(&directory, &file).unwrap_err().to_string().starts_with("another process"));
+        opened.close();
+
+        let other = Directory::new(&temporary.path().join("o")).unwrap();
+        std::fs::create_dir_all(other.store().join("mine")).unwrap();
+        restore(&other, &file).unwrap_err();
+        std::fs::remove_dir(other.store().join("mine")).unwrap();
+        restore(&other, &file).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_restore_that_was_cut_off_makes_no_empty_cluster() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, settings) = cluster(temporary.path());
+        std::fs::create_dir(directory.restored_store()).unwrap();
+        assert!(wiring::store::of_cluster(&directory, &settings, &wiring::World::real()).await.is_err());
+        save(&directory, None).unwrap_err();
+        assert!(!directory.store().exists());
     }
 }

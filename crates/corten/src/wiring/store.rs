@@ -63,6 +63,10 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
             "{} belongs to a member of an etcd cluster: name the members with --etcd-servers",
             path.display()
         ),
+        None if !has_data && directory.restored_store().exists() => bail!(
+            "`corten snapshot restore` did not finish: run it again, or remove {} for an empty cluster",
+            directory.restored_store().display()
+        ),
         None => open(&path, world),
         Some(_) if has_data && !of_member => bail!(
             "the cluster's data are in {path}, and not in the etcd of --etcd-servers: `corten etcd --data-dir {path} …` \
