@@ -22,15 +22,20 @@ pub const KUBELET_PORT: u16 = 10250;
 /// When a flag contradicts what cannot change any more, or a port is in use.
 pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
-    let settings = match &kept {
-        Some(kept) => again(kept, flags)?,
-        None => first(directory, flags)?,
-    };
+    let settings = wanted(directory, kept.as_ref(), flags)?;
     free(settings.secure_port, "the API server", "--secure-port")?;
     if kept.as_ref() != Some(&settings) {
         directory.save(&settings)?;
     }
     Ok(settings)
+}
+
+/// What the flags make of the settings that were kept. Saves nothing.
+pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
+    match kept {
+        Some(kept) => again(kept, flags),
+        None => first(directory, flags),
+    }
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {

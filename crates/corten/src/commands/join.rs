@@ -74,12 +74,53 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         encryption_provider_config: None,
         etcd: Default::default(),
     };
+    // Before anything is written: an invitation that is refused must not take the place of the node's own.
+    let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    settings.server = Some(invited.server);
     directory.create()?;
+    directory.save(&settings)?;
     std::fs::create_dir_all(directory.pki()).context("making the certificate directory")?;
     write_file(&directory.node_conf(), text.as_bytes(), 0o600)?;
     write_file(&directory.pki().join("ca.crt"), invited.authority.as_bytes(), 0o644)?;
-    let mut settings = settings::decide(&directory, &flags)?;
-    settings.server = Some(invited.server);
-    directory.save(&settings)?;
     up::run(flags)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::Pair;
+    use crate::cluster::directory::Settings;
+
+    #[test]
+    fn the_invitation_of_another_node_changes_nothing() {
+        let temporary = tempfile::tempdir().unwrap();
+        let which = Which { data_dir: temporary.path().to_owned() };
+        let directory = which.directory().unwrap();
+        let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
+        let settings: Settings = tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges, "server": "https://192.0.2.9:6443",
+        }))
+        .unwrap();
+        directory.save(&settings).unwrap();
+        std::fs::write(directory.node_conf(), "own").unwrap();
+
+        let (address, cluster_domain) = (settings.advertise_address, settings.cluster_domain.clone());
+        let told = invitation::Told { name: "b".into(), address, ranges, cluster_domain };
+        let pair = Pair { certificate: "crt".into(), key: "key".into() };
+        let file = temporary.path().join("b.conf");
+        std::fs::write(&file, invitation::render(&settings, &told, "ca", &pair)).unwrap();
+        let flags = Flags {
+            which,
+            invitation: file,
+            detach: false,
+            container_runtime_endpoint: None,
+            registry_mirror: Vec::new(),
+            allowed_unsafe_sysctls: Vec::new(),
+            v: 0,
+            eviction: EvictionFlags::default(),
+        };
+        assert!(run(flags).unwrap_err().to_string().starts_with("--node-name"));
+        assert_eq!(std::fs::read_to_string(directory.node_conf()).unwrap(), "own");
+    }
 }
