@@ -50,8 +50,21 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 }
 
 /// Volumes are as deep as their containers liked. No link is followed, not even if `root` is one.
-fn purge(root: &Path) -> std::io::Result<()> {
-    if root.is_symlink() { std::fs::remove_file(root) } else { kubelet::volumes::remove::tree(root) }
+fn purge(root: &Path) -> Result<()> {
+    if root.is_symlink() {
+        return Ok(std::fs::remove_file(root)?);
+    }
+    nothing_mounted_in(root)?;
+    Ok(kubelet::volumes::remove::tree(root)?)
+}
+
+/// The cluster's own mounts are gone by now. What is left is somebody's disk or share, which would be emptied.
+fn nothing_mounted_in(root: &Path) -> Result<()> {
+    let real = root.canonicalize()?;
+    match linux::mount::mounts_below(&real)?.iter().find(|mount| **mount != real) {
+        Some(mount) => bail!("{} is a mount: unmount it first; nothing was deleted", mount.display()),
+        None => Ok(()),
+    }
 }
 
 fn stop(directory: &Directory) -> Result<()> {
@@ -93,5 +106,12 @@ mod tests {
         let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
         thread.spawn(move || purge(&purged)).unwrap().join().unwrap().unwrap();
         assert!(!root.exists());
+    }
+
+    #[test]
+    fn a_mount_below_the_directory_is_noticed() {
+        // There is `/proc`, at least.
+        assert!(nothing_mounted_in(Path::new("/")).unwrap_err().to_string().contains("is a mount"));
+        nothing_mounted_in(tempfile::tempdir().unwrap().path()).unwrap();
     }
 }
