@@ -1,7 +1,7 @@
 //! Files that `kube-apiserver` reads again when they change: certificates, and the configuration of authentication and
 //! authorization. What does not read leaves things as they were, and is told once.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -17,26 +17,38 @@ type Apply = Box<dyn Fn(&[String]) -> Result<()> + Send>;
 pub struct Watched {
     files: Vec<PathBuf>,
     texts: Vec<Option<String>>,
+    read: fn(&Path) -> Result<String>,
     apply: Apply,
 }
 
 impl Watched {
     /// The files as they are now are what is in use.
     pub fn new(files: Vec<PathBuf>, apply: impl Fn(&[String]) -> Result<()> + Send + 'static) -> Self {
-        let texts = files.iter().map(|file| std::fs::read_to_string(file).ok()).collect();
-        Self { files, texts, apply: Box::new(apply) }
+        Self::read_by(super::read, files, apply)
+    }
+
+    /// The same for files that `read` makes texts of.
+    pub fn read_by(
+        read: fn(&Path) -> Result<String>,
+        files: Vec<PathBuf>,
+        apply: impl Fn(&[String]) -> Result<()> + Send + 'static,
+    ) -> Self {
+        let texts = files.iter().map(|file| read(file).ok()).collect();
+        Self { files, texts, read, apply: Box::new(apply) }
     }
 
     /// Whether something was applied.
-    fn look(&mut self) -> bool {
-        let texts: Vec<Option<String>> =
-            self.files.iter().map(|file| std::fs::read_to_string(file).ok()).collect();
+    pub fn look(&mut self) -> bool {
+        let texts: Vec<Option<String>> = self.files.iter().map(|file| (self.read)(file).ok()).collect();
         if texts == self.texts {
             return false;
         }
         self.texts = texts;
-        let Some(texts) = self.texts.iter().cloned().collect::<Option<Vec<String>>>() else { return false };
         let names: Vec<_> = self.files.iter().map(|file| file.display().to_string()).collect();
+        let Some(texts) = self.texts.iter().cloned().collect::<Option<Vec<String>>>() else {
+            tracing::warn!(files = names.join(", "), "not read again: a file is missing or cannot be read");
+            return false;
+        };
         match (self.apply)(&texts) {
             Ok(()) => {
                 tracing::info!(files = names.join(", "), "read again");

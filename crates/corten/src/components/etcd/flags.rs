@@ -117,7 +117,7 @@ pub static FLAGS: &[Flag] = &[
         "clients must show a certificate; its common name is a user",
     ),
     flag("trusted-ca-file", Text, "", Works, "who signs clients' certificates"),
-    flag("client-crl-file", Text, "", Works, "certificates that have been revoked"),
+    flag("client-crl-file", Text, "", Works, "certificates that have been revoked, in DER or PEM"),
     flag("client-cert-allowed-hostname", Text, "", Off, "names that clients' certificates must have"),
     flag("client-cert-file", Text, "", Idle, "this member is nobody's client"),
     flag("client-key-file", Text, "", Idle, "this member is nobody's client"),

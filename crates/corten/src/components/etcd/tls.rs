@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use arc_swap::ArcSwap;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::server::WebPkiClientVerifier;
@@ -94,15 +96,33 @@ impl Files {
                 .flatten()
                 .collect();
         let (agreement, authorities) = (self.agreement, self.authorities.is_some());
-        let texts = paths.iter().map(|path| super::super::read(path)).collect::<Result<Vec<String>>>()?;
+        let texts = paths.iter().map(|path| as_pem(path)).collect::<Result<Vec<String>>>()?;
         let current = Arc::new(ArcSwap::new(config(&texts, authorities, &agreement)?));
         let next = Arc::clone(&current);
-        let watched = Watched::new(paths, move |texts| {
+        let watched = Watched::read_by(as_pem, paths, move |texts| {
             next.store(config(texts, authorities, &agreement)?);
             Ok(())
         });
         Ok((Arc::new(move || current.load_full()), watched))
     }
+}
+
+/// A file's text. What is no text is taken for a list of revoked certificates in DER, the only form that etcd reads.
+fn as_pem(path: &Path) -> Result<String> {
+    let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+    Ok(String::from_utf8(bytes).unwrap_or_else(|binary| {
+        format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(binary.as_bytes()))
+    }))
+}
+
+/// A file without a list is a mistake, or half written: taken for an empty list, it would let everybody in again.
+fn revocations(text: &str) -> Result<Vec<CertificateRevocationListDer<'static>>> {
+    let lists =
+        CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    if lists.is_empty() {
+        bail!("it has no list of revoked certificates");
+    }
+    Ok(lists)
 }
 
 /// What a member shows others, and whom it trusts.
@@ -157,6 +177,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
 
 /// `texts` are the certificate, its key, then those who sign clients' (if `authorities`), then those revoked.
 fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<Arc<ServerConfig>> {
+    let revoked = texts.get(3);
     let mut texts = texts.iter();
     let mut next = || texts.next().cloned().unwrap_or_default();
     let identity = Identity::new(&Pair { certificate: next(), key: next() })?;
@@ -174,12 +195,11 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
         for certificate in certificates(&next())? {
             roots.add(certificate).context("reading --trusted-ca-file")?;
         }
-        let revoked =
-            CertificateRevocationListDer::pem_slice_iter(next().as_bytes()).collect::<Result<Vec<_>, _>>();
+        let revoked = revoked.map(|text| revocations(text)).transpose();
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-            .with_crls(revoked.context("reading --client-crl-file")?)
+            .with_crls(revoked.context("reading --client-crl-file or --peer-crl-file")?.unwrap_or_default())
             .allow_unknown_revocation_status();
-        let verifier = verifier.build().context("reading --trusted-ca-file")?;
+        let verifier = verifier.build().context("reading --trusted-ca-file and the revoked certificates")?;
         builder.with_client_cert_verifier(client::handshake::bounded(verifier))
     } else {
         builder.with_no_client_auth()
@@ -228,6 +248,69 @@ mod tests {
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;
+
+    #[tokio::test]
+    async fn who_is_revoked_stays_out() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "authority");
+        let authority = params.self_signed(&key).unwrap();
+        let issuer = rcgen::Issuer::new(params, key);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
+        params.serial_number = Some(7u64.into());
+        let texts = [params.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()];
+        let list = |serial: u64| {
+            let revoked = rcgen::RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            };
+            let params = rcgen::CertificateRevocationListParams {
+                this_update: rcgen::date_time_ymd(2020, 1, 1),
+                next_update: rcgen::date_time_ymd(2021, 1, 1),
+                crl_number: serial.into(),
+                issuing_distribution_point: None,
+                revoked_certs: vec![revoked],
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            params.signed_by(&issuer).unwrap()
+        };
+
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, bytes: &[u8]| {
+            let path = directory.path().join(name);
+            std::fs::write(&path, bytes).unwrap();
+            path
+        };
+        let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
+        let files = |revoked: &[u8]| Files {
+            certificate: write("certificate", texts[0].as_bytes()),
+            key: write("key", texts[1].as_bytes()),
+            authorities: Some(write("authority", authority.pem().as_bytes())),
+            revoked: Some(write("revoked", revoked)),
+            client: None,
+            made: None,
+            agreement: agreement.clone(),
+        };
+        assert!(files(b"no list").open().is_err());
+        let (tls, mut watched) = files(list(8).pem().unwrap().as_bytes()).open().unwrap();
+        let connector = TlsConnector::from(client(&texts, true, &agreement).unwrap());
+        let gets_in = async || {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
+            tokio::try_join!(TlsAcceptor::from(tls()).accept(far), connect).is_ok()
+        };
+        assert!(gets_in().await);
+        write("revoked", list(7).der().as_ref());
+        assert!(watched.look());
+        assert!(!gets_in().await);
+        write("revoked", b"");
+        assert!(!watched.look());
+        assert!(!gets_in().await);
+    }
 
     #[tokio::test]
     async fn no_session_is_resumed() {
