@@ -1,7 +1,7 @@
 //! Tests of several members with TLS between them.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -304,6 +304,16 @@ async fn damage_is_repaired_by_the_others() {
     assert!(value == FIRST && last != again && Damage::noted(&data).is_none());
     members.agree(&tls, "3").await;
     members.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_data_directory_is_its_owners_alone() {
+    let mut members = Members::new();
+    let alone = format!("--initial-cluster=m0={}", members.peer(0));
+    members.start(0, &["--auto-tls", "--peer-auto-tls", &alone]);
+    members.stop().await.unwrap();
+    let data = std::fs::metadata(members.directory.path().join("m0")).unwrap();
+    assert_eq!(data.mode() & 0o777, 0o700);
 }
 
 #[tokio::test(flavor = "multi_thread")]
