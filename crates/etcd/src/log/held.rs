@@ -2,6 +2,7 @@
 //! was derived from it: a hundred slow readers of an old revision hold one copy.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::{Arc, Weak};
 
 use crate::kv::KeyValue;
@@ -15,7 +16,8 @@ pub(crate) struct Held(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    revisions: BTreeMap<i64, Vec<Weak<KeyValue>>>,
+    /// By revision and the hash of the key: one revision can delete any number of keys.
+    versions: BTreeMap<(i64, u64), Weak<KeyValue>>,
     /// Versions to be noted before the next sweep: as many as the last one left, so that each pays for little.
     until_sweep: usize,
 }
@@ -23,8 +25,10 @@ struct State {
 impl Held {
     /// The version that equals `read`, if somebody holds one; else `read`.
     pub(crate) fn share(&self, read: Arc<KeyValue>) -> Arc<KeyValue> {
-        let held = self.0.lock().find_or_note(&read);
-        // The log has the last word. Values are compared outside the lock.
+        let mut key = DefaultHasher::new();
+        key.write(&read.key);
+        let held = self.0.lock().find_or_note((read.mod_revision, key.finish()), &read);
+        // The log has the last word. Keys and values are compared outside the lock.
         held.filter(|held| *held == read).unwrap_or(read)
     }
 
@@ -35,23 +39,22 @@ impl Held {
 }
 
 impl State {
-    fn find_or_note(&mut self, read: &Arc<KeyValue>) -> Option<Arc<KeyValue>> {
+    fn find_or_note(&mut self, at: (i64, u64), read: &Arc<KeyValue>) -> Option<Arc<KeyValue>> {
         if self.until_sweep == 0 {
             self.sweep();
         }
-        let versions = self.revisions.entry(read.mod_revision).or_default();
-        let found = versions.iter().filter_map(Weak::upgrade).find(|kv| kv.key == read.key);
+        let noted = self.versions.entry(at).or_default();
+        let found = noted.upgrade();
         if found.is_none() {
-            versions.retain(|kv| kv.strong_count() > 0);
-            versions.push(Arc::downgrade(read));
+            *noted = Arc::downgrade(read);
             self.until_sweep -= 1;
         }
         found
     }
 
     fn sweep(&mut self) {
-        self.revisions.retain(|_, versions| versions.iter().any(|kv| kv.strong_count() > 0));
-        self.until_sweep = self.revisions.len().max(SWEEP);
+        self.versions.retain(|_, kv| kv.strong_count() > 0);
+        self.until_sweep = self.versions.len().max(SWEEP);
     }
 }
 
@@ -67,10 +70,19 @@ mod tests {
         for revision in 2..5000 {
             read("a", revision);
         }
-        assert!(held.0.lock().revisions.len() <= SWEEP + 1);
+        assert!(held.0.lock().versions.len() <= SWEEP + 1);
         assert!(Arc::ptr_eq(&a, &read("a", 1)) && Arc::ptr_eq(&b, &read("b", 1)));
         drop((a, b));
         held.sweep();
-        assert!(held.0.lock().revisions.is_empty());
+        assert!(held.0.lock().versions.is_empty());
+    }
+
+    #[test]
+    fn the_keys_of_one_revision_are_noted_each_by_itself() {
+        let held = Held::default();
+        let read = |key: usize| held.share(KeyValue::tombstone(key.to_string().into(), 1));
+        let all: Vec<_> = (0..3 * SWEEP).map(read).collect();
+        assert_eq!(held.0.lock().versions.len(), all.len());
+        assert!(all.iter().enumerate().all(|(key, kv)| Arc::ptr_eq(kv, &read(key))));
     }
 }
