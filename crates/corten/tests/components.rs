@@ -892,6 +892,13 @@ fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_h
         assert!(series("automatic_reloads_total", status).ends_with(" 1"));
         assert_eq!(series("last_config_info", "") == first, stays);
     }
+    // Nobody answers there.
+    let second = series("last_config_info", "");
+    let jwt = "jwt: [{issuer: {url: 'https://127.0.0.1:1', audiences: [a]}, claimMappings: {username: {claim: sub, prefix: ''}}}]";
+    write("next", &format!("{head}{jwt}"));
+    std::fs::rename(dir.path().join("next"), dir.path().join("who")).unwrap();
+    series("automatic_reloads_total", "failure\"} 2");
+    assert_eq!(series("last_config_info", ""), second);
 
     // Its port is taken, so it ends in any case.
     let same = ["--client-ca-file=certs/apiserver.crt", "--requestheader-client-ca-file=certs/apiserver.crt"];

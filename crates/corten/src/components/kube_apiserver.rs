@@ -13,6 +13,7 @@ use apiserver::metrics::{Metrics, Reloads};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
+use futures::future::BoxFuture;
 
 use super::given::Given;
 use super::kube_apiserver_access::{self, AccessFlags};
@@ -20,7 +21,7 @@ use super::kube_apiserver_admission::AdmissionFlags;
 use super::kube_apiserver_audit::AuditFlags;
 use super::kube_apiserver_etcd::EtcdFlags;
 use super::kube_apiserver_other::Other;
-use super::kube_apiserver_reload::{Watched, follow};
+use super::kube_apiserver_reload::{Watched, follow, follow_patiently};
 use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::request_header::RequestHeaderFlags;
 use super::{Common, duration, execute, read};
@@ -270,6 +271,7 @@ async fn serve(
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
+    follow_authentication(flags, &server, shutdown.clone());
     let serving = api_server::start_with(server, address, certificates, &agreement).await?;
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
@@ -314,21 +316,7 @@ fn watched(
             Ok(server.authenticator.trust_proxies_of(texts.concat().as_bytes())?)
         }));
     }
-    let (authentication, authorization) = who.access.files();
-    if let Some(file) = authentication {
-        let (access, own) = (who.access.clone(), who.service_account_issuer.clone());
-        all.push(configuration(
-            file,
-            server,
-            |metrics| &metrics.authentication_config,
-            move |server, text| {
-                let (issuers, anonymous) = access.believed(text, &own)?;
-                server.authenticator.reconfigure(issuers, anonymous);
-                Ok(())
-            },
-        ));
-    }
-    if let Some(file) = authorization {
+    if let (_, Some(file)) = who.access.files() {
         // What the store is followed for must stay.
         let modes: Vec<Mode> = server.authorizer.modes();
         all.push(configuration(file, server, |metrics| &metrics.authorization_config, move |server, text| {
@@ -350,6 +338,39 @@ fn watched(
         }));
     }
     all
+}
+
+/// Follows `--authentication-config`. The old one stays until every issuer of the new one has given its keys: a wrong
+/// address or authority, or an issuer that is down, would lock its users out.
+fn follow_authentication(
+    flags: &Flags,
+    server: &Arc<ApiServer>,
+    shutdown: tokio_util::sync::CancellationToken,
+) {
+    let who = &flags.authentication;
+    let (Some(file), _) = who.access.files() else { return };
+    let text = read(file).ok();
+    server.metrics.authentication_config.begin(text.as_deref().unwrap_or_default());
+    let (access, own) = (who.access.clone(), who.service_account_issuer.clone());
+    let (server, counting) = (server.clone(), server.clone());
+    let following = follow_patiently(
+        file.into(),
+        text,
+        move |text| {
+            let (issuers, anonymous) = access.believed(text, &own)?;
+            let server = server.clone();
+            let take: BoxFuture<'static, Result<()>> = Box::pin(async move {
+                for issuer in &issuers {
+                    issuer.reach().await.map_err(anyhow::Error::msg)?;
+                }
+                server.authenticator.reconfigure(issuers, anonymous);
+                anyhow::Ok(())
+            });
+            Ok(take)
+        },
+        move |taken| counting.metrics.authentication_config.tried(taken, counting.clock.now()),
+    );
+    tokio::spawn(shutdown.run_until_cancelled_owned(following));
 }
 
 /// A file of which `/metrics` tells which text is in use.

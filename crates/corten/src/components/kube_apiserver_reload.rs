@@ -5,10 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How often files are looked at; tests do not wait so long.
 const LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
+
+/// After how long a text is tried again that was good, but could not be taken.
+const AGAIN: Duration = if cfg!(test) { LOOK } else { Duration::from_secs(60) };
 
 /// Takes over the texts of files.
 type Apply = Box<dyn Fn(&[String]) -> Result<()> + Send>;
@@ -76,11 +81,67 @@ pub async fn follow(mut watched: Vec<Watched>, shutdown: CancellationToken) {
     }
 }
 
+/// Follows, for ever, a file whose text counts only once others have answered. `seen` is the text in use. `check` refuses a
+/// text for good, or gives what takes it over; if that fails, it is tried again. `tried` hears of each try, with the text if
+/// it was taken.
+pub async fn follow_patiently(
+    file: PathBuf,
+    mut seen: Option<String>,
+    check: impl Fn(&str) -> Result<BoxFuture<'static, Result<()>>>,
+    tried: impl Fn(Option<&str>),
+) {
+    let files = file.display().to_string();
+    let mut again: Option<Instant> = None;
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let text = super::read(&file).ok();
+        if text == seen && again.is_none_or(|at| Instant::now() < at) {
+            continue;
+        }
+        (seen, again) = (text, None);
+        let Some(text) = seen.as_deref() else {
+            tracing::warn!(files, "not read again: a file is missing or cannot be read");
+            continue;
+        };
+        let taken = match check(text) {
+            Ok(take) => {
+                let taken = take.await;
+                again = taken.is_err().then(|| Instant::now() + AGAIN);
+                taken
+            }
+            Err(error) => Err(error),
+        };
+        tried(taken.is_ok().then_some(text));
+        match taken {
+            Ok(()) => tracing::info!(files, "read again"),
+            Err(error) => tracing::error!(files, "not read again: {error:#}"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_text_is_tried_until_it_is_taken() {
+        use futures::FutureExt as _;
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a");
+        std::fs::write(&file, "new").unwrap();
+        let answers = Mutex::new(vec![Ok(()), Err(anyhow::anyhow!("down"))]);
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(follow_patiently(
+            file,
+            Some("old".to_owned()),
+            move |_| Ok(std::future::ready(answers.lock().unwrap().pop().unwrap()).boxed()),
+            move |text| tell.send(text.map(str::to_owned)).unwrap(),
+        ));
+        assert_eq!(told.recv().await, Some(None));
+        assert_eq!(told.recv().await, Some(Some("new".to_owned())));
+    }
 
     #[test]
     fn changes() {

@@ -216,6 +216,11 @@ impl Keys {
         }
     }
 
+    /// Fetches them without a token that asks for it.
+    pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), String> {
+        self.fetched_after(self.ended.load(Ordering::Acquire)).await.map(drop)
+    }
+
     /// What a fetch has brought that was not among the first `ended`. All who wait for one share it, also if it fails:
     /// anybody can make up tokens, and a try for each would keep all others waiting.
     async fn fetched_after(self: &Arc<Self>, ended: u64) -> Fetched {

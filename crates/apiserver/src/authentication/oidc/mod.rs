@@ -67,6 +67,14 @@ impl Issuer {
         })
     }
 
+    /// Asks the issuer for its keys now, and keeps them.
+    ///
+    /// # Errors
+    /// When it does not give them.
+    pub async fn reach(&self) -> Result<(), String> {
+        self.keys.refresh().await.map_err(|why| format!("issuer {}: {why}", self.url))
+    }
+
     /// `None` if the token is not this issuer's.
     ///
     /// # Errors
