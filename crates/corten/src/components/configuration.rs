@@ -10,6 +10,17 @@ use tree::Value;
 /// (`null`, `""`, `0s`, objects of nothing else), which asks for nothing; with a value they are an error, as every
 /// field is that neither `T` nor upstream knows.
 pub fn decode<T: DeserializeOwned>(text: &str, api_version: &str, kind: &str, unbuilt: &[&str]) -> Result<T> {
+    decode_with(text, api_version, kind, unbuilt, &[])
+}
+
+/// The same, where some of the `unbuilt` may have the one value, in JSON, that asks for what happens anyway.
+pub fn decode_with<T: DeserializeOwned>(
+    text: &str,
+    api_version: &str,
+    kind: &str,
+    unbuilt: &[&str],
+    anyway: &[(&str, &str)],
+) -> Result<T> {
     let mut value: Value = serde_saphyr::from_str(text).context("decoding it")?;
     let object = value.as_object_mut().context("it is no object")?;
     let (version, is) = (object.remove("apiVersion"), object.remove("kind"));
@@ -26,7 +37,11 @@ pub fn decode<T: DeserializeOwned>(text: &str, api_version: &str, kind: &str, un
         if let Some(given) = object.remove(*field)
             && !unset(&given, false)
         {
-            bail!("{field} is not built");
+            match anyway.iter().find(|(name, _)| name == field) {
+                Some((_, only)) if serde_json::to_string(&given)? == *only => {}
+                Some((_, only)) => bail!("{field} is not built: it can only be {only}"),
+                None => bail!("{field} is not built"),
+            }
         }
     }
     tree::from_value(value).context("decoding it")

@@ -56,6 +56,9 @@ pub struct Flags {
     /// [default: 10250]
     #[arg(long, value_name = "P")]
     port: Option<u16>,
+    /// There is none: only 0 is taken
+    #[arg(long, value_name = "P")]
+    read_only_port: Option<u16>,
     /// 0 for none [default: 10248]
     #[arg(long, value_name = "P")]
     healthz_port: Option<u16>,
@@ -122,6 +125,9 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         bail!(
             "--tls-cert-file and --tls-private-key-file go together, as do tlsCertFile and tlsPrivateKeyFile"
         );
+    }
+    if flags.read_only_port.is_some_and(|port| port != 0) {
+        bail!("--read-only-port is not built: it can only be 0");
     }
     config.root_dir = flags.root_dir;
     config.container_runtime_endpoint =

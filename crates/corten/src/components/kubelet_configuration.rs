@@ -12,7 +12,7 @@ use kubelet::Config;
 use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
-use super::configuration::decode;
+use super::configuration::decode_with;
 use super::{duration, read};
 
 /// Upstream's other fields.
@@ -93,6 +93,28 @@ const UNBUILT: &[&str] = &[
     "imageServiceEndpoint",
     "failCgroupV1",
     "userNamespaces",
+];
+
+/// Values of those that say what this kubelet does.
+const ANYWAY: &[(&str, &str)] = &[
+    ("enableServer", "true"),
+    ("readOnlyPort", "0"),
+    ("serverTLSBootstrap", "false"),
+    ("enableDebuggingHandlers", "true"),
+    ("enableContentionProfiling", "false"),
+    ("enableProfilingHandler", "false"),
+    ("enableDebugFlagsHandler", "false"),
+    ("enableSystemLogQuery", "false"),
+    ("enableControllerAttachDetach", "true"),
+    ("cpuManagerPolicy", "\"none\""),
+    ("memoryManagerPolicy", "\"None\""),
+    ("topologyManagerPolicy", "\"none\""),
+    ("cpuCFSQuotaPeriod", "\"100ms\""),
+    ("podPidsLimit", "-1"),
+    ("podsPerCore", "0"),
+    ("runOnce", "false"),
+    ("failSwapOn", "false"),
+    ("containerLogMaxWorkers", "1"),
 ];
 
 /// What the file asks for beside the kubelet's own configuration.
@@ -234,7 +256,8 @@ fn set_duration(field: &mut Duration, given: Option<&str>, name: &str) -> Result
 }
 
 fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
-    let file: File = decode(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT)?;
+    let file: File =
+        decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY)?;
     let systemd = match file.cgroup_driver.as_deref() {
         None | Some("" | "cgroupfs") => false,
         Some("systemd") => true,
@@ -421,6 +444,15 @@ volumeStatsAggPeriod: 0s
     #[test]
     fn unsafe_sysctls_can_be_allowed() {
         check("allowedUnsafeSysctls: ['net.core.*']\n", Ok(|c| c.allowed_unsafe_sysctls == ["net.core.*"]));
+    }
+
+    #[test]
+    fn what_happens_anyway_can_be_asked_for() {
+        for (field, value) in ANYWAY {
+            check(&format!("{field}: {value}"), Ok(|_| true));
+        }
+        check("readOnlyPort: 10255", Err("readOnlyPort is not built: it can only be 0"));
+        check("enableServer: false", Err("enableServer is not built"));
     }
 
     #[test]
