@@ -1,12 +1,16 @@
 //! Logs: plain lines on standard error, or in a file when detached. `CORTEN_LOG` narrows or widens them with
 //! tracing's filter syntax.
 
-use std::io::IsTerminal as _;
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Seek as _, SeekFrom, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
+
+/// From this size on the file is rotated.
+const LARGEST: u64 = 10 << 20;
 
 /// Upstream's `-v` levels, roughly: 0 and 1 inform, 2 to 4 debug, above trace.
 pub fn level(verbosity: u8) -> &'static str {
@@ -28,14 +32,66 @@ pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
         tracing_subscriber::fmt().with_env_filter(filter).with_target(true).log_internal_errors(false);
     match file {
         Some(path) => {
-            let file = std::fs::OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(path)
+            let file = Bounded::open(path, LARGEST)
                 .with_context(|| format!("opening the log {}", path.display()))?;
             subscriber.with_ansi(false).with_writer(Mutex::new(file)).init();
         }
         None => subscriber.with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).init(),
     }
     Ok(())
+}
+
+/// A log that is copied to `NAME.1` and emptied when it is full. It is not renamed: standard error appends to the same file.
+struct Bounded {
+    file: File,
+    older: PathBuf,
+    largest: u64,
+}
+
+impl Bounded {
+    fn open(path: &Path, largest: u64) -> io::Result<Self> {
+        let file = File::options().create(true).read(true).append(true).open(path)?;
+        Ok(Self { file, older: path.with_added_extension("1"), largest })
+    }
+
+    /// Of a log that was never rotated only the end is kept.
+    fn keep(&mut self, size: u64) -> io::Result<u64> {
+        self.file.seek(SeekFrom::Start(size.saturating_sub(2 * self.largest)))?;
+        io::copy(&mut self.file, &mut File::create(&self.older)?)
+    }
+}
+
+impl Write for Bounded {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let size = self.file.metadata()?.len();
+        if size >= self.largest {
+            // On a full disk new lines are worth more than old ones.
+            let _ = self.keep(size);
+            self.file.set_len(0)?;
+        }
+        self.file.write(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_log_is_rotated_under_standard_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
+        let path = directory.path().join("a.log");
+        let mut log = Bounded::open(&path, 4).unwrap();
+        let mut errors = File::options().append(true).open(&path).unwrap();
+        for line in ["one ", "two ", "three "] {
+            log.write_all(line.as_bytes()).unwrap();
+        }
+        errors.write_all(b"end").unwrap();
+        assert_eq!([read("a.log.1"), read("a.log")], ["two ", "three end"]);
+    }
 }

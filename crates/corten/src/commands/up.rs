@@ -153,7 +153,8 @@ fn detach(directory: &Directory) -> Result<ExitCode> {
     }
     let status = child.wait().context("waiting for the cluster's process")?;
     let why = std::fs::read(directory.log_file()).unwrap_or_default();
-    let why = why.get(usize::try_from(before)?..).and_then(reason);
+    // If it is shorter than it was, it has been rotated.
+    let why = reason(why.get(usize::try_from(before)?..).unwrap_or(why.as_slice()));
     let log = directory.log_file();
     match why {
         Some(why) => bail!("{why}\n(the cluster did not start; its log is {})", log.display()),
