@@ -110,7 +110,7 @@ impl Directory {
         Ok(())
     }
 
-    fn settings_path(&self) -> PathBuf {
+    pub fn settings_path(&self) -> PathBuf {
         self.root.join("cluster.json")
     }
 

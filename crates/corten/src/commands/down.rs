@@ -43,19 +43,37 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     runtime.block_on(wiring::teardown::run(&directory, &settings))?;
     println!("stopped; nothing of the cluster runs any more");
     if flags.purge {
-        purge(&directory.root).with_context(|| format!("deleting {}", directory.root.display()))?;
+        purge(&directory.root, &directory.settings_path())
+            .with_context(|| format!("deleting {}", directory.root.display()))?;
         println!("deleted {}", directory.root.display());
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Volumes are as deep as their containers liked. No link is followed, not even if `root` is one.
-fn purge(root: &Path) -> Result<()> {
-    if root.is_symlink() {
-        return Ok(std::fs::remove_file(root)?);
+/// No link is followed, not even if `root` is one. The `settings` go last: without them a purge that was cut off
+/// could not be repeated.
+fn purge(root: &Path, settings: &Path) -> Result<()> {
+    // A slash at the end would hide a link.
+    if root.components().as_path().is_symlink() {
+        let real = root.canonicalize()?;
+        bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
+    remove_all_but(root, settings)?;
     Ok(kubelet::volumes::remove::tree(root)?)
+}
+
+fn remove_all_but(root: &Path, kept: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(root)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            // Volumes are as deep as their containers liked.
+            kubelet::volumes::remove::tree(&entry.path())?;
+        } else if entry.path() != kept {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// The cluster's own mounts are gone by now. What is left is somebody's disk or share, which would be emptied.
@@ -100,12 +118,26 @@ mod tests {
             std::fs::rename(&outer, &root).unwrap();
         }
         std::os::unix::fs::symlink(&root, &link).unwrap();
-        purge(&link).unwrap();
-        assert!(!link.is_symlink() && root.join("d").exists());
+        let settings = root.join("cluster.json");
+        for given in [link.clone(), link.join("")] {
+            assert!(purge(&given, &settings).unwrap_err().to_string().contains("is a link"));
+        }
+        assert!(link.is_symlink() && root.join("d").exists());
         // Too little stack for a call at each level, however many descriptors are allowed.
         let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
-        thread.spawn(move || purge(&purged)).unwrap().join().unwrap().unwrap();
+        thread.spawn(move || purge(&purged, &settings)).unwrap().join().unwrap().unwrap();
         assert!(!root.exists());
+    }
+
+    #[test]
+    fn the_settings_outlast_all_else() {
+        let dir = tempfile::tempdir().unwrap();
+        let [settings, file, store] = ["cluster.json", "a", "store"].map(|name| dir.path().join(name));
+        std::fs::write(&settings, "").unwrap();
+        std::fs::write(&file, "").unwrap();
+        std::fs::create_dir(&store).unwrap();
+        remove_all_but(dir.path(), &settings).unwrap();
+        assert!(settings.exists() && !file.exists() && !store.exists());
     }
 
     #[test]
