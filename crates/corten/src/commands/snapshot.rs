@@ -146,7 +146,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         bail!("another process has {} open", store.display());
     }
     remove(&fresh)?;
-    std::fs::create_dir_all(&fresh).with_context(|| format!("making {}", fresh.display()))?;
+    wiring::store::make_directory(&fresh)?;
     let wanted = Restore {
         cluster_id: wiring::store::new_id(&wiring::World::real()),
         settings: Vec::new(),

@@ -1,6 +1,6 @@
 //! The store: here with its thread, or the view of an etcd elsewhere.
 
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -95,9 +95,15 @@ fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
     error.context(format!("opening the store in {}", directory.display()))
 }
 
+/// Makes a store's directory, for its owner alone: secrets lie in it. One that is there stays as it is.
+pub fn make_directory(directory: &Path) -> Result<()> {
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    made.with_context(|| format!("making {}", directory.display()))
+}
+
 /// Opens the directory and starts the writer's thread.
 pub fn open(directory: &Path, world: &World) -> Result<Opened> {
-    std::fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
+    make_directory(directory)?;
     let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
     let disk = Arc::new(RealDisk::new(directory));
     let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
@@ -193,6 +199,14 @@ mod tests {
     use etcd::disk::{Faults, SimDisk};
 
     use super::*;
+
+    #[test]
+    fn a_new_store_is_its_owners_alone() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path().join("store");
+        open(&directory, &World::real()).unwrap().close();
+        assert_eq!(std::fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
+    }
 
     #[tokio::test]
     async fn a_disk_that_fails_ends_what_needs_the_store() {

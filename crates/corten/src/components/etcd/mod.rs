@@ -10,7 +10,6 @@ mod repair;
 mod sources;
 mod tls;
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -89,8 +88,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
     refuse_upstreams(&options.data, given)?;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.data);
-    made.with_context(|| format!("making {}", options.data.display()))?;
+    crate::wiring::store::make_directory(&options.data)?;
     let (tls, mut watched) = match tls::Files::new(given, &options.data)? {
         Some(mut files) => {
             if let Some(made) = files.made.take() {
