@@ -818,6 +818,7 @@ async fn what_is_too_large_with_the_defaults_of_the_stored_version_is_read_witho
     let ports = "/spec/versions/1/schema/openAPIV3Schema/properties/spec/properties/ports/items/properties";
     definition.pointer_mut(ports).unwrap()["note"] =
         json!({"type": "string", "default": "x".repeat(200_000)});
+    definition["spec"]["versions"][0]["selectableFields"] = Value::Null;
     let world = serving(definition).await;
     let ports: Vec<Value> = (0..400).map(|at| json!({"name": at.to_string()})).collect();
     let mut object = widget("a", json!({"size": 1, "ports": ports}));
