@@ -109,7 +109,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
     }
 
-    /// Takes everything, or nothing while the buffer is full.
+    /// Takes up to [`LIMIT`] bytes, or nothing while the buffer is full. HTTP/1.1 offers an event of any length at once, and
+    /// all who are slow to read it would hold a copy.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -119,7 +120,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         if state.buffer.len() >= LIMIT {
             ready!(state.poll_drain(cx))?;
         }
-        let length = parts.iter().map(|part| part.len()).sum();
+        let length = LIMIT.min(parts.iter().map(|part| part.len()).sum());
         if state.buffer.len() + length > state.buffer.capacity().max(KEEP) {
             // One allocation for a long answer, or for many short ones.
             if state.buffer.capacity() <= KEEP {
@@ -129,7 +130,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             let room = LIMIT.saturating_sub(state.buffer.len()) + length;
             state.buffer.reserve(room);
         }
-        parts.iter().for_each(|part| state.buffer.extend_from_slice(part));
+        let mut left = length;
+        for part in parts {
+            let taken = part.get(..left).unwrap_or(part);
+            state.buffer.extend_from_slice(taken);
+            left -= taken.len();
+        }
         // Nobody promises a flush behind the last word of a tunnel.
         if !state.gathers
             && let Poll::Ready(sent) = state.poll_flush(cx)
@@ -188,6 +194,19 @@ mod tests {
         assert_eq!((far.read(&mut got).await.unwrap(), got[0]), (1, b'x'));
         writer.write_all(b"y").await.unwrap();
         assert_eq!((far.read(&mut got).await.unwrap(), got[0]), (1, b'y'));
+    }
+
+    #[tokio::test]
+    async fn what_is_long_is_taken_in_parts() {
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let mut wire = Wire::new(near);
+        let long = vec![7; 3 * LIMIT];
+        let parts = [b"head".as_slice(), &long, b"tail"];
+        assert_eq!(wire.write_vectored(&parts.map(io::IoSlice::new)).await.unwrap(), LIMIT);
+        wire.shutdown().await.unwrap();
+        let mut got = Vec::new();
+        far.read_to_end(&mut got).await.unwrap();
+        assert!(got == parts.concat()[..LIMIT]);
     }
 
     #[tokio::test]
