@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use outbound::{Http2, Sender};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -275,11 +275,7 @@ impl Inner {
 
     async fn dial(&self, endpoint: &Endpoint) -> Result<(Http2<Body>, Scheme, Authority), BoxError> {
         let stream: Box<dyn Stream> = match &endpoint.address {
-            Address::Tcp { host, port } => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await?;
-                stream.set_nodelay(true)?;
-                Box::new(stream)
-            }
+            Address::Tcp { host, port } => Box::new(linux::tcp::connect(host, *port).await?),
             Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
         };
         let authority = endpoint.authority().parse()?;

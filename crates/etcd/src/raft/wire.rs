@@ -437,8 +437,7 @@ where
     let host = uri.host().ok_or("the URL has no host")?.trim_start_matches('[').trim_end_matches(']');
     let secure = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(2380);
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.set_nodelay(true)?;
+    let stream = linux::tcp::connect(host, port).await?;
     if !secure {
         return handshake(stream).await;
     }
