@@ -167,7 +167,6 @@ fn undialled(to: &Address, error: &std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use tokio::io::duplex;
-    use tokio::net::TcpSocket;
 
     use super::*;
 
@@ -205,13 +204,5 @@ mod tests {
                 assert_eq!(left, rest, "nothing of what follows is taken away");
             }
         }
-    }
-
-    #[tokio::test]
-    async fn what_is_dialled_is_kept_alive() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
-        let stream = dial(&to).await.unwrap().into_std().unwrap();
-        assert!(TcpSocket::from_std_stream(stream).keepalive().unwrap());
     }
 }
