@@ -112,7 +112,7 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
 /// The flags of eviction. They are tried here already, so that wrong ones are not kept.
 fn eviction(flags: &Flags, kept: EvictionFlags) -> Result<EvictionFlags> {
     let all = flags.eviction.clone().or(kept);
-    all.apply(&mut Default::default(), true).map_err(anyhow::Error::msg)?;
+    all.merge_into(&mut Default::default()).map_err(anyhow::Error::msg)?;
     Ok(all)
 }
 

@@ -113,7 +113,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         asked = kubelet_configuration::load(path, &mut config)?;
     }
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
-    flags.eviction.apply(&mut config.eviction, false).map_err(anyhow::Error::msg)?;
+    flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
             *field = given;

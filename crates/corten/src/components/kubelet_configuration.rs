@@ -331,8 +331,10 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     set(&mut config.provider_id, file.provider_id);
     let eviction = &mut config.eviction;
     if let Some(given) = &file.eviction_hard {
-        let merge = file.merge_default_eviction_settings.unwrap_or(false);
-        eviction.set_hard(given, merge).map_err(anyhow::Error::msg)?;
+        if file.merge_default_eviction_settings != Some(true) {
+            eviction.hard.clear();
+        }
+        eviction.merge_hard(given).map_err(anyhow::Error::msg)?;
     }
     eviction.set_soft(&file.eviction_soft.unwrap_or_default()).map_err(anyhow::Error::msg)?;
     eviction

@@ -66,10 +66,18 @@ impl EvictionFlags {
         *self == EvictionFlags::default()
     }
 
-    /// With `merge`, hard thresholds that are not named stay.
-    pub fn apply(&self, eviction: &mut Eviction, merge: bool) -> Result<(), String> {
+    /// As upstream's kubelet: hard thresholds that `--eviction-hard` does not name go.
+    pub fn apply(&self, eviction: &mut Eviction) -> Result<(), String> {
+        if self.eviction_hard.is_some() {
+            eviction.hard.clear();
+        }
+        self.merge_into(eviction)
+    }
+
+    /// Hard thresholds that are not named stay.
+    pub fn merge_into(&self, eviction: &mut Eviction) -> Result<(), String> {
         if let Some(text) = &self.eviction_hard {
-            eviction.set_hard(&statements(text, '<')?, merge)?;
+            eviction.merge_hard(&statements(text, '<')?)?;
         }
         if let Some(text) = &self.eviction_soft {
             eviction.set_soft(&statements(text, '<')?)?;
@@ -102,7 +110,7 @@ mod tests {
     fn parse(line: &str) -> Result<Eviction, String> {
         let mut eviction = Eviction::default();
         let words = std::iter::once("kubelet").chain(line.split_whitespace());
-        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction, false).map(|()| eviction)
+        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction).map(|()| eviction)
     }
 
     #[test]

@@ -279,7 +279,7 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     ]);
     // A download that fills the disk is no reason to end every pod, one after the other.
     config.eviction.only_if_it_helps = true;
-    settings.eviction.apply(&mut config.eviction, true).map_err(anyhow::Error::msg)?;
+    settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
     config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
     Ok(config)
 }

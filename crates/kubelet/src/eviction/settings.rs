@@ -141,10 +141,9 @@ impl Default for Eviction {
 }
 
 impl Eviction {
-    /// Signals that are not named have no threshold, or with `merge` the one that they had.
-    pub fn set_hard(&mut self, given: &Statements, merge: bool) -> Result<(), String> {
-        let below = if merge { self.hard.clone() } else { BTreeMap::new() };
-        self.hard = thresholds(given, below)?;
+    /// Signals that are not named keep their threshold.
+    pub fn merge_hard(&mut self, given: &Statements) -> Result<(), String> {
+        self.hard = thresholds(given, self.hard.clone())?;
         Ok(())
     }
 
@@ -227,23 +226,22 @@ mod tests {
     #[test]
     fn thresholds_are_read() {
         // What is held of a thousand bytes of memory and of disk.
-        for (name, text, merge, expect) in [
-            ("memory.available", "1Gi", false, Some((1 << 30, 0))),
-            ("memory.available", "1Gi", true, Some((1 << 30, 100))),
-            ("nodefs.available", "5%", false, Some((0, 50))),
-            ("nodefs.available", "0%", true, Some((100 << 20, 0))),
-            ("nodefs.available", "100%", false, Some((0, 0))),
-            ("containerfs.available", "5%", false, Some((0, 0))),
-            ("odd", "1", false, None),
-            ("memory.available", "x", false, None),
-            ("memory.available", "0", false, None),
-            ("memory.available", "-1", false, None),
-            ("memory.available", "200%", false, None),
+        for (name, text, expect) in [
+            ("memory.available", "1Gi", Some((1 << 30, 100))),
+            ("nodefs.available", "5%", Some((100 << 20, 50))),
+            ("nodefs.available", "0%", Some((100 << 20, 0))),
+            ("nodefs.available", "100%", Some((100 << 20, 0))),
+            ("containerfs.available", "5%", Some((100 << 20, 100))),
+            ("odd", "1", None),
+            ("memory.available", "x", None),
+            ("memory.available", "0", None),
+            ("memory.available", "-1", None),
+            ("memory.available", "200%", None),
         ] {
             let mut all = Eviction::default();
-            let set = all.set_hard(&one(name, text), merge).ok();
+            let set = all.merge_hard(&one(name, text)).ok();
             let held = (all.held(Signal::Memory, 1000), all.held(Signal::NodeBytes, 1000));
-            assert_eq!(set.map(|()| held), expect, "{name} {text} {merge}");
+            assert_eq!(set.map(|()| held), expect, "{name} {text}");
         }
     }
 
