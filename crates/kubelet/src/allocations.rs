@@ -42,6 +42,19 @@ impl Table {
         others.map(|(_, seat)| &seat.holds).collect()
     }
 
+    /// Gives a pod what it wants if it is taken. One that is rejected still has its seat.
+    fn judge(&mut self, pod: &Arc<Pod>, wants: Holding, node: &Node, pressure: Pressure) -> Decision {
+        let uid = spec::uid(pod);
+        let own = self.seats.get(uid).and_then(|seat| seat.turn);
+        let taken = self.others(uid, |turn| turn.is_none());
+        let ahead = self.others(uid, |turn| turn.is_some() && turn < own);
+        let decision = admission::decide(pod, &wants, node, pressure, &taken, &ahead);
+        if decision == Decision::Take {
+            self.take(uid, wants);
+        }
+        decision
+    }
+
     fn take(&mut self, uid: &str, holds: Holding) {
         if let Some(seat) = self.seats.get_mut(uid) {
             *seat = Seat { holds, turn: None };
@@ -81,20 +94,23 @@ impl Allocations {
 
     /// Judges a new pod, and gives it what it wants if it is taken.
     pub fn admit(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Decision {
-        let (uid, wants) = (spec::uid(pod), Holding::of(pod));
+        let wants = Holding::of(pod);
         let mut table = self.table();
-        let own = table.seats.get(uid).and_then(|seat| seat.turn);
-        let taken = table.others(uid, |turn| turn.is_none());
-        let ahead = table.others(uid, |turn| turn.is_some() && turn < own);
-        let decision = admission::decide(pod, &wants, node, pressure, &taken, &ahead);
-        match decision {
-            Decision::Take => table.take(uid, wants),
-            Decision::Later => {}
-            // It keeps its turn until the Node has been read anew.
-            Decision::Reject(_) if node.cached => {}
-            Decision::Reject(_) => table.free(uid),
+        let decision = table.judge(pod, wants, node, pressure);
+        if matches!(decision, Decision::Reject(_)) {
+            table.free(spec::uid(pod));
         }
         decision
+    }
+
+    /// The same by a Node that may be behind, and so rejects nobody. `None`: the pod keeps its turn until the Node has been
+    /// read anew.
+    pub fn admit_by_cached(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Option<Decision> {
+        let wants = Holding::of(pod);
+        match self.table().judge(pod, wants, node, pressure) {
+            Decision::Reject(_) => None,
+            decision => Some(decision),
+        }
     }
 
     /// A pod that an earlier kubelet has taken has what it wants, whether there is room or not.
@@ -187,8 +203,8 @@ mod tests {
         let (old, young) = (pod("old", 2001, 600, None), pod("young", 2002, 600, None));
         all.arrive(&old);
         all.arrive(&young);
-        let stale = Node { allocatable: [("cpu".to_owned(), 500)].into(), cached: true, ..Node::default() };
-        assert!(matches!(all.admit(&old, &stale, Pressure::default()), Decision::Reject(_)));
+        let stale = Node { allocatable: [("cpu".to_owned(), 500)].into(), ..Node::default() };
+        assert_eq!(all.admit_by_cached(&old, &stale, Pressure::default()), None);
         assert_eq!(all.admit(&young, &node(), Pressure::default()), Decision::Later);
         assert_eq!(all.admit(&old, &node(), Pressure::default()), Decision::Take);
         assert!(matches!(all.admit(&young, &node(), Pressure::default()), Decision::Reject(_)));

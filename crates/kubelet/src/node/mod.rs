@@ -126,7 +126,7 @@ fn labels(config: &Config) -> BTreeMap<String, String> {
 /// What is enough to take a pod, or to let it wait.
 pub fn cached_for_admission(context: &Context, pod: &Pod) -> Option<admission::Node> {
     let node = context.node.cached().filter(|_| admission::needs_node(pod))?;
-    Some(admission::Node { cached: true, ..admission::Node::of(Arc::unwrap_or_clone(node)) })
+    Some(admission::Node::of(Arc::unwrap_or_clone(node)))
 }
 
 /// What a pod may be rejected by: the Node as it is now, so never older than the one that the scheduler saw.
@@ -150,7 +150,6 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
         labels: labels(config),
         taints: config.register_with_taints.clone(),
         allocatable: has.into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
-        cached: false,
     })
 }
 

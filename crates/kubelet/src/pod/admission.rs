@@ -42,8 +42,6 @@ pub struct Node {
     pub taints: Vec<Taint>,
     /// A resource that is not named here is somebody else's to count.
     pub allocatable: Counts,
-    /// From a watch, which may be behind: a rejection is not final.
-    pub cached: bool,
 }
 
 impl Node {
@@ -54,7 +52,6 @@ impl Node {
             labels: node.metadata.labels.unwrap_or_default(),
             taints: node.spec.and_then(|spec| spec.taints).unwrap_or_default(),
             allocatable: counts(sums::parsed(&allocatable)),
-            cached: false,
         }
     }
 }

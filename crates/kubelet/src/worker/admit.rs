@@ -57,12 +57,14 @@ impl Worker {
     /// The API is asked only before a rejection, or while the watch has no Node.
     async fn judge(&self, pod: &Arc<Pod>) -> Result<Decision, String> {
         let context = &self.context;
-        let admit =
-            |node: admission::Node| context.allocations.admit(pod, &node, context.eviction.pressure());
-        match crate::node::cached_for_admission(context, pod).map(admit) {
-            None | Some(Decision::Reject(_)) => crate::node::for_admission(context, pod).await.map(admit),
-            Some(decision) => Ok(decision),
+        if let Some(node) = crate::node::cached_for_admission(context, pod)
+            && let Some(decision) =
+                context.allocations.admit_by_cached(pod, &node, context.eviction.pressure())
+        {
+            return Ok(decision);
         }
+        let node = crate::node::for_admission(context, pod).await?;
+        Ok(context.allocations.admit(pod, &node, context.eviction.pressure()))
     }
 
     /// Whether the pod is refused a new sandbox.
