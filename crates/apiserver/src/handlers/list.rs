@@ -184,7 +184,7 @@ struct ListBody {
     /// Pieces that were made to know their length, before those that are still to be made.
     made: VecDeque<Vec<u8>>,
     gzip: Option<Gzip>,
-    /// A piece that is dear to make has just been made.
+    /// A piece that is dear to make has just been made, and more are to come.
     has_worked: bool,
     _busy: Option<DropGuard>,
 }
@@ -396,11 +396,11 @@ impl http_body::Body for ListBody {
             if std::mem::take(&mut this.has_worked) && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            this.has_worked = this.layout.is_some() || this.gzip.is_some();
             let chunk = match this.pending.take() {
                 Some(chunk) => Ok(Some(chunk)),
                 None => this.chunk(),
             };
+            this.has_worked = !this.done && (this.layout.is_some() || this.gzip.is_some());
             return Poll::Ready(match chunk {
                 // The answer has begun: breaking off is all that is left.
                 Err(status) => Some(Err(Box::new(status))),
