@@ -564,4 +564,31 @@ mod tests {
         drop((seats, wide, narrow));
         assert_eq!((counts(&levels, "l"), gauges()), ((0, 0), [0; 4]));
     }
+
+    #[test]
+    fn nobody_goes_by_the_old_rules_while_the_new_are_made() {
+        let disk = Arc::new(etcd::disk::SimDisk::seeded(1));
+        let (store, _writer) = etcd::Store::open(etcd::Config::default(), disk).unwrap();
+        let control = super::super::FlowControl::new(true, (1, 1), PATIENCE);
+        let key = ("prioritylevelconfigurations".to_owned(), "new".to_owned());
+        control.objects.lock().unwrap().insert(key, tree::json!({"metadata": {"name": "new"}}));
+        control.changed.store(true, std::sync::atomic::Ordering::Release);
+        let knows = || {
+            control.catch_up(&store);
+            control.rules.load().levels().any(|level| &*level.name == "new")
+        };
+        std::thread::scope(|threads| {
+            // Halts the first request before it puts the new rules in place.
+            let halt = control.levels.lock();
+            let first = threads.spawn(knows);
+            while control.objects.try_lock().is_ok() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            let second = threads.spawn(knows);
+            // For one that does not wait to get through. The outcome is the same after any time.
+            std::thread::sleep(Duration::from_millis(100));
+            drop(halt);
+            assert!(first.join().unwrap() && second.join().unwrap());
+        });
+    }
 }
