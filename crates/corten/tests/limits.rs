@@ -1,8 +1,9 @@
-//! What the program makes of the limits that it is started with.
+//! What the program makes of the limits that it is started with, and of a disk that fails.
 
 use std::io::Write as _;
-use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 #[test]
@@ -21,32 +22,67 @@ fn the_soft_limit_of_open_files_is_raised() {
     assert!(files.split_whitespace().next().unwrap().parse::<u64>().unwrap() > 100, "{files}");
 }
 
-#[test]
-fn a_log_on_a_full_disk_ends_nothing() {
-    let directory = tempfile::tempdir().unwrap();
+/// `corten etcd`, once it answers or has ended.
+fn etcd(data: &Path, log: impl Into<Stdio>) -> (Child, SocketAddr) {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let url = format!("http://{address}");
     let mut child = Command::new(env!("CARGO_BIN_EXE_corten"))
         .args(["etcd", "--listen-peer-urls", "http://127.0.0.1:0"])
         .args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--data-dir"])
-        .arg(directory.path())
-        .stderr(std::fs::File::options().write(true).open("/dev/full").unwrap())
+        .arg(data)
+        .stderr(log)
         .spawn()
         .unwrap();
+    wait_until(|| child.try_wait().unwrap().is_some() || is_served(address, "GET /version", ""));
+    (child, address)
+}
+
+/// Gives up in the end: what follows fails then.
+fn wait_until(mut is_so: impl FnMut() -> bool) {
+    for _ in 0..600 {
+        if is_so() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn is_served(address: SocketAddr, head: &str, body: &str) -> bool {
     let ask = || {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-        stream.write_all(b"GET /version HTTP/1.0\r\n\r\n")?;
+        let request = format!("{head} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(request.as_bytes())?;
         std::io::read_to_string(stream)
     };
-    let settled = (0..600).any(|_| {
-        std::thread::sleep(Duration::from_millis(50));
-        child.try_wait().unwrap().is_some() || ask().is_ok_and(|answer| answer.contains(" 200 "))
-    });
+    ask().is_ok_and(|answer| answer.contains(" 200 "))
+}
+
+#[test]
+fn a_log_on_a_full_disk_ends_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let (mut child, address) = etcd(directory.path(), full);
     // It logs that it serves when it does so already.
     std::thread::sleep(Duration::from_millis(200));
-    let again = ask();
+    let again = is_served(address, "GET /version", "");
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(settled && again.as_ref().is_ok_and(|answer| answer.contains(" 200 ")), "{again:?}");
+    assert!(again);
+}
+
+#[test]
+fn an_etcd_whose_disk_has_failed_ends_with_a_failure() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut child, address) = etcd(directory.path(), Stdio::piped());
+    // In the place of the log's next segment.
+    std::fs::create_dir(directory.path().join("segment.tmp")).unwrap();
+    let put = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "A".repeat(1 << 20));
+    let refused = (0..100).any(|_| !is_served(address, "POST /v3/kv/put", &put));
+    wait_until(|| child.try_wait().unwrap().is_some());
+    child.kill().unwrap();
+    let ended = child.wait_with_output().unwrap();
+    let log = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(1), "{log}");
+    assert!(refused && log.contains("corten: the store has failed"), "{log}");
 }
