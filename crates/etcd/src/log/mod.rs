@@ -58,7 +58,7 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 /// Why an append did not happen.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// No room, or no descriptor for the next segment; the log is as before.
+    /// No room, or no descriptor for a new file; the log is as before.
     NoSpace,
     /// Nothing can be written any more.
     Broken(&'static str, io::Error),

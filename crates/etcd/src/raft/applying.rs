@@ -111,7 +111,7 @@ impl Replica {
         };
         let written = write(self);
         if let Err((Failed::NoSpace, _)) = &written {
-            tracing::error!("the disk is full: this member waits for room");
+            tracing::error!("the disk is full, or no file can be opened: this member waits");
             self.retry = now.saturating_add(RETRY);
         }
         written
@@ -289,12 +289,18 @@ impl Replica {
             while !snapshot.step(&*self.disk)? {}
             Ok(snapshot)
         };
-        let snapshot = write().map_err(|error| match no_space(&error) {
-            true => {
+        let snapshot = write().map_err(|error| {
+            let doing = "writing a snapshot of another member";
+            if no_space(&error) {
                 self.log.spares.remove_all(&*self.disk);
                 Failed::NoSpace
+            } else if linux::disk::no_descriptor(&error) {
+                // Anybody who can connect can bring that about, and it passes.
+                tracing::error!(%error, "{doing}");
+                Failed::NoSpace
+            } else {
+                Failed::Broken(doing, error)
             }
-            false => Failed::Broken("writing a snapshot of another member", error),
         })?;
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();
         self.shared.replace(view.clone(), positions);

@@ -1,9 +1,11 @@
 //! A disk without room.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use etcd::disk::{Faults, SimDisk};
+use etcd::raft::{Incoming, Outgoing, Replica, Start};
 use etcd::*;
 use futures::FutureExt as _;
 
@@ -113,45 +115,111 @@ fn a_store_opens_without_room_for_a_whole_segment() {
     }
 }
 
+/// Members that are stepped by hand. None may end.
+struct Cluster {
+    replicas: BTreeMap<u64, Replica>,
+    outbox: mpsc::Sender<(u64, Outgoing)>,
+    sent: mpsc::Receiver<(u64, Outgoing)>,
+    now: Duration,
+    /// How many have been delivered.
+    snapshots: usize,
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let (outbox, sent) = mpsc::channel();
+        Cluster { replicas: BTreeMap::new(), outbox, sent, now: Duration::ZERO, snapshots: 0 }
+    }
+
+    fn open(&mut self, member: &Member, start: Start, disk: &SimDisk) -> Store {
+        let (from, outbox) = (member.id, self.outbox.clone());
+        let config = etcd::Config { member: member.clone(), ..small() };
+        let cluster = etcd::raft::Config { start, seed: from, strict: false, ..Default::default() };
+        let send = move |outgoing: Outgoing| drop(outbox.send((from, outgoing)));
+        let (store, replica) = Replica::open(config, cluster, Arc::new(disk.clone()), send).expect("opens");
+        self.replicas.insert(from, replica);
+        store
+    }
+
+    fn step(&mut self) {
+        self.now += Duration::from_millis(20);
+        for (id, replica) in &mut self.replicas {
+            assert!(!replica.step(self.now).ended, "{id:x} has ended");
+        }
+        for (from, Outgoing { to, message, snapshot }) in self.sent.try_iter() {
+            let Some(mailbox) = self.replicas.get(&to).map(Replica::mailbox) else { continue };
+            let Some(transfer) = snapshot else {
+                mailbox.deliver(from, &message);
+                continue;
+            };
+            let mut incoming = Incoming::default();
+            for piece in transfer {
+                assert!(incoming.push(&piece.expect("a piece")));
+            }
+            mailbox.deliver_snapshot(from, &message, incoming);
+            self.replicas[&from].mailbox().sent(to, true);
+            self.snapshots += 1;
+        }
+    }
+
+    fn until(&mut self, mut is_so: impl FnMut(&Cluster) -> bool) -> bool {
+        (0..2000).any(|_| {
+            self.step();
+            is_so(self)
+        })
+    }
+
+    fn answer<T>(&mut self, asked: impl Future<Output = Result<T, Error>>) -> T {
+        let mut asked = std::pin::pin!(asked);
+        let answer = (0..2000).find_map(|_| {
+            self.step();
+            asked.as_mut().now_or_never()
+        });
+        answer.expect("an answer").expect("no refusal")
+    }
+}
+
 #[test]
 fn a_member_without_room_knows_no_leader() {
     let all: Vec<Member> = (1..=3).map(|id| Member { id, ..Member::default() }).collect();
     let disks = [1, 2, 3].map(SimDisk::seeded);
-    let (outbox, sent) = std::sync::mpsc::channel();
-    let (mut stores, mut replicas) = (Vec::new(), Vec::new());
-    for (member, disk) in all.iter().zip(&disks) {
-        let (from, outbox) = (member.id, outbox.clone());
-        let config = etcd::Config { cluster_id: 7, member: member.clone(), ..small() };
-        let start = etcd::raft::Start::Bootstrap(all.clone());
-        let cluster = etcd::raft::Config { start, seed: from, ..Default::default() };
-        let send = move |outgoing: etcd::raft::Outgoing| drop(outbox.send((from, outgoing)));
-        let (store, replica) =
-            etcd::raft::Replica::open(config, cluster, Arc::new(disk.clone()), send).expect("opens");
-        stores.push(store);
-        replicas.push(replica);
-    }
-    let mut now = Duration::ZERO;
-    let mut until = |is_so: &dyn Fn() -> bool| {
-        (0..2000).any(|_| {
-            now += Duration::from_millis(20);
-            for replica in &mut replicas {
-                replica.step(now);
-            }
-            for (from, outgoing) in sent.try_iter() {
-                replicas[outgoing.to as usize - 1].mailbox().deliver(from, &outgoing.message);
-            }
-            is_so()
-        })
-    };
-    assert!(until(&|| stores.iter().all(|store| store.status().leader != 0)));
+    let mut cluster = Cluster::new();
+    let stores = [0, 1, 2].map(|at: usize| cluster.open(&all[at], Start::Bootstrap(all.clone()), &disks[at]));
+    assert!(cluster.until(|_| stores.iter().all(|store| store.status().leader != 0)));
     let leader = stores[0].status().leader as usize - 1;
     let other = (leader + 1) % 3;
     disks[other].set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
-    assert!(until(&|| {
+    assert!(cluster.until(|_| {
         let txn = Txn { success: vec![Op::put("/a".to_owned(), "x".repeat(100))], ..Default::default() };
         drop(stores[leader].txn(txn).now_or_never());
         stores[other].status().leader == 0
     }));
     disks[other].set_faults(Faults::default());
-    assert!(until(&|| stores[other].status().leader != 0));
+    assert!(cluster.until(|_| stores[other].status().leader != 0));
+}
+
+#[test]
+fn a_snapshot_is_taken_over_once_there_are_descriptors_again() {
+    let mut cluster = Cluster::new();
+    let first = Member { id: 1, ..Member::default() };
+    let leader = cluster.open(&first, Start::Bootstrap(vec![first.clone()]), &SimDisk::seeded(1));
+    assert!(cluster.until(|_| leader.status().leads));
+    cluster.answer(leader.put(Put::new("/a".to_owned(), "before")));
+    let added = cluster.answer(leader.member_add(vec!["http://new:2380".to_owned()], true));
+
+    let disk = SimDisk::seeded(2);
+    let new = cluster.open(&added, Start::Join, &disk);
+    disk.set_faults(Faults { no_descriptors: true, ..Faults::default() });
+    assert!(cluster.until(|cluster| cluster.snapshots > 0));
+    // It tries more than once.
+    (0..150).for_each(|_| cluster.step());
+    assert!(new.get(b"/a").is_none());
+    disk.set_faults(Faults::default());
+    assert!(cluster.until(|_| new.get(b"/a").is_some()));
+
+    // What the tries have left in the log does no harm.
+    cluster.replicas.remove(&added.id);
+    disk.crash();
+    let again = cluster.open(&added, Start::Join, &disk);
+    assert_eq!(again.get(b"/a").expect("the key").value, "before");
 }
