@@ -249,7 +249,18 @@ impl Groups {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+
     use super::*;
+    use crate::disk::SimDisk;
+    use crate::proto::etcdserverpb::watch_client::WatchClient;
+    use crate::proto::etcdserverpb::watch_request::RequestUnion;
+    use crate::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+    use crate::server::{self, Server, Tokens, Work};
+    use crate::store::{Config, Store};
+    use crate::watch::{Event, EventKind};
 
     #[test]
     fn a_group_lives_as_long_as_its_watchers() {
@@ -285,5 +296,58 @@ mod tests {
             hub.leave(group, *place);
         }
         assert_eq!(hub.state.lock().groups.all().count(), 0);
+    }
+
+    /// Serves the store, and opens a stream of watches there.
+    async fn watching(
+        store: Store,
+        requests: UnboundedReceiver<WatchRequest>,
+    ) -> tonic::Streaming<WatchResponse> {
+        let world = server::World {
+            seconds: Arc::new(|| 0),
+            random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
+            aside: Arc::new(|work: Work| work()),
+        };
+        let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
+        let served = Server::new(store, server::Config::default(), tokens, world);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let never = tokio_util::sync::CancellationToken::new();
+        tokio::spawn(async move { served.serve(listener, None, never).await });
+        let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect().await.unwrap();
+        WatchClient::new(channel).watch(requests).await.unwrap().into_inner()
+    }
+
+    #[test]
+    fn a_word_on_progress_is_not_older_than_an_event_before_it() {
+        let (store, _writer) = Store::open(Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (requests, asked) = unbounded();
+        let ask = |request| requests.unbounded_send(WatchRequest { request_union: Some(request) }).unwrap();
+        ask(RequestUnion::CreateRequest(WatchCreateRequest { key: "a".into(), ..Default::default() }));
+        let mut answers = runtime.block_on(watching(store.clone(), asked));
+        let mut next = || runtime.block_on(answers.message()).unwrap().unwrap();
+        assert!(next().created);
+
+        // `publish`, halted between the groups and the revision.
+        let (hub, revision) = (&store.shared().hub, store.published() + 1);
+        let kv = Arc::new(KeyValue { key: "a".into(), mod_revision: revision, ..KeyValue::default() });
+        let batch =
+            Arc::new(Batch { revision, events: vec![Event { kind: EventKind::Put, kv, prev: None }] });
+        let (state, mut wake) = (hub.state.lock(), Vec::new());
+        state.groups.push(&batch, &mut wake);
+        wake.into_iter().for_each(Waker::wake);
+        assert_eq!(next().events.len(), 1);
+
+        ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        let progress = std::thread::scope(|threads| {
+            let progress = threads.spawn(next);
+            // For an answer that does not wait to get through. The outcome is the same after any time.
+            std::thread::sleep(Duration::from_millis(100));
+            hub.revision.store(revision, Ordering::Release);
+            drop(state);
+            progress.join().unwrap()
+        });
+        assert_eq!(progress.header.unwrap().revision, revision);
     }
 }
