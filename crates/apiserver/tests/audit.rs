@@ -8,6 +8,7 @@ use apiserver::request::UserInfo;
 use apiserver::response;
 use apiserver::server::{Config, Peer, body};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
@@ -233,4 +234,18 @@ async fn no_body_hides_from_the_log() {
     let nameless = b"k8s\0\x12\x05\x0a\x03\x0a\x01b".to_vec();
     w.send("POST", MAPS, &[("content-type", "application/vnd.kubernetes.protobuf")], nameless).await.ok();
     assert_eq!(next(&mut entries)["requestObject"]["metadata"]["name"], "b");
+}
+
+#[tokio::test]
+async fn who_hangs_up_is_recorded_all_the_same() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Batch);
+    let never = futures::stream::pending::<Result<http_body::Frame<Bytes>, apiserver::server::BoxError>>();
+    let request = Request::post("/api/v1/namespaces").header("content-type", "application/json");
+    let request = request.body(http_body_util::StreamBody::new(never).boxed_unsync()).unwrap();
+    let admin = UserInfo::new("admin", &["system:masters"]);
+    assert!(w.server.handle(Peer::Identity(admin.into()), request).now_or_never().is_none());
+    let event = next(&mut entries);
+    assert_eq!((&event["stage"], &event["verb"]), (&json!("ResponseComplete"), &json!("create")));
+    assert_eq!(event["responseStatus"]["code"], 504);
+    assert!(entries.try_recv().is_err());
 }

@@ -195,6 +195,11 @@ impl Event {
     }
 }
 
+/// The status of a request whose client did not wait. As after any timeout, what it asked for may have been done.
+pub(super) fn unanswered() -> Value {
+    json!({"metadata": {}, "status": "Failure", "message": "Connection closed early", "reason": "Timeout", "code": 504})
+}
+
 /// Where a request comes from: proxies' headers first, which anybody can write, the connection last (upstream
 /// `utilnet.SourceIPs`).
 fn source_addresses(headers: &HeaderMap, connection: Option<std::net::IpAddr>) -> Vec<String> {

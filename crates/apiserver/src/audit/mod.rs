@@ -62,8 +62,9 @@ struct Inner {
     clock: Arc<dyn Clock>,
     wanted: Wanted,
     event: Mutex<Event>,
-    /// The connection speaks another protocol now: the request is complete when nobody holds this any more.
-    switched: AtomicBool,
+    /// Its end has been recorded. If not, it is when nobody holds this any more: the client has hung up before the answer,
+    /// or the connection has spoken another protocol.
+    ended: AtomicBool,
 }
 
 impl Auditor {
@@ -94,7 +95,7 @@ impl Auditor {
         });
         let (auditor, clock) = (self.clone(), clock.clone());
         let event = Mutex::new(event);
-        Some(Trail(Arc::new(Inner { auditor, clock, wanted, event, switched: AtomicBool::new(false) })))
+        Some(Trail(Arc::new(Inner { auditor, clock, wanted, event, ended: AtomicBool::new(false) })))
     }
 
     /// Upstream's metrics of audit, in the text form.
@@ -131,6 +132,7 @@ impl Inner {
     }
 
     fn complete(&self) {
+        self.ended.store(true, Ordering::Release);
         if let Some(event) = self.at(Stage::ResponseComplete) {
             self.auditor.sinks.iter().for_each(|sink| sink.send(event.clone()));
         }
@@ -139,7 +141,8 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if *self.switched.get_mut() {
+        if !*self.ended.get_mut() {
+            self.event().response_status.get_or_insert_with(event::unanswered);
             self.complete();
         }
     }
@@ -175,6 +178,7 @@ impl Trail {
     ) -> Result<Request<Body>, Status> {
         if !self.keep(Stage::RequestReceived).await {
             self.0.auditor.refused.fetch_add(1, Ordering::Relaxed);
+            self.0.ended.store(true, Ordering::Release);
             return Err(Status::internal("failed to store audit event"));
         }
         let (mut parts, mut body) = request.into_parts();
@@ -209,7 +213,6 @@ impl Trail {
             self.keep(Stage::ResponseStarted).await;
         }
         if code == 101 {
-            self.0.switched.store(true, Ordering::Release);
             return Response::from_parts(parts, body);
         }
         // A failure's status is always told.
