@@ -112,7 +112,7 @@ impl Endpoint {
     /// # Errors
     /// The last failure.
     pub async fn post(&self, body: &Value, patience: Duration) -> Result<Value, Error> {
-        let answer = self.deliver(body, patience).await?;
+        let answer = self.deliver(body.to_string().into(), patience).await?;
         serde_json::from_slice(&answer)
             .map_err(|e| Error::Transport(format!("reading the answer of {}: {e}", self.url)))
     }
@@ -122,8 +122,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// The last failure.
-    pub async fn deliver(&self, body: &Value, patience: Duration) -> Result<Bytes, Error> {
-        let bytes = Bytes::from(body.to_string());
+    pub async fn deliver(&self, bytes: Bytes, patience: Duration) -> Result<Bytes, Error> {
         let mut wait = self.first_wait;
         for left in (0..TRIES).rev() {
             let request = Request::post(self.path.clone())

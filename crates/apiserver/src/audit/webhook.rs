@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use tree::{List, Value, json};
 
 use super::sink::Entry;
 use crate::remote::Endpoint;
@@ -39,10 +38,9 @@ pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, bat
             let Ok(Some(next)) = timeout_at(until, entries.recv()).await else { break };
             batch.push(next);
         }
-        let events = list(&batch);
-        let answer = match events["items"].as_array() {
-            Some(items) if items.is_empty() => Ok(Bytes::new()),
-            _ => endpoint.deliver(&events, PATIENCE).await,
+        let answer = match list(&batch) {
+            Some(events) => endpoint.deliver(events, PATIENCE).await,
+            None => Ok(Bytes::new()),
         };
         if let Err(error) = &answer {
             tracing::warn!(events = batch.len(), "delivering audit events: {error}");
@@ -55,7 +53,34 @@ pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, bat
     }
 }
 
-fn list(batch: &[Entry]) -> Value {
-    let items: List = batch.iter().filter_map(|entry| serde_json::from_slice(&entry.event).ok()).collect();
-    json!({"kind": "EventList", "apiVersion": "audit.k8s.io/v1", "metadata": {}, "items": items})
+/// `None` without events. They are not read again: one may be deeper than a reader goes, and its client has chosen that.
+fn list(batch: &[Entry]) -> Option<Bytes> {
+    let mut events = batch.iter().map(|entry| &entry.event).filter(|event| !event.is_empty());
+    let mut text = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
+    text.extend_from_slice(events.next()?);
+    for event in events {
+        text.push(b',');
+        text.extend_from_slice(event);
+    }
+    text.extend_from_slice(b"]}");
+    Some(text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(event: &str) -> Entry {
+        Entry { event: event.to_owned().into(), kept: None }
+    }
+
+    #[test]
+    fn no_event_is_too_deep_for_a_list() {
+        let deep = "[".repeat(150) + &"]".repeat(150);
+        let text = list(&[entry(""), entry("{}"), entry(&deep), entry("")]).unwrap();
+        let (read, _) = apimachinery::codec::json::parse(&text).unwrap();
+        assert_eq!(read["kind"], "EventList");
+        assert_eq!(read["items"].as_array().unwrap().len(), 2);
+        assert!(list(&[entry("")]).is_none());
+    }
 }
