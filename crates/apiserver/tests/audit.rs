@@ -249,3 +249,13 @@ async fn who_hangs_up_is_recorded_all_the_same() {
     assert_eq!(event["responseStatus"]["code"], 504);
     assert!(entries.try_recv().is_err());
 }
+
+#[tokio::test]
+async fn what_a_backend_loses_is_counted() {
+    let (w, mut entries) = world("rules: [{level: Metadata, verbs: [list]}]", Mode::Batch);
+    w.get("/api/v1/namespaces").await.ok();
+    for is_kept in [true, false] {
+        entries.try_recv().unwrap().done(is_kept);
+    }
+    assert_eq!(crate::metrics::sum(&w, "apiserver_audit_error_total", "plugin=log").await, 1.0);
+}

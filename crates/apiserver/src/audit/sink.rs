@@ -23,6 +23,25 @@ pub struct Entry {
     pub event: Bytes,
     /// Told whether it is kept, if somebody waits for that.
     pub kept: Option<oneshot::Sender<bool>>,
+    /// Counts it if it is lost while nobody waits.
+    lost: Option<Arc<AtomicU64>>,
+}
+
+impl Entry {
+    /// One that nobody asks about.
+    pub fn new(event: Bytes) -> Entry {
+        Entry { event, kept: None, lost: None }
+    }
+
+    /// It is out, or lost.
+    pub fn done(self, is_kept: bool) {
+        if let Some(kept) = self.kept {
+            let _ = kept.send(is_kept);
+        }
+        if let Some(lost) = self.lost.filter(|_| !is_kept) {
+            lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 /// Takes events for one backend. Cheap to clone.
@@ -54,7 +73,7 @@ impl Sink {
             return true;
         }
         let (told, kept) = oneshot::channel();
-        let sent = self.queue.send(Entry { event, kept: Some(told) }).await;
+        let sent = self.queue.send(Entry { event, kept: Some(told), lost: None }).await;
         let kept = sent.is_ok() && kept.await.unwrap_or(false);
         if !kept {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -65,14 +84,14 @@ impl Sink {
     /// Waits until everything that was sent before is out, or lost.
     pub async fn flush(&self) {
         let (told, done) = oneshot::channel();
-        if self.queue.send(Entry { event: Bytes::new(), kept: Some(told) }).await.is_ok() {
+        if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), lost: None }).await.is_ok() {
             let _ = done.await;
         }
     }
 
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
     pub(super) fn send(&self, event: Bytes) {
-        let entry = Entry { event, kept: None };
+        let entry = Entry { event, kept: None, lost: Some(self.lost.clone()) };
         match (self.queue.try_send(entry), tokio::runtime::Handle::try_current()) {
             (Ok(()), _) => {}
             (Err(mpsc::error::TrySendError::Full(entry)), Ok(runtime)) if self.mode != Mode::Batch => {

@@ -46,9 +46,7 @@ pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, bat
             tracing::warn!(events = batch.len(), "delivering audit events: {error}");
         }
         for entry in batch {
-            if let Some(kept) = entry.kept {
-                let _ = kept.send(answer.is_ok());
-            }
+            entry.done(answer.is_ok());
         }
     }
 }
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
 
     fn entry(event: &str) -> Entry {
-        Entry { event: event.to_owned().into(), kept: None }
+        Entry::new(event.to_owned().into())
     }
 
     #[test]

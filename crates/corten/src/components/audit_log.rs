@@ -74,8 +74,8 @@ impl AuditLog {
             if let Err(error) = &written {
                 tracing::error!(events = batch.len(), "writing audit events: {error}");
             }
-            for kept in batch.into_iter().filter_map(|entry| entry.kept) {
-                let _ = kept.send(written.is_ok());
+            for entry in batch {
+                entry.done(written.is_ok());
             }
         }
     }
@@ -199,7 +199,7 @@ mod tests {
         let mut at: Timestamp = "2026-01-31T12:00:00.5Z".parse().unwrap();
         let mut write = |text: &'static str, hours: i64| {
             at += SignedDuration::from_hours(hours);
-            log.write(&[Entry { event: text.into(), kept: None }], at).unwrap();
+            log.write(&[Entry::new(text.into())], at).unwrap();
             let files = fs::read_dir(path.parent().unwrap()).unwrap();
             let mut names: Vec<_> =
                 files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
@@ -227,7 +227,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit.log");
         let mut log = AuditLog::open(&path, Rotation::default()).unwrap();
-        let event = || [Entry { event: "event".into(), kept: None }];
+        let event = || [Entry::new("event".into())];
         // With room for nothing, and for a part.
         for (room, expect) in [(0, "event\n"), (3, "event\n\nevent\n")] {
             let full = Box::new(io::Cursor::new(vec![0_u8; room].into_boxed_slice()));
