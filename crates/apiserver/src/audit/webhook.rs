@@ -31,13 +31,7 @@ impl Default for Batches {
 /// [`Endpoint::deliver`] makes.
 pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, batches: Batches) {
     while let Some(first) = entries.recv().await {
-        let mut batch = vec![first];
-        let until = Instant::now() + batches.wait;
-        // Who waits for an event waits for no batch.
-        while batch.len() < batches.size && batch.iter().all(|entry| entry.kept.is_none()) {
-            let Ok(Some(next)) = timeout_at(until, entries.recv()).await else { break };
-            batch.push(next);
-        }
+        let batch = gather(first, &mut entries, batches).await;
         let answer = match list(&batch) {
             Some(events) => endpoint.deliver(events, PATIENCE).await,
             None => Ok(Bytes::new()),
@@ -49,6 +43,24 @@ pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, bat
             entry.done(answer.is_ok());
         }
     }
+}
+
+/// Who waits for an event waits for no batch, but what is there already goes along: else each would wait for the
+/// deliveries of all before it, one after the other.
+async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>, batches: Batches) -> Vec<Entry> {
+    let until = Instant::now() + batches.wait;
+    let mut is_awaited = first.kept.is_some();
+    let mut batch = vec![first];
+    while batch.len() < batches.size {
+        let next = match is_awaited {
+            true => entries.try_recv().ok(),
+            false => timeout_at(until, entries.recv()).await.ok().flatten(),
+        };
+        let Some(next) = next else { break };
+        is_awaited |= next.kept.is_some();
+        batch.push(next);
+    }
+    batch
 }
 
 /// `None` without events. They are not read again: one may be deeper than a reader goes, and its client has chosen that.
@@ -80,5 +92,22 @@ mod tests {
         assert_eq!(read["kind"], "EventList");
         assert_eq!(read["items"].as_array().unwrap().len(), 2);
         assert!(list(&[entry("")]).is_none());
+    }
+
+    #[tokio::test]
+    async fn those_who_wait_share_a_delivery() {
+        let awaited = || {
+            let mut one = entry("{}");
+            one.kept = Some(tokio::sync::oneshot::channel().0);
+            one
+        };
+        let (queue, mut entries) = mpsc::channel(4);
+        for _ in 0..4 {
+            assert!(queue.try_send(awaited()).is_ok());
+        }
+        let batches = Batches { size: 4, ..Batches::default() };
+        for expect in [4, 2] {
+            assert_eq!(gather(awaited(), &mut entries, batches).await.len(), expect);
+        }
     }
 }
