@@ -218,8 +218,11 @@ async fn answer(mut request: Request<Incoming>, mode: Mode) -> Response<Content>
 
 impl Extension {
     async fn new() -> Self {
+        Box::pin(Self::with(access::config(true))).await
+    }
+
+    async fn with(mut config: apiserver::server::Config) -> Self {
         let (authority, front_proxy) = (Signer::new(), Signer::new());
-        let mut config = access::config(true);
         let identity = SingleCertAndKey::from(front_proxy.sign("front-proxy-client", &[]));
         config.aggregator = aggregator::Config { identity: Some(Arc::new(identity)), ..Default::default() };
         config.request_timeout = Duration::from_secs(3);
@@ -735,4 +738,19 @@ async fn answers_that_nobody_reads_hold_up_no_others() {
         unread.push(server.send(&to, &locate, get("/silent")).await.unwrap());
     }
     assert!(unread.iter().all(|answer| answer.status() == 200));
+}
+
+#[tokio::test]
+async fn its_objects_stay_out_of_the_audit_log() {
+    let policy =
+        "omitStages: [RequestReceived]\nrules: [{level: RequestResponse, resources: [{group: ext.test}]}]";
+    let (config, mut entries) =
+        crate::audit::audited(access::config(true), policy, apiserver::audit::Mode::Batch);
+    let e = Extension::with(config).await;
+    e.register().await;
+    e.until("Passed").await;
+    assert_eq!(e.post(THINGS, json!({"token": "hush"})).await.ok()["token"], "hush");
+    let event = crate::audit::next(&mut entries);
+    assert_eq!(event["responseStatus"]["code"], 201);
+    assert!(!event.to_string().contains("hush"), "{event}");
 }

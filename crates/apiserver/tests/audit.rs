@@ -23,11 +23,16 @@ use crate::world::{World, config_map};
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 pub fn world(policy: &str, mode: Mode) -> (World, mpsc::Receiver<Entry>) {
-    let mut config = Config::new(authentication::Config { anonymous: true, ..Default::default() });
+    let config = Config::new(authentication::Config { anonymous: true, ..Default::default() });
+    let (config, entries) = audited(config, policy, mode);
+    (World::with(config), entries)
+}
+
+pub fn audited(mut config: Config, policy: &str, mode: Mode) -> (Config, mpsc::Receiver<Entry>) {
     let (sink, entries) = Sink::new("log", mode, 1000);
     let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{policy}");
     config.auditor = Some(Auditor::new(Policy::parse(&text).unwrap(), vec![sink]));
-    (World::with(config), entries)
+    (config, entries)
 }
 
 pub fn next(entries: &mut mpsc::Receiver<Entry>) -> Value {

@@ -51,6 +51,9 @@ pub(crate) struct Arrival<'a> {
     pub address: Option<IpAddr>,
     /// Who sent it; nobody when that could not be found out.
     pub user: Option<&'a UserInfo>,
+    /// Its bodies are not objects of this server. As upstream, they are not recorded: a policy that spares secrets does
+    /// not know those of an extension server.
+    pub is_opaque: bool,
 }
 
 /// What is gathered about one request. Cheap to clone.
@@ -61,6 +64,7 @@ struct Inner {
     auditor: Arc<Auditor>,
     clock: Arc<dyn Clock>,
     wanted: Wanted,
+    is_opaque: bool,
     event: Mutex<Event>,
     /// Its end has been recorded. If not, it is when nobody holds this any more: the client has hung up before the answer,
     /// or the connection has spoken another protocol.
@@ -95,7 +99,14 @@ impl Auditor {
         });
         let (auditor, clock) = (self.clone(), clock.clone());
         let event = Mutex::new(event);
-        Some(Trail(Arc::new(Inner { auditor, clock, wanted, event, ended: AtomicBool::new(false) })))
+        Some(Trail(Arc::new(Inner {
+            auditor,
+            clock,
+            wanted,
+            is_opaque: arrival.is_opaque,
+            event,
+            ended: AtomicBool::new(false),
+        })))
     }
 
     /// Upstream's metrics of audit, in the text form.
@@ -182,7 +193,7 @@ impl Trail {
             return Err(Status::internal("failed to store audit event"));
         }
         let (mut parts, mut body) = request.into_parts();
-        if reads_object {
+        if reads_object && !self.0.is_opaque {
             let trail = self.clone();
             body = recorded(body, true, move |bytes| {
                 let omit = trail.0.wanted.omit_managed_fields;
@@ -215,8 +226,13 @@ impl Trail {
         if code == 101 {
             return Response::from_parts(parts, body);
         }
-        // A failure's status is always told.
-        let reads = !stays_open && (self.0.wanted.level == Level::RequestResponse || code >= 400);
+        let is_short = http_body::Body::size_hint(&body).exact().is_some_and(|size| size <= HELD_BACK as u64);
+        // A failure's status is always told; one that may be another server's, if it is plainly short.
+        let is_told = match self.0.is_opaque {
+            true => code >= 400 && is_short && !parts.headers.contains_key(http::header::CONTENT_ENCODING),
+            false => code >= 400 || self.0.wanted.level == Level::RequestResponse,
+        };
+        let reads = is_told && !stays_open;
         let (trail, headers) = (self.clone(), parts.headers.clone());
         let body = recorded(body, reads, move |bytes| {
             if !stays_open {
@@ -228,7 +244,6 @@ impl Trail {
         });
         // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
         let sinks = || self.0.auditor.sinks.iter().filter(|sink| sink.blocks());
-        let is_short = http_body::Body::size_hint(&body).exact().is_some_and(|size| size <= HELD_BACK as u64);
         if stays_open || !is_short || sinks().next().is_none() || !self.0.wanted.has(Stage::ResponseComplete)
         {
             return Response::from_parts(parts, body);

@@ -114,7 +114,9 @@ impl ApiServer {
         let is_stranger = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
         let trail = self.auditor.as_ref().and_then(|auditor| {
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());
-            auditor.begin(&audit::Arrival { audit_id, info, address, user }, &request, &self.clock)
+            let is_opaque = info.path.starts_with("/openapi/")
+                || self.aggregator.elsewhere(self.storage.store(), &info.path).is_some();
+            auditor.begin(&audit::Arrival { audit_id, info, address, user, is_opaque }, &request, &self.clock)
         });
         if let Some(trail) = &trail {
             remarks.iter().filter_map(Remark::annotation).for_each(|(key, value)| trail.annotate(key, value));
