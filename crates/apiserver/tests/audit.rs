@@ -264,3 +264,12 @@ async fn what_a_backend_loses_is_counted() {
     }
     assert_eq!(crate::metrics::sum(&w, "apiserver_audit_error_total", "plugin=log").await, 1.0);
 }
+
+#[tokio::test]
+async fn the_options_of_a_deletion_name_nothing() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Batch);
+    let options = json!({"metadata": {"name": "harmless", "uid": "u"}}).to_string();
+    w.send("DELETE", MAPS, &[("content-type", "application/json")], options.into()).await.ok();
+    let expect = json!({"resource": "configmaps", "namespace": "default", "apiVersion": "v1"});
+    assert_eq!(next(&mut entries)["objectRef"], expect);
+}

@@ -157,7 +157,9 @@ impl Event {
 
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.
     pub fn requested(&mut self, object: Value) {
-        if let Some(reference) = &mut self.object_ref {
+        // Other bodies are no objects, and nobody looks at the names in them.
+        let is_object = matches!(self.verb.as_str(), "create" | "update");
+        if let Some(reference) = self.object_ref.as_mut().filter(|_| is_object) {
             let metadata = &object["metadata"];
             let fill = |field: &mut String, name: &str| {
                 if field.is_empty() {
