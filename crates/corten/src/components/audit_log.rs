@@ -4,6 +4,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, Result};
 use apiserver::audit::Entry;
@@ -31,6 +32,8 @@ pub struct AuditLog {
     /// A write has failed in the middle of a line.
     is_torn: bool,
     rotation: Rotation,
+    /// The last that was begun.
+    tidying: Option<JoinHandle<()>>,
 }
 
 fn append(path: &Path) -> io::Result<(File, u64)> {
@@ -51,6 +54,7 @@ impl AuditLog {
                 written: 0,
                 is_torn: false,
                 rotation,
+                tidying: None,
             });
         }
         let doing = || format!("--audit-log-path {}", path.display());
@@ -58,7 +62,14 @@ impl AuditLog {
             fs::create_dir_all(directory).with_context(doing)?;
         }
         let (file, written) = append(path).with_context(doing)?;
-        Ok(AuditLog { path: Some(path.to_owned()), out: Box::new(file), written, is_torn: false, rotation })
+        Ok(AuditLog {
+            path: Some(path.to_owned()),
+            out: Box::new(file),
+            written,
+            is_torn: false,
+            rotation,
+            tidying: None,
+        })
     }
 
     /// Writes what comes, until nobody sends any more.
@@ -96,9 +107,7 @@ impl AuditLog {
             }
             let (file, written) = append(&path)?;
             (self.out, self.written, self.is_torn) = (Box::new(file), written, false);
-            if let Err(error) = tidy(&path, self.rotation, now) {
-                tracing::warn!("tidying up old audit logs: {error}");
-            }
+            self.begin_to_tidy(path, now);
         }
         if self.is_torn {
             // Or the next event, which counts as kept, could not be read.
@@ -106,6 +115,21 @@ impl AuditLog {
         }
         self.put(&text)?;
         self.out.flush()
+    }
+
+    /// On a thread of its own, after the one before: compressing takes long, and requests wait for this one.
+    fn begin_to_tidy(&mut self, path: PathBuf, now: Timestamp) {
+        let (before, rotation) = (self.tidying.take(), self.rotation);
+        let warn = |error: &io::Error| tracing::warn!("tidying up old audit logs: {error}");
+        let work = move || {
+            if let Some(before) = before {
+                let _ = before.join();
+            }
+            if let Err(error) = tidy(&path, rotation, now) {
+                warn(&error);
+            }
+        };
+        self.tidying = thread::Builder::new().spawn(work).inspect_err(warn).ok();
     }
 
     /// As `write_all`, and knows how far it has come.
@@ -162,7 +186,8 @@ fn old_files(path: &Path) -> io::Result<Vec<(Timestamp, PathBuf)>> {
 
 /// Deletes what is too old or too much, and compresses the rest if wanted.
 fn tidy(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
-    let oldest = now - SignedDuration::from_hours(24 * i64::from(rotation.days));
+    let age = SignedDuration::from_hours(24 * i64::from(rotation.days));
+    let oldest = now.checked_sub(age).unwrap_or(Timestamp::MIN);
     for (index, (at, file)) in old_files(path)?.into_iter().enumerate() {
         let too_many = rotation.files > 0 && index >= rotation.files;
         if too_many || rotation.days > 0 && at < oldest {
@@ -200,6 +225,9 @@ mod tests {
         let mut write = |text: &'static str, hours: i64| {
             at += SignedDuration::from_hours(hours);
             log.write(&[Entry::new(text.into())], at).unwrap();
+            if let Some(tidying) = log.tidying.take() {
+                tidying.join().unwrap();
+            }
             let files = fs::read_dir(path.parent().unwrap()).unwrap();
             let mut names: Vec<_> =
                 files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
@@ -237,5 +265,24 @@ mod tests {
             log.write(&event(), Timestamp::UNIX_EPOCH).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), expect);
         }
+    }
+
+    #[test]
+    fn events_do_not_wait_for_old_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
+        let rotation = Rotation { bytes: 1, files: 0, days: u32::MAX, compress: true };
+        let mut log = AuditLog::open(&path, rotation).unwrap();
+        let (go, held) = std::sync::mpsc::channel::<()>();
+        log.tidying = Some(thread::spawn(move || held.recv().unwrap()));
+        for event in ["first", "second"] {
+            log.write(&[Entry::new(event.into())], Timestamp::UNIX_EPOCH).unwrap();
+        }
+        let packed = directory.path().join("audit-1970-01-01T00-00-00.000.log.gz");
+        assert_eq!(fs::read_to_string(&path).unwrap(), "second\n");
+        assert!(!packed.exists());
+        go.send(()).unwrap();
+        log.tidying.take().unwrap().join().unwrap();
+        assert!(packed.exists());
     }
 }
