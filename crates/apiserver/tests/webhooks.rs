@@ -854,3 +854,32 @@ async fn nothing_comes_into_a_namespace_that_was_deleted_while_a_hook_was_asked(
     let (made, ()) = tokio::join!(made, deleted);
     assert_eq!(made.code, 403);
 }
+
+#[tokio::test]
+async fn what_waits_for_a_hook_does_not_outlive_its_definition() {
+    use crate::custom::{WIDGETS, serving, widget, widgets};
+    let asked = std::sync::Arc::new(tokio::sync::Notify::new());
+    let tell = asked.clone();
+    let hooks = Hooks::new(move |_, _| {
+        tell.notify_one();
+        allow()
+    })
+    .await;
+    let w = serving(widgets()).await;
+    let rule = json!({"operations": ["CREATE"], "apiGroups": ["example.com"], "apiVersions": ["*"], "resources": ["*"]});
+    let patient = hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}));
+    configure(&w, "validating", "h", vec![patient].into()).await;
+    let mut late = Box::pin(w.post(WIDGETS, widget("a", json!({"size": 1}))));
+    tokio::select! {
+        biased;
+        () = asked.notified() => {}
+        _ = &mut late => panic!("nobody was asked"),
+    }
+    let definition = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
+    w.delete(definition).await.ok();
+    while w.get(definition).await.code != 404 {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    assert_eq!(late.await.code, 403);
+    assert!(w.store.get(b"/registry/example.com/widgets/default/a").is_none());
+}

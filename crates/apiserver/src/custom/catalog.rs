@@ -83,6 +83,11 @@ impl Catalog {
         records.find(|r| r.version == version && r.kind == kind).cloned().map(ResourceRef::Custom)
     }
 
+    /// The definition of this name as it is now.
+    pub(crate) fn defined(&self, group: &str, plural: &str) -> Option<Arc<Definition>> {
+        self.definition(group, plural).map(|(definition, _)| definition)
+    }
+
     fn definition(&self, group: &str, plural: &str) -> Option<Entry> {
         self.catch_up();
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);

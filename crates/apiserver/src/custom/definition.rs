@@ -179,6 +179,11 @@ impl Definition {
         Arc::ptr_eq(&self.said, &other.said)
     }
 
+    /// Is the same object in the store, at whatever revision: not a successor of its name.
+    pub fn is_same_object(&self, other: &Definition) -> bool {
+        self.kv.create_revision == other.kv.create_revision
+    }
+
     /// The revision at which it is stored as this.
     pub fn revision(&self) -> i64 {
         self.kv.mod_revision

@@ -362,11 +362,7 @@ impl Scope<'_> {
         options: &WriteOptions,
         owners: Owners,
     ) -> Result<Outcome, Status> {
-        if custom::of(self.resource).is_some_and(|custom| custom.definition.terminating) {
-            let (group, plural) = (&self.resource.group, &self.resource.plural);
-            let why = "create not allowed while custom resource definition is terminating";
-            return Err(Status::forbidden(group, plural, meta::name(&object), why));
-        }
+        self.check_definition(meta::name(&object))?;
         meta::wipe_system_fields(&mut object);
         let namespace = if self.resource.namespaced { self.namespace } else { "" };
         meta::match_namespace(&mut object, namespace)?;
@@ -392,6 +388,18 @@ impl Scope<'_> {
                 done => return done,
             }
         }
+    }
+
+    /// Nothing is made of a custom resource whose definition is going, or has gone since the request began.
+    fn check_definition(&self, name: &str) -> Result<(), Status> {
+        let Some(custom) = custom::of(self.resource) else { return Ok(()) };
+        let (group, plural) = (&self.resource.group, &self.resource.plural);
+        let now = self.server.catalog.defined(group, plural);
+        if now.is_some_and(|now| !now.terminating && now.is_same_object(&custom.definition)) {
+            return Ok(());
+        }
+        let why = "create not allowed while custom resource definition is terminating";
+        Err(Status::forbidden(group, plural, name, why))
     }
 
     /// [`Scope::insert_once`], again when somebody else took at the same moment what was reserved.
@@ -490,6 +498,8 @@ impl Scope<'_> {
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
         let value = self.encode(&mut object, None).await?;
+        // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
+        self.check_definition(&name)?;
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
