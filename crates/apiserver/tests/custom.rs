@@ -844,3 +844,26 @@ async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
     world.patch("merge", &format!("{DEFINITIONS}/widgets.example.com"), patch).await.ok();
     until(&world, "/apis/example.com/v1/gadgets", |code| code == 200).await;
 }
+
+#[tokio::test]
+async fn metrics_go_with_their_definition() {
+    let world = world().await;
+    let counted = async |labels: &str| {
+        apiserver::metrics::forget_gone(&world.server);
+        crate::metrics::sum(&world, "apiserver_request_total", labels).await
+    };
+    // The second time it is a successor that is counted.
+    for round in [1.0, 2.0] {
+        world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+        drop(world.watch(&format!("{WIDGETS}?watch=true")).await);
+        assert_eq!(counted("resource=widgets verb=POST").await, 1.0);
+        let definition = format!("{DEFINITIONS}/widgets.example.com");
+        world.delete(&definition).await.ok();
+        until(&world, &definition, |code| code == 404).await;
+        assert_eq!(counted("resource=customresourcedefinitions verb=DELETE").await, round);
+        let text = world.get("/metrics").await.text;
+        assert!(!text.contains("resource=\"widgets\""), "{text}");
+        world.post(DEFINITIONS, widgets()).await.ok();
+        until(&world, "/apis/example.com/v1", |code| code == 200).await;
+    }
+}

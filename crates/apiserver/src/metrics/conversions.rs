@@ -6,7 +6,7 @@ use std::time::Duration;
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use prometheus_client::registry::Registry;
 
-use super::{Durations, Labels};
+use super::{Durations, Labels, Series};
 
 /// Upstream's buckets of one request, in seconds.
 const REQUEST: [f64; 15] =
@@ -50,7 +50,7 @@ impl Failure {
 
 pub struct Conversions {
     /// By definition and versions.
-    conversions: Durations,
+    conversions: Series<Histogram>,
     requests: Family<Labels, Counter>,
     durations: Durations,
 }
@@ -58,14 +58,14 @@ pub struct Conversions {
 impl Conversions {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let this = Self {
-            conversions: Durations::new_with_constructor(conversion),
+            conversions: Series::new(conversion),
             requests: Family::default(),
             durations: Durations::new_with_constructor(request),
         };
         registry.register(
             "apiserver_crd_conversion_webhook_duration_seconds",
             "How long a webhook took to convert, by definition and versions",
-            this.conversions.clone(),
+            this.conversions.family(),
         );
         registry.register(
             "apiserver_conversion_webhook_request",
@@ -78,6 +78,10 @@ impl Conversions {
             this.durations.clone(),
         );
         this
+    }
+
+    pub(super) fn retain(&self, stays: &dyn Fn(&Labels) -> bool) {
+        self.conversions.retain(stays);
     }
 
     /// A webhook was asked for objects of a definition.
@@ -95,7 +99,7 @@ impl Conversions {
             ("to_version", versions.1.to_owned()),
             ("succeeded", good.to_string()),
         ];
-        self.conversions.get_or_create(&labels).observe(took);
+        self.conversions.of(&labels).observe(took);
         let result = ("result", if good { "success" } else { "failure" }.to_owned());
         let kind = ("failure_type", failure.map_or("", Failure::name).to_owned());
         let labels = vec![result, kind];

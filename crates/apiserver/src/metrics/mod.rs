@@ -7,6 +7,7 @@ mod pod_security;
 pub mod process;
 mod reloads;
 mod requests;
+mod series;
 mod store;
 mod tally;
 mod waits;
@@ -29,6 +30,8 @@ use prometheus_client::registry::Registry;
 pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
 pub use self::requests::{NotLetIn, Terminated, finish, start};
+use self::series::Series;
+pub use self::series::forget_gone;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 pub use self::waits::{Wait, Waiting, latencies, with_waits};
@@ -53,9 +56,9 @@ type Checked = (bool, u64, u64);
 pub struct Metrics {
     registry: Registry,
     requests: requests::Requests,
-    deprecated: Family<Labels, Gauge>,
-    watch_events: Family<Labels, Counter>,
-    watch_lists: Durations,
+    deprecated: Series<Gauge>,
+    watch_events: Series<Counter>,
+    watch_lists: Series<Histogram>,
     /// By code: commands that were translated, and port-forwards that were tunnelled.
     translated: Family<Labels, Counter>,
     tunnelled: Family<Labels, Counter>,
@@ -79,19 +82,19 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::default();
         let requests = requests::Requests::register(&mut registry);
-        let deprecated = Family::<Labels, Gauge>::default();
+        let deprecated = Series::<Gauge>::new(Gauge::default);
         registry.register(
             "apiserver_requested_deprecated_apis",
             "1 for what is deprecated and was asked for",
-            deprecated.clone(),
+            deprecated.family(),
         );
-        let watch_events = Family::<Labels, Counter>::default();
-        registry.register("apiserver_watch_events", "Events that watches have sent", watch_events.clone());
-        let watch_lists = Durations::new_with_constructor(|| Histogram::new(WATCH_LISTS));
+        let watch_events = Series::<Counter>::new(Counter::default);
+        registry.register("apiserver_watch_events", "Events that watches have sent", watch_events.family());
+        let watch_lists = Series::<Histogram>::new(|| Histogram::new(WATCH_LISTS));
         registry.register(
             "apiserver_watch_list_duration_seconds",
             "How long it took until a streaming list had sent its objects",
-            watch_lists.clone(),
+            watch_lists.family(),
         );
         let [translated, tunnelled, websockets] = [
             (
@@ -175,7 +178,7 @@ impl Metrics {
             ("resource", resource.plural.to_string()),
             ("version", resource.version.to_string()),
         ];
-        self.watch_events.get_or_create(&labels).clone()
+        self.watch_events.of(&labels)
     }
 
     /// What takes the seconds of streaming lists like this one.
@@ -191,7 +194,7 @@ impl Metrics {
             ("scope", scope.to_owned()),
             ("version", resource.version.to_string()),
         ];
-        self.watch_lists.get_or_create(&labels).clone()
+        self.watch_lists.of(&labels)
     }
 
     /// Something deprecated was asked for.
@@ -203,7 +206,7 @@ impl Metrics {
             ("subresource", subresource.to_owned()),
             ("version", resource.version.to_string()),
         ];
-        self.deprecated.get_or_create(&labels).set(1);
+        self.deprecated.of(&labels).set(1);
     }
 
     /// A command over WebSocket ended with this code.

@@ -1,6 +1,6 @@
 //! Requests: how many, how long they took, how large their answers were. [`start`] and [`finish`] stand around each.
 //!
-//! A series stays for ever, and anybody may ask for any path. So what a client has made up is never a label.
+//! A series stays as long as its resource, and anybody may ask for any path. So what a client has made up is never a label.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -14,7 +14,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge,
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use super::{Durations, Labels};
+use super::{Labels, Series};
 use crate::request::{Query, RequestInfo};
 use crate::server::{ApiServer, Body};
 
@@ -27,7 +27,7 @@ pub(super) const SECONDS: [f64; 23] = [
 const SLI_SECONDS: &[f64] = SECONDS.split_at(2).1;
 const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
-/// So many sorts of requests are told apart by their resources: definitions come and go, and an extension server may answer to any name.
+/// So many sorts of requests are told apart by their resources: an extension server may answer to any name.
 const MOST: usize = 16_384;
 
 /// Marks an answer that the server gave for itself: it had no room for the request, or no more time.
@@ -66,12 +66,12 @@ struct Counters {
 }
 
 pub(super) struct Requests {
-    requests: Family<Labels, Counter>,
-    terminations: Family<Labels, Counter>,
-    durations: Durations,
-    sli: Durations,
-    sizes: Durations,
-    open: Family<Labels, Gauge>,
+    requests: Series<Counter>,
+    terminations: Series<Counter>,
+    durations: Series<Histogram>,
+    sli: Series<Histogram>,
+    sizes: Series<Histogram>,
+    open: Series<Gauge>,
     mutating: Gauge,
     read_only: Gauge,
     /// By the hash of the sort, so that a request makes no labels.
@@ -133,7 +133,7 @@ pub fn finish(
     let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
     counters.requests.inc();
     if response.extensions().get::<Terminated>().is_some() {
-        all.terminations.get_or_create(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
+        all.terminations.of(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
     }
     if sort.long_running {
         let open = Raised::new(&counters.open);
@@ -161,24 +161,24 @@ impl Requests {
         let in_flight = Family::<Labels, Gauge>::default();
         let kind = |kind: &str| in_flight.get_or_create(&vec![("request_kind", kind.to_owned())]).clone();
         let this = Self {
-            requests: Family::default(),
-            terminations: Family::default(),
-            durations: Durations::new_with_constructor(|| Histogram::new(SECONDS)),
-            sli: Durations::new_with_constructor(|| Histogram::new(SLI_SECONDS.iter().copied())),
-            sizes: Durations::new_with_constructor(|| Histogram::new(SIZES)),
-            open: Family::default(),
+            requests: Series::new(Counter::default),
+            terminations: Series::new(Counter::default),
+            durations: Series::new(|| Histogram::new(SECONDS)),
+            sli: Series::new(|| Histogram::new(SLI_SECONDS.iter().copied())),
+            sizes: Series::new(|| Histogram::new(SIZES)),
+            open: Series::new(Gauge::default),
             mutating: kind("mutating"),
             read_only: kind("readOnly"),
             known: RwLock::default(),
             hasher: RandomState::new(),
         };
-        registry.register("apiserver_request", "Requests that were answered", this.requests.clone());
+        registry.register("apiserver_request", "Requests that were answered", this.requests.family());
         registry.register(
             "apiserver_request_terminations",
             "Requests for which the server had no room, or no more time",
-            this.terminations.clone(),
+            this.terminations.family(),
         );
-        for (name, help, family) in [
+        for (name, help, series) in [
             ("apiserver_request_duration_seconds", "How long requests took", &this.durations),
             (
                 "apiserver_request_sli_duration_seconds",
@@ -187,12 +187,12 @@ impl Requests {
             ),
             ("apiserver_response_sizes", "How many bytes answers had", &this.sizes),
         ] {
-            registry.register(name, help, family.clone());
+            registry.register(name, help, series.family());
         }
         registry.register(
             "apiserver_longrunning_requests",
             "Watches and streams that are open",
-            this.open.clone(),
+            this.open.family(),
         );
         registry.register(
             "apiserver_current_inflight_requests",
@@ -211,19 +211,28 @@ impl Requests {
         let make = || {
             let fewer = sort.labels(&["code", "dry_run"]);
             let served = (!sort.long_running).then(|| {
-                let durations = self.durations.get_or_create(&sort.labels(&["code"])).clone();
-                (durations, self.sizes.get_or_create(&fewer).clone())
+                let durations = self.durations.of(&sort.labels(&["code"]));
+                (durations, self.sizes.of(&fewer))
             });
-            let sli = (served.is_some() && !sort.dry_run).then(|| self.sli.get_or_create(&fewer).clone());
-            let open = sort.long_running.then(|| self.open.get_or_create(&fewer).clone());
-            let requests = self.requests.get_or_create(&sort.labels(&[])).clone();
+            let sli = (served.is_some() && !sort.dry_run).then(|| self.sli.of(&fewer));
+            let open = sort.long_running.then(|| self.open.of(&fewer));
+            let requests = self.requests.of(&sort.labels(&[]));
             Arc::new(Counters { requests, served, sli, open: open.unwrap_or_default() })
         };
         known.entry(self.hasher.hash_one(sort)).or_insert_with(make).clone()
     }
 
     fn is_full(&self) -> bool {
-        self.known.read().unwrap_or_else(PoisonError::into_inner).len() >= MOST
+        self.requests.count() >= MOST
+    }
+
+    pub fn retain(&self, stays: &dyn Fn(&Labels) -> bool) {
+        let counters = [&self.requests, &self.terminations].map(|series| series.retain(stays));
+        let histograms = [&self.durations, &self.sli, &self.sizes].map(|series| series.retain(stays));
+        if self.open.retain(stays) || counters.contains(&true) || histograms.contains(&true) {
+            // What stays is found again by its labels.
+            self.known.write().unwrap_or_else(PoisonError::into_inner).clear();
+        }
     }
 }
 

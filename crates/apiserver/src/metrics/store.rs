@@ -5,19 +5,19 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use apimachinery::schema::Resource;
-use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
+use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use super::waits::{Wait, has_waited};
-use super::{Durations, Labels, requests::SECONDS};
+use super::{Labels, Series, requests::SECONDS};
 
 /// By operation (`get`, `list`, `create`, `update`, `delete`) and resource. Cheap to clone; all clones count together.
 #[derive(Clone)]
 pub struct StoreTimes {
-    durations: Durations,
-    requests: Family<Labels, Counter>,
-    errors: Family<Labels, Counter>,
+    durations: Series<Histogram>,
+    requests: Series<Counter>,
+    errors: Series<Counter>,
     /// By hash, so that an operation makes no labels.
     known: Arc<RwLock<HashMap<u64, Arc<Known>>>>,
 }
@@ -32,9 +32,9 @@ struct Known {
 impl Default for StoreTimes {
     fn default() -> Self {
         Self {
-            durations: Durations::new_with_constructor(|| Histogram::new(SECONDS)),
-            requests: Family::default(),
-            errors: Family::default(),
+            durations: Series::new(|| Histogram::new(SECONDS)),
+            requests: Series::new(Counter::default),
+            errors: Series::new(Counter::default),
             known: Arc::default(),
         }
     }
@@ -68,20 +68,33 @@ impl StoreTimes {
             ("group", resource.group.to_string()),
             ("resource", resource.plural.to_string()),
         ];
+        // Held from here on, so that nothing is remembered that `retain` has dropped.
+        let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let known = Arc::new(Known {
             of: (operation, of.1.into(), of.2.into()),
-            durations: self.durations.get_or_create(&labels).clone(),
-            requests: self.requests.get_or_create(&labels).clone(),
-            errors: self.errors.get_or_create(&labels).clone(),
+            durations: self.durations.of(&labels),
+            requests: self.requests.of(&labels),
+            errors: self.errors.of(&labels),
         });
-        self.known.write().unwrap_or_else(PoisonError::into_inner).insert(key, known.clone());
+        all.insert(key, known.clone());
         known
     }
 
+    pub(super) fn retain(&self, stays: &dyn Fn(&Labels) -> bool) {
+        let gone = [self.durations.retain(stays), self.requests.retain(stays), self.errors.retain(stays)];
+        if gone.contains(&true) {
+            self.known.write().unwrap_or_else(PoisonError::into_inner).clear();
+        }
+    }
+
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("etcd_request_duration_seconds", "How long the store took", self.durations.clone());
-        registry.register("etcd_requests", "What the store was asked", self.requests.clone());
-        registry.register("etcd_request_errors", "What it could not do", self.errors.clone());
+        registry.register(
+            "etcd_request_duration_seconds",
+            "How long the store took",
+            self.durations.family(),
+        );
+        registry.register("etcd_requests", "What the store was asked", self.requests.family());
+        registry.register("etcd_request_errors", "What it could not do", self.errors.family());
     }
 }
 

@@ -65,6 +65,7 @@ async fn accept(
 ) {
     let connections = TaskTracker::new();
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
+    connections.spawn(super::upkeep::metrics(server.clone(), shutdown.clone()));
     connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
     loop {
         let accepted = tokio::select! {

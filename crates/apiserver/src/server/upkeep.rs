@@ -1,10 +1,14 @@
 //! What a server does on its own while it runs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
 use super::ApiServer;
+
+/// How often series of metrics are looked at. Not at once: whoever collects them may still get their last values.
+const SWEEP: Duration = Duration::from_secs(300);
 
 /// Forgets, every `--etcd-compaction-interval`, what was superseded longer ago than that. Until `shutdown`.
 pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken) {
@@ -26,6 +30,13 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
             Err(error) => tracing::warn!(%error, "compacting the store"),
         }
         known = store.revision();
+    }
+}
+
+/// Forgets the metrics of what has gone. Until `shutdown`.
+pub(super) async fn metrics(server: Arc<ApiServer>, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
+        crate::metrics::forget_gone(&server);
     }
 }
 
