@@ -68,6 +68,11 @@ impl Budget {
         Budget { left: if length <= SMALL { MEMORY } else { length.saturating_mul(RATIO) } }
     }
 
+    /// So many bytes, however long the object is.
+    pub(super) fn of(left: usize) -> Budget {
+        Budget { left }
+    }
+
     fn spend(&mut self, bytes: usize) -> Result<(), Exhausted> {
         self.left = self.left.checked_sub(bytes).ok_or(Exhausted)?;
         Ok(())

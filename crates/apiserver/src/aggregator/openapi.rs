@@ -19,6 +19,8 @@ const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
 /// What shared parameters may come to once they are in place, in bytes: a long one can be referred to again and again.
 const MOST_IN_PLACE: usize = 64 << 20;
+/// What the maps and lists of a document may take, in bytes: a few of text can stand for hundreds.
+const MEMORY: usize = 128 << 20;
 
 /// The part of an OpenAPI v2 document that is about one version.
 #[derive(Debug, Default, PartialEq)]
@@ -38,7 +40,8 @@ pub(crate) struct Merged(Mutex<Arc<Specification>>);
 impl Specification {
     /// Keeps the paths with this beginning, and the definitions that they reach.
     pub(super) fn read(text: &[u8], prefix: &str) -> Result<Self, serde_json::Error> {
-        let mut document: Value = serde_json::from_slice(text)?;
+        let mut document =
+            apimachinery::codec::json::parse_within(text, MEMORY).map_err(serde_json::Error::custom)?;
         let mut take = |key: &str| match document.get_mut(key).map(Value::take) {
             Some(Value::Object(map)) => map,
             _ => Map::new(),
@@ -63,8 +66,10 @@ impl Specification {
 
 /// Puts the parameters that paths and operations share where they are referred to, as our documents have theirs.
 fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> {
-    let sized: BTreeMap<&str, (&Value, usize)> =
-        shared.iter().map(|(name, one)| (name.as_str(), (one, one.to_string().len()))).collect();
+    let sized: BTreeMap<&str, (&Value, usize)> = shared
+        .iter()
+        .map(|(name, one)| (name.as_str(), (one, one.to_string().len() + weight(one))))
+        .collect();
     let mut added = 0;
     for (key, part) in paths.values_mut().filter_map(Value::as_object_mut).flatten() {
         let list = if key.as_str() == "parameters" { Some(part) } else { part.get_mut("parameters") };
@@ -79,6 +84,15 @@ fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> 
         }
     }
     Ok(())
+}
+
+/// About what a copy takes beside its texts, in bytes.
+fn weight(value: &Value) -> usize {
+    64 + match value {
+        Value::Object(fields) => fields.values().map(weight).sum::<usize>(),
+        Value::Array(list) => list.iter().map(weight).sum::<usize>(),
+        _ => 0,
+    }
 }
 
 /// The names of the definitions that are referred to.
@@ -288,5 +302,18 @@ mod tests {
 
         let (often, long) = (vec![to("p"); 1000], "x".repeat(100_000));
         assert!(read(json!({"parameters": often}), json!({"p": {"description": long}})).is_err());
+    }
+
+    #[test]
+    fn a_few_bytes_do_not_become_many() {
+        let dense = |count: usize| format!("[{}0]", "[[[[[[[[0]]]]]]]],".repeat(count));
+        let read = |text: String| Specification::read(text.as_bytes(), "/apis/g/v1/").map(drop);
+        let why = read(format!(r#"{{"definitions": {}}}"#, dense(250_000))).unwrap_err();
+        assert!(why.to_string().contains("too much memory"), "{why}");
+
+        let often = json!({"/apis/g/v1/a": {"parameters": vec![json!({"$ref": "#/parameters/p"}); 1000]}});
+        let why =
+            read(format!(r#"{{"paths": {often}, "parameters": {{"p": {}}}}}"#, dense(1000))).unwrap_err();
+        assert!(why.to_string().contains("shared parameters"), "{why}");
     }
 }

@@ -2,6 +2,7 @@
 
 use tree::{Number, Value};
 
+use super::budget::Budget;
 use super::{Decoded, Error};
 use crate::schema::{Schema, TypeId};
 
@@ -32,6 +33,15 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Erro
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
     let mut any = Any::default();
     Ok((any.document(bytes, None)?, any.duplicates))
+}
+
+/// [`parse`] for a long text of somebody who is not trusted: its maps and lists may take so many bytes of `memory`.
+pub fn parse_within(bytes: &[u8], memory: usize) -> Result<Value, Error> {
+    let mut lexer = Lexer::new(bytes)?;
+    lexer.budget = Budget::of(memory);
+    let token = lexer.value()?;
+    let value = Any::quiet().value(&mut lexer, token)?;
+    lexer.end().map(|()| value)
 }
 
 /// What [`parse_like`] has read.
