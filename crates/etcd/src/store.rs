@@ -100,6 +100,8 @@ pub(crate) struct Shared {
     pub tidied: tokio::sync::watch::Sender<Tidied>,
     /// Somebody asks for a snapshot.
     pub snapshot_wanted: AtomicBool,
+    /// The last write of a lone store found no room.
+    pub is_full: AtomicBool,
     pub segments: Arc<Segments>,
     /// Of the last record of the log.
     pub sequence: AtomicU64,
@@ -566,6 +568,7 @@ impl Shared {
             visible: tokio::sync::watch::Sender::new(view.revision),
             tidied: tokio::sync::watch::Sender::new(Tidied::default()),
             snapshot_wanted: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
             view: ArcSwap::from_pointee(view.clone()),
             segments: Arc::clone(&recovered.segments),
             sequence: AtomicU64::new(recovered.chain.next_seq - 1),

@@ -214,7 +214,9 @@ impl Writer {
     /// replicated log waits for its majority.
     fn commit(&mut self, group: Group, now: Duration) {
         if !group.entries.is_empty() {
-            match self.log.append(&group.entries) {
+            let appended = self.log.append(&group.entries);
+            self.shared.is_full.store(matches!(appended, Err(Failed::NoSpace)), Ordering::Release);
+            match appended {
                 Ok(positions) => {
                     let mut index = self.shared.segments.positions();
                     for (entry, position) in group.entries.iter().zip(positions) {

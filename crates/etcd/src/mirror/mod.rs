@@ -164,6 +164,7 @@ impl Mirror {
             // etcd tidies up for itself.
             tidied: tokio::sync::watch::Sender::new(Tidied { trimmed: i64::MAX, snapshots: u64::MAX }),
             snapshot_wanted: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
             view: ArcSwap::from_pointee(view.clone()),
             segments,
             sequence: AtomicU64::new(0),

@@ -1,5 +1,7 @@
 //! The HTTP endpoints beside the calls: health in its three forms, the version, metrics.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
@@ -86,7 +88,9 @@ impl Server {
         let excluded = |kind: AlarmType| values(query, "exclude").any(|name| name == kind.as_str_name());
         let local = values(query, "serializable").next() == Some("true");
         let alarm = self.rules().alarms.iter().map(|alarm| alarm.alarm()).find(|kind| !excluded(*kind));
-        let reason = if let Some(kind) = alarm {
+        // A full disk has no room for an alarm either, but who watches over the member looks for one.
+        let is_full = self.store().shared().is_full.load(Ordering::Acquire) && !excluded(AlarmType::Nospace);
+        let reason = if let Some(kind) = alarm.or(is_full.then_some(AlarmType::Nospace)) {
             format!("ALARM {}", kind.as_str_name())
         } else if !local && self.store().status().leader == 0 {
             "RAFT NO LEADER".to_owned()

@@ -88,3 +88,26 @@ async fn head_has_no_body_over_http2_either() {
     let answer = sender.send_request(request.expect("a request")).await.expect("an answer");
     assert!(answer.into_body().collect().await.expect("the stream ends well").to_bytes().is_empty());
 }
+
+#[tokio::test]
+async fn a_full_disk_is_not_healthy() {
+    use etcd::disk::Faults;
+    let disk = SimDisk::seeded(1);
+    let served = Served::over(disk.clone(), Config::default()).await;
+    let put = || served.store.put(etcd::Put::new("a", "x".repeat(2 << 20)));
+    disk.set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
+    let mut refused = false;
+    // What was set aside for the segment is used up first.
+    for _ in 0..20 {
+        refused = refused || matches!(put().await, Err(etcd::Error::NoSpace));
+    }
+    assert!(refused);
+    for (path, status) in
+        [("/health", 503), ("/health?exclude=NOSPACE", 200), ("/livez", 200), ("/readyz", 200)]
+    {
+        assert_eq!(ask(served.address, "GET", path).await.0, status, "{path}");
+    }
+    disk.set_faults(Faults::default());
+    put().await.expect("there is room");
+    assert_eq!(ask(served.address, "GET", "/health").await.0, 200);
+}
