@@ -194,6 +194,31 @@ async fn an_autoscalers_annotation_that_does_not_fit_says_nothing() {
 }
 
 #[tokio::test]
+async fn an_autoscalers_annotations_write_only_the_half_of_their_path() {
+    let w = World::new().await;
+    let annotations = |name: &str| {
+        let metrics = json!([{"type": "Pods", "pods": {"metricName": name, "targetAverageValue": "1"}}]);
+        let conditions = json!([{"type": name, "status": "True"}]);
+        json!({"autoscaling.alpha.kubernetes.io/metrics": metrics.to_string(),
+            "autoscaling.alpha.kubernetes.io/conditions": conditions.to_string()})
+    };
+    let all = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    let in_v2 = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/a";
+    let autoscaler = json!({"metadata": {"name": "a", "annotations": annotations("made")},
+        "spec": {"maxReplicas": 1, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}});
+    w.post(all, autoscaler).await.ok();
+    assert!(w.get(in_v2).await.ok()["status"]["conditions"].is_null());
+    for (path, name, metric) in [("a/status", "status", "made"), ("a", "whole", "whole")] {
+        let patch = json!({"metadata": {"annotations": annotations(name)}});
+        w.patch("merge", &format!("{all}/{path}"), patch).await.ok();
+        let answer = w.get(in_v2).await;
+        let stored = answer.ok();
+        assert_eq!(stored["spec"]["metrics"][0]["pods"]["metric"]["name"], metric);
+        assert_eq!(stored["status"]["conditions"][0]["type"], "status");
+    }
+}
+
+#[tokio::test]
 async fn a_time_that_has_no_year_of_four_digits_in_utc() {
     let w = World::new().await;
     for time in ["9999-12-31T23:59:59-01:00", "0000-01-01T00:00:00+01:00"] {

@@ -266,9 +266,12 @@ async fn keys_in_any_order_long_names_and_what_grows_when_stored() {
     let conditions = json!(vec![json!({}); 80_000]).to_string();
     let owners = many(|n| json!({"apiVersion": "a", "kind": "a", "name": "a", "uid": format!("{n:x}")}));
     let scaler = json!({"spec": {"maxReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}},
-        "metadata": {"name": "h", "ownerReferences": owners, "annotations": {"autoscaling.alpha.kubernetes.io/conditions": conditions}}});
+        "metadata": {"name": "h", "ownerReferences": owners}});
     let scalers = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
-    assert_eq!(w.post(scalers, scaler).await.code, 413);
+    w.post(scalers, scaler).await.ok();
+    let patch =
+        json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/conditions": conditions}}});
+    assert_eq!(w.patch("merge", &format!("{scalers}/h/status"), patch).await.code, 413);
     w.get(scalers).await.ok();
 }
 

@@ -9,6 +9,9 @@ const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+/// The annotations that belong to the spec, and those that belong to the status.
+pub(super) const OF_SPEC: [&str; 2] = [METRICS, BEHAVIOR];
+pub(super) const OF_STATUS: [&str; 2] = [CURRENT, CONDITIONS];
 
 /// Of a field in `v1`: its name, where it is in `v2`, and whether it is always written.
 type Field = (&'static str, &'static [&'static str], bool);
@@ -199,9 +202,23 @@ fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
 
 /// Takes the annotations away in which `v1` says what it has no fields for.
 pub fn drop_annotations(object: &mut Value) {
+    remove(object, &[METRICS, CURRENT, CONDITIONS, BEHAVIOR]);
+}
+
+/// Makes these annotations what they are in `old`.
+pub(super) fn restore(new: &mut Value, old: &Value, keys: &[&str]) {
+    remove(new, keys);
+    for key in keys {
+        if let Some(text) = present(&old["metadata"]["annotations"], key) {
+            new["metadata"]["annotations"][*key] = text.clone();
+        }
+    }
+}
+
+fn remove(object: &mut Value, keys: &[&str]) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else { return };
-    for key in [METRICS, CURRENT, CONDITIONS, BEHAVIOR] {
+    for &key in keys {
         annotations.remove(key);
     }
     if annotations.is_empty() {

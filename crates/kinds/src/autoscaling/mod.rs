@@ -21,8 +21,8 @@ const MAX_WINDOW: i64 = 3600;
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const AUTOSCALER: Strategy = Strategy { gated: &[("HPAScaleToZero", &TO_ZERO)], ..ONE };
     const ONE: Strategy = Strategy {
-        prepare_for_create: drop_annotations,
-        prepare_for_update: |new, _, _| drop_annotations(new),
+        prepare_for_create: |object| prepare(object, &Value::Null, ""),
+        prepare_for_update: prepare,
         validate: |object, errors| validate(&as_v2(object)["spec"], Rules::new(object, None), errors),
         validate_update: |new, old, subresource, errors| {
             validate_update(new, old, subresource, false, errors)
@@ -52,11 +52,14 @@ pub(crate) fn as_v2(object: &Value) -> Cow<'_, Value> {
     Cow::Owned(object)
 }
 
-/// What `v1` says in annotations, `v2` says in fields, and takes no annotations for it.
-fn drop_annotations(object: &mut Value) {
-    if !is_v1(object) {
-        conversion::drop_annotations(object);
+/// What `v1` says in annotations, `v2` says in fields, and takes no annotations for it. In `v1` they are part of spec or
+/// status, and the half that a path does not write stays as it was: nothing validates it there.
+fn prepare(new: &mut Value, old: &Value, subresource: &str) {
+    if !is_v1(new) {
+        return conversion::drop_annotations(new);
     }
+    let kept = if subresource == "status" { conversion::OF_SPEC } else { conversion::OF_STATUS };
+    conversion::restore(new, old, &kept);
 }
 
 /// What depends on the object's past.
