@@ -69,6 +69,20 @@ async fn until(world: &World, path: &str, right: impl Fn(u16) -> bool) {
     panic!("{path} never answered as expected: {}", world.get(path).await.text);
 }
 
+#[tokio::test]
+async fn a_deep_definition_can_be_deleted() {
+    let mut definition = widgets();
+    let deep = (0..130).fold(json!({}), |inner, _| json!({"a": inner}));
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["example"] = deep;
+    let w = World::new().await;
+    tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
+    assert_eq!(w.post(DEFINITIONS, definition).await.code, 201);
+    until(&w, "/apis/example.com/v1", |code| code == 200).await;
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    assert_eq!(w.delete(&path).await.code, 200);
+    until(&w, &path, |code| code == 404).await;
+}
+
 /// The bytes are those of upstream's server, but for uid and time.
 #[tokio::test]
 async fn what_upstream_has_stored_is_not_stored_anew() {

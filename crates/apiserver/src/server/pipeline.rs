@@ -368,7 +368,8 @@ impl ApiServer {
         let response = self.handle(Peer::Identity(user.into()), request).await;
         let code = response.status();
         let bytes = response::read(response.into_body(), usize::MAX).await?;
-        let value: Value = serde_json::from_slice(&bytes)
+        // Not serde's reader, which takes fewer levels than an object may have.
+        let (value, _) = apimachinery::codec::json::parse(&bytes)
             .map_err(|e| Status::internal(format_args!("reading the answer to {path}: {e}")))?;
         if code.is_success() {
             return Ok(value);
