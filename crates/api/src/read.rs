@@ -112,6 +112,7 @@ read! {
     storage::v1::VolumeAttachment,
     storage::v1::VolumeAttributesClass,
     core::v1::PodSpec,
+    tree::Value,
 }
 
 #[cfg(test)]

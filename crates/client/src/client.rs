@@ -98,10 +98,7 @@ impl Client {
 
     /// Lists one namespace, or with an empty `namespace` all of them.
     pub async fn list<K: Kind>(&self, namespace: &str, params: &ListParams) -> Result<List<K>> {
-        let List::<Box<RawValue>> { metadata, items } =
-            self.list_as(&K::gvr(), namespace, params, JSON).await?;
-        let items: serde_json::Result<_> = items.iter().map(|item| K::read(item.get())).collect();
-        Ok(List { metadata, items: items.map_err(Error::decode)? })
+        read_items(self.list_as(&K::gvr(), namespace, params, JSON).await?)
     }
 
     /// Watches one namespace, or with an empty `namespace` all of them. Bookmarks are asked for.
@@ -436,6 +433,12 @@ fn read<T>(
     let broken = |error: &dyn std::fmt::Display| Error::decode(format!("{method} {uri}: {error}"));
     let text = str::from_utf8(answer).map_err(|error| broken(&error))?;
     read(text).map_err(|error| broken(&error))
+}
+
+/// Each item by [`api::Read::read`], so that no odd one fails the list.
+pub(crate) fn read_items<K: api::Read>(list: List<Box<RawValue>>) -> Result<List<K>> {
+    let items: serde_json::Result<_> = list.items.iter().map(|item| K::read(item.get())).collect();
+    Ok(List { metadata: list.metadata, items: items.map_err(Error::decode)? })
 }
 
 /// Where a patch goes, and its text.

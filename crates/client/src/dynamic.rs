@@ -1,14 +1,16 @@
 //! Requests over resources that are known only at run time.
 
+use api::Read as _;
 use api::meta::v1::DeleteOptions;
 use bytes::Bytes;
 use http::Method;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tree::Value;
 
-use crate::client::{JSON, json, one};
+use crate::client::{JSON, json, one, read_items};
 use crate::request::path;
-use crate::{Client, Gvr, List, ListParams, PartialObject, Patch, Result, WatchStream};
+use crate::{Client, Error, Gvr, List, ListParams, PartialObject, Patch, Result, WatchStream};
 
 /// What asks for `PartialObjectMetadata` in place of one object.
 pub(crate) const METADATA: &str =
@@ -42,7 +44,9 @@ impl Dynamic {
     /// Reads one object's metadata.
     pub async fn get_metadata(&self, namespace: &str, name: &str) -> Result<PartialObject> {
         let uri = one(&self.gvr, namespace, name, "")?;
-        self.client.call_accepting(Method::GET, uri, "", METADATA, Bytes::new()).await
+        let answer: Box<RawValue> =
+            self.client.call_accepting(Method::GET, uri, "", METADATA, Bytes::new()).await?;
+        PartialObject::read(answer.get()).map_err(Error::decode)
     }
 
     /// Reads a subresource of one object.
@@ -57,12 +61,12 @@ impl Dynamic {
 
     /// Lists one namespace, or with an empty `namespace` all of them.
     pub async fn list(&self, namespace: &str, params: &ListParams) -> Result<List<Value>> {
-        self.client.list_as(&self.gvr, namespace, params, JSON).await
+        read_items(self.client.list_as(&self.gvr, namespace, params, JSON).await?)
     }
 
     /// Lists metadata alone.
     pub async fn list_metadata(&self, namespace: &str, params: &ListParams) -> Result<List<PartialObject>> {
-        self.client.list_as(&self.gvr, namespace, params, METADATA_LIST).await
+        read_items(self.client.list_as(&self.gvr, namespace, params, METADATA_LIST).await?)
     }
 
     /// Watches metadata alone.
@@ -104,7 +108,9 @@ impl Dynamic {
 
     /// Changes an object and reads its metadata back.
     pub async fn patch_metadata(&self, namespace: &str, name: &str, patch: &Patch) -> Result<PartialObject> {
-        self.client.patch_as(&self.gvr, namespace, name, patch, "", METADATA).await
+        let answer: Box<RawValue> =
+            self.client.patch_as(&self.gvr, namespace, name, patch, "", METADATA).await?;
+        PartialObject::read(answer.get()).map_err(Error::decode)
     }
 
     /// Deletes an object.

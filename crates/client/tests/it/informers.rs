@@ -259,3 +259,17 @@ async fn a_watch_that_the_server_never_ends_is_given_up() {
     let answers = vec![silent_after(frame("ADDED", &item("a", "3"))), silent_after(frame("BOOKMARK", end))];
     assert_eq!(asked_within(1500, answers).await, [stream("0"), stream("0"), watch("5")]);
 }
+
+/// What the garbage collector and the controllers of namespaces and quotas ask beside their informers.
+#[tokio::test]
+async fn deep_managed_fields_fail_no_request_for_metadata() {
+    let deep = r#"{"f:a":"#.repeat(150) + "{}" + &"}".repeat(150);
+    let object = format!(r#"{{"metadata":{{"name":"a","managedFields":[{{"fieldsV1":{deep}}}]}}}}"#);
+    let all = || list("1", &[object.clone(), item("b", "1")]);
+    let script = Script::new([ok(&object), ok(&object), all(), all()]);
+    let maps = script.client().dynamic(&client::Gvr::new("", "v1", "configmaps"));
+    assert_eq!(maps.get_metadata("n", "a").await.unwrap().metadata.name.as_deref(), Some("a"));
+    maps.patch_metadata("n", "a", &client::Patch::Merge(tree::json!({}))).await.unwrap();
+    assert_eq!(maps.list_metadata("n", &ListParams::default()).await.unwrap().items.len(), 2);
+    assert_eq!(maps.list("n", &ListParams::default()).await.unwrap().items.len(), 2);
+}
