@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use super::contents;
 use super::invitation::Told;
 use super::ranges::Ranges;
 use crate::certificates::store::write_file;
@@ -77,7 +78,7 @@ fn yes() -> bool {
     true
 }
 
-/// A data directory.
+/// A data directory. Every name at its top is listed in [`contents`].
 #[derive(Clone, Debug)]
 pub struct Directory {
     pub root: PathBuf,
@@ -99,7 +100,22 @@ impl Directory {
         Ok(Directory { root })
     }
 
+    /// Makes the directory, or takes one that is there.
+    ///
+    /// # Errors
+    /// Also when it is in use for something else.
     pub fn create(&self) -> Result<()> {
+        // A restore, and a first start that has failed, leave the pid file and no settings.
+        if self.settings()?.is_none() && !self.pid_file().exists() {
+            let root = self.root.display();
+            if let Some(name) = contents::foreign(&self.root).with_context(|| format!("reading {root}"))? {
+                bail!(
+                    "{root} holds no cluster and is not empty (there is {}): give a new or empty --data-dir; \
+                     nothing was changed",
+                    name.display()
+                );
+            }
+        }
         // For root alone, also where they are there already. containerd leaves images for anybody to read, and older
         // ones the volumes that images declare too, where a pod can put a program that is setuid root.
         for directory in [self.containerd(), self.images(), self.logs()] {
@@ -257,6 +273,32 @@ mod tests {
             let error = format!("{:#}", directory.settings().unwrap_err());
             assert!(error.contains(expect), "{error}");
             assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn a_directory_that_is_in_use_for_something_else_is_not_taken() {
+        let table: [(&[&str], bool); 7] = [
+            (&["lost+found/1", "images/a.tar", "pki/ca.crt", "snapshots/a.db", "node.conf"], true),
+            (&["logs/corten.log", "volumes/lost+found/1"], true),
+            (&["corten.pid", "notes"], true),
+            (&["notes"], false),
+            (&["images/a.png", "src/main.rs"], false),
+            (&["logs/mail.log"], false),
+            (&["kubelet/config.yaml"], false),
+        ];
+        for (files, taken) in table {
+            let temporary = tempfile::tempdir().unwrap();
+            for file in files {
+                let path = temporary.path().join(file);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, "").unwrap();
+            }
+            let directory = Directory::new(temporary.path()).unwrap();
+            assert_eq!(directory.create().is_ok(), taken, "{files:?}");
+            assert_eq!(directory.containerd().exists(), taken, "{files:?}");
+            // As `--detach` does.
+            assert_eq!(directory.create().is_ok(), taken, "{files:?}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What a cluster on this machine consists of: its directory, its ranges, what it needs, its kubeconfig.
 
+pub mod contents;
 pub mod directory;
 pub mod invitation;
 pub mod kubeconfig;

@@ -1,5 +1,6 @@
 //! `corten down`: the process first, then its containers, then what it laid on the machine.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Which, process};
-use crate::cluster::Directory;
+use crate::cluster::{Directory, contents};
 use crate::wiring;
 
 /// How long the process may take to stop by itself.
@@ -20,7 +21,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(30);
 pub struct Flags {
     #[command(flatten)]
     which: Which,
-    /// Also delete the data directory: every object, image and volume of this cluster
+    /// Also delete every object, image and volume of this cluster, and the data directory if nothing else is in it
     #[arg(long)]
     purge: bool,
 }
@@ -45,13 +46,18 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if flags.purge {
         purge(&directory.root, &directory.settings_path())
             .with_context(|| format!("deleting {}", directory.root.display()))?;
-        println!("deleted {}", directory.root.display());
+        let root = directory.root.display();
+        if directory.root.exists() {
+            println!("deleted the cluster; {root} stays, since other files are in it or it is a mount");
+        } else {
+            println!("deleted {root}");
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// No link is followed, not even if `root` is one. The `settings` go last: without them a purge that was cut off
-/// could not be repeated.
+/// Deletes what is the cluster's, and `root` if that was all. No link is followed, not even if `root` is one. The
+/// `settings` go last: without them a purge that was cut off could not be repeated.
 fn purge(root: &Path, settings: &Path) -> Result<()> {
     // A slash at the end would hide a link.
     if root.components().as_path().is_symlink() {
@@ -59,13 +65,22 @@ fn purge(root: &Path, settings: &Path) -> Result<()> {
         bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
-    remove_all_but(root, settings)?;
-    Ok(kubelet::volumes::remove::tree(root)?)
+    remove_own_but(root, settings)?;
+    std::fs::remove_file(settings)?;
+    match std::fs::remove_dir(root) {
+        Err(error) if matches!(error.kind(), ErrorKind::DirectoryNotEmpty | ErrorKind::ResourceBusy) => {
+            Ok(())
+        }
+        removed => Ok(removed?),
+    }
 }
 
-fn remove_all_but(root: &Path, kept: &Path) -> Result<()> {
+fn remove_own_but(root: &Path, kept: &Path) -> Result<()> {
     for entry in std::fs::read_dir(root)? {
         let entry = entry?;
+        if !contents::is_own(&entry.file_name()) {
+            continue;
+        }
         if entry.file_type()?.is_dir() {
             // Volumes are as deep as their containers liked.
             kubelet::volumes::remove::tree(&entry.path())?;
@@ -114,15 +129,16 @@ mod tests {
         // From the inside out, so that no path grows long.
         for _ in 0..10_000 {
             std::fs::create_dir(&outer).unwrap();
-            std::fs::rename(&root, outer.join("d")).unwrap();
+            std::fs::rename(&root, outer.join("volumes")).unwrap();
             std::fs::rename(&outer, &root).unwrap();
         }
         std::os::unix::fs::symlink(&root, &link).unwrap();
         let settings = root.join("cluster.json");
+        std::fs::write(&settings, "").unwrap();
         for given in [link.clone(), link.join("")] {
             assert!(purge(&given, &settings).unwrap_err().to_string().contains("is a link"));
         }
-        assert!(link.is_symlink() && root.join("d").exists());
+        assert!(link.is_symlink() && root.join("volumes").exists());
         // Too little stack for a call at each level, however many descriptors are allowed.
         let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
         thread.spawn(move || purge(&purged, &settings)).unwrap().join().unwrap().unwrap();
@@ -132,11 +148,12 @@ mod tests {
     #[test]
     fn the_settings_outlast_all_else() {
         let dir = tempfile::tempdir().unwrap();
-        let [settings, file, store] = ["cluster.json", "a", "store"].map(|name| dir.path().join(name));
+        let [settings, file, store] =
+            ["cluster.json", "admin.conf", "store"].map(|name| dir.path().join(name));
         std::fs::write(&settings, "").unwrap();
         std::fs::write(&file, "").unwrap();
         std::fs::create_dir(&store).unwrap();
-        remove_all_but(dir.path(), &settings).unwrap();
+        remove_own_but(dir.path(), &settings).unwrap();
         assert!(settings.exists() && !file.exists() && !store.exists());
     }
 
@@ -145,5 +162,18 @@ mod tests {
         // There is `/proc`, at least.
         assert!(nothing_mounted_in(Path::new("/")).unwrap_err().to_string().contains("is a mount"));
         nothing_mounted_in(tempfile::tempdir().unwrap().path()).unwrap();
+    }
+
+    #[test]
+    fn what_is_not_the_clusters_is_not_purged() {
+        let dir = tempfile::tempdir().unwrap();
+        let [settings, notes, lost, store] =
+            ["cluster.json", "notes", "lost+found", "store"].map(|name| dir.path().join(name));
+        std::fs::write(&settings, "").unwrap();
+        std::fs::write(&notes, "").unwrap();
+        std::fs::create_dir(&lost).unwrap();
+        std::fs::create_dir(&store).unwrap();
+        purge(dir.path(), &settings).unwrap();
+        assert!(notes.exists() && lost.exists() && !settings.exists() && !store.exists());
     }
 }

@@ -1,0 +1,60 @@
+//! Which names in a data directory are the cluster's. `corten down --purge` deletes those and no others, so a directory
+//! in which they may be somebody else's is not taken.
+
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::path::Path;
+
+/// May be there before the first start: brought by the user, or made on the way to it.
+const BROUGHT: [&str; 8] =
+    ["corten.lock", "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
+
+/// The rest. A `.new` is what a crash leaves of a file that was being written.
+const MADE: [&str; 16] = [
+    "admin.conf",
+    "admin.conf.new",
+    "cluster.json",
+    "cluster.json.new",
+    "cni",
+    "containerd",
+    "corten.pid",
+    "etcd.sock",
+    "ipam",
+    "kubelet",
+    "logs",
+    "node.conf.new",
+    "nodes",
+    "storage-class.json",
+    "storage-class.json.new",
+    "volumes",
+];
+
+/// What a new file system has.
+const LOST: &str = "lost+found";
+
+fn among(names: &[&str], name: &OsStr) -> bool {
+    names.iter().any(|known| name == OsStr::new(known))
+}
+
+/// Whether this name, at the top of a data directory, is the cluster's.
+pub fn is_own(name: &OsStr) -> bool {
+    among(&BROUGHT, name) || among(&MADE, name)
+}
+
+/// The first name that says that a directory without a cluster is in use for something else.
+pub fn foreign(root: &Path) -> io::Result<Option<OsString>> {
+    // A disk may be mounted there beforehand, and `--detach` opens the log before its process looks.
+    let unused = |name: &OsStr| {
+        names(&root.join(name)).is_ok_and(|all| all.iter().all(|name| among(&[LOST, "corten.log"], name)))
+    };
+    let fits = |name: &OsStr| among(&[LOST], name) || among(&BROUGHT, name) || (is_own(name) && unused(name));
+    match names(root) {
+        Ok(all) => Ok(all.into_iter().filter(|name| !fits(name.as_os_str())).min()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn names(directory: &Path) -> io::Result<Vec<OsString>> {
+    std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.file_name())).collect()
+}
