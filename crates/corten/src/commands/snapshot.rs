@@ -60,7 +60,8 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     }
     let world = wiring::World::real();
     let file = file.unwrap_or_else(|| {
-        directory.snapshots(Some(&settings)).join(snapshots::plan::name(world.clock.now()))
+        let name = snapshots::plan::name(world.clock.now(), &snapshots::mark(&settings));
+        directory.snapshots(Some(&settings)).join(name)
     });
     if let Some(parent) = file.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("making {}", parent.display()))?;
@@ -96,9 +97,12 @@ fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
 }
 
 fn ls(directory: &Directory) -> Result<()> {
-    let place = directory.snapshots(directory.settings()?.as_ref());
+    let settings = directory.settings()?;
+    let place = directory.snapshots(settings.as_ref());
+    let mark = settings.as_ref().map(snapshots::mark).unwrap_or_default();
     let mut names = snapshots::list(&place)?;
-    names.retain(|name| snapshots::plan::taken(name).is_some());
+    // One without a mark may be this cluster's too: of an older program, or moved here.
+    names.retain(|name| snapshots::plan::taken(name, &mark).or(snapshots::plan::taken(name, "")).is_some());
     names.sort();
     for name in &names {
         let path = place.join(name);

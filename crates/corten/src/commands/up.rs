@@ -79,7 +79,7 @@ pub struct Flags {
     /// How many such files are kept [default: 5, kept once given]
     #[arg(long, value_name = "N")]
     pub snapshot_retention: Option<usize>,
-    /// Where they lie [default: D/snapshots, kept once given]
+    /// Where they lie; several clusters may share it [default: D/snapshots, kept once given]
     #[arg(long, value_name = "DIR")]
     pub snapshot_dir: Option<PathBuf>,
     #[command(flatten)]

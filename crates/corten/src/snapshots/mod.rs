@@ -42,11 +42,21 @@ pub fn elsewhere(settings: &Settings) -> Result<Option<Client>> {
     config.map(|config| Client::new(config.client)).transpose().context("reaching etcd")
 }
 
+/// What the names of this cluster's snapshots bear: nothing where they lie in its own directory.
+pub fn mark(settings: &Settings) -> String {
+    if settings.snapshot_dir.is_some() {
+        plan::mark(&settings.node_name, &settings.id)
+    } else {
+        String::new()
+    }
+}
+
 /// When snapshots are taken, where they lie and how many are kept.
 pub struct Snapshots {
     pub schedule: Schedule,
     pub retention: usize,
     pub directory: PathBuf,
+    pub mark: String,
 }
 
 impl Snapshots {
@@ -58,7 +68,8 @@ impl Snapshots {
             return Ok(None);
         }
         let schedule = kinds::cron::parse(schedule).context("reading the schedule of snapshots")?;
-        Ok(Some(Snapshots { schedule, retention, directory: directory.snapshots(Some(settings)) }))
+        let directory = directory.snapshots(Some(settings));
+        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings) }))
     }
 
     /// Takes one whenever it is due, until `shutdown`. One that fails is said in the log and tried again.
@@ -75,7 +86,7 @@ impl Snapshots {
             let now = clock.now();
             begin = begin.min(now);
             let names = list(&self.directory).unwrap_or_default();
-            let Some(due) = plan::due(&self.schedule, &names, begin, now, &zone) else { return };
+            let Some(due) = plan::due(&self.schedule, &names, &self.mark, begin, now, &zone) else { return };
             pause = LOOK_AGAIN;
             if due > now {
                 let wait = Duration::try_from(due.duration_since(now)).unwrap_or(LOOK_AGAIN);
@@ -83,7 +94,8 @@ impl Snapshots {
                 continue;
             }
             let (directory, retention, state) = (self.directory.clone(), self.retention, Arc::clone(&state));
-            let taken = tokio::task::spawn_blocking(move || take(&state, &directory, now, retention));
+            let mark = self.mark.clone();
+            let taken = tokio::task::spawn_blocking(move || take(&state, &directory, &mark, now, retention));
             match taken.await.map_err(anyhow::Error::from).and_then(|taken| taken) {
                 Ok(path) => {
                     tracing::info!(path = %path.display(), "snapshot taken");
@@ -96,13 +108,13 @@ impl Snapshots {
 }
 
 /// Writes a snapshot under its name once it is whole, and removes those that are too many. Blocks, within a runtime.
-fn take(state: &State, directory: &Path, now: Timestamp, retention: usize) -> Result<PathBuf> {
+fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: usize) -> Result<PathBuf> {
     fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
     // First, for the room that they take. One that stays is no reason to go without a snapshot.
-    for name in list(directory)?.iter().filter(|name| plan::abandoned(name, now)) {
+    for name in list(directory)?.iter().filter(|name| plan::abandoned(name, mark, now)) {
         let _ = fs::remove_file(directory.join(name));
     }
-    let path = directory.join(plan::name(now));
+    let path = directory.join(plan::name(now, mark));
     match state {
         State::Here(store) => save(store, &path)?,
         State::Elsewhere(etcd) => {
@@ -110,7 +122,7 @@ fn take(state: &State, directory: &Path, now: Timestamp, retention: usize) -> Re
             saved.map_err(anyhow::Error::msg)?;
         }
     }
-    for name in plan::surplus(&list(directory)?, retention, now) {
+    for name in plan::surplus(&list(directory)?, mark, retention, now) {
         let old = directory.join(name);
         fs::remove_file(&old).with_context(|| format!("removing {}", old.display()))?;
     }

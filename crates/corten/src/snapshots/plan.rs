@@ -11,14 +11,21 @@ const TIME: &str = "%Y-%m-%dT%H%M%SZ";
 /// Seconds that no snapshot takes.
 const WRITTEN_WITHIN: i64 = 3600;
 
-/// `snapshot-2026-12-22T120000Z.db`: in the order of their names is in the order of their times.
-pub fn name(at: Timestamp) -> String {
-    format!("{BEFORE}{}{AFTER}", at.strftime(TIME))
+/// What tells a cluster's snapshots from others' in a directory that they may share. The id comes of the path of the data
+/// directory, which may be the same on another machine. A node's name may be too long for a file's.
+pub fn mark(node: &str, id: &str) -> String {
+    format!(".{node:.128}-{id}")
+}
+
+/// `snapshot-2026-12-22T120000Z.db`, with the cluster's `mark` after the time: in the order of their names is in the
+/// order of their times.
+pub fn name(at: Timestamp, mark: &str) -> String {
+    format!("{BEFORE}{}{mark}{AFTER}", at.strftime(TIME))
 }
 
 /// When the snapshot of this name was taken; `None` for what is no snapshot of ours.
-pub fn taken(name: &str) -> Option<Timestamp> {
-    let time = name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?;
+pub fn taken(name: &str, mark: &str) -> Option<Timestamp> {
+    let time = name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?.strip_suffix(mark)?;
     let civil = jiff::civil::DateTime::strptime(TIME, time).ok()?;
     civil.to_zoned(TimeZone::UTC).ok().map(|zoned| zoned.timestamp())
 }
@@ -28,19 +35,20 @@ pub fn taken(name: &str) -> Option<Timestamp> {
 pub fn due(
     schedule: &Schedule,
     names: &[String],
+    mark: &str,
     begin: Timestamp,
     now: Timestamp,
     zone: &TimeZone,
 ) -> Option<Timestamp> {
     // One from the future was taken before the clock was set back.
-    let newest = names.iter().filter_map(|name| taken(name)).filter(|taken| *taken <= now).max();
+    let newest = names.iter().filter_map(|name| taken(name, mark)).filter(|taken| *taken <= now).max();
     schedule.next(newest.unwrap_or(begin), zone)
 }
 
 /// The names to remove so that the newest `retention` snapshots stay. Others' files stay too, and so do those from the
 /// future, which do not count: nobody knows whether the clock was wrong then or is now.
-pub fn surplus(names: &[String], retention: usize, now: Timestamp) -> Vec<&str> {
-    let past = |name: &&str| taken(name).is_some_and(|taken| taken <= now);
+pub fn surplus<'a>(names: &'a [String], mark: &str, retention: usize, now: Timestamp) -> Vec<&'a str> {
+    let past = |name: &&str| taken(name, mark).is_some_and(|taken| taken <= now);
     let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(past).collect();
     ours.sort_unstable();
     ours.truncate(ours.len().saturating_sub(retention));
@@ -48,8 +56,8 @@ pub fn surplus(names: &[String], retention: usize, now: Timestamp) -> Vec<&str> 
 }
 
 /// Whether this is the beginning of a snapshot whose writer has died. `corten snapshot save` may be at a younger one.
-pub fn abandoned(name: &str, now: Timestamp) -> bool {
-    let begun = name.strip_suffix(".part").and_then(taken);
+pub fn abandoned(name: &str, mark: &str, now: Timestamp) -> bool {
+    let begun = name.strip_suffix(".part").and_then(|name| taken(name, mark));
     begun.is_some_and(|begun| now.as_second() - begun.as_second() > WRITTEN_WITHIN)
 }
 
@@ -64,15 +72,15 @@ mod tests {
     #[test]
     fn names_tell_their_time() {
         let time = at("2026-12-22T13:05:09Z");
-        assert_eq!(name(time), "snapshot-2026-12-22T130509Z.db");
-        assert_eq!(taken(&name(time)), Some(time));
+        assert_eq!(name(time, ""), "snapshot-2026-12-22T130509Z.db");
+        assert_eq!(taken(&name(time, ""), ""), Some(time));
         for other in [
             "snapshot-.db",
             "snapshot-2026-12-22T130509Z.db.part",
             "mine.db",
             "snapshot-2026-13-22T130509Z.db",
         ] {
-            assert_eq!(taken(other), None, "{other}");
+            assert_eq!(taken(other, ""), None, "{other}");
         }
     }
 
@@ -86,10 +94,17 @@ mod tests {
             (Some("2026-12-20T12:00:00Z"), "2026-12-21T00:00:00Z"),
             (Some("2027-01-01T00:00:00Z"), "2026-12-23T00:00:00Z"),
         ] {
-            let due = due(&schedule, newest.map(at).map(name).as_slice(), now, now, &TimeZone::UTC);
+            let due = due(
+                &schedule,
+                newest.map(|time| name(at(time), "")).as_slice(),
+                "",
+                now,
+                now,
+                &TimeZone::UTC,
+            );
             assert_eq!(due, Some(at(expect)), "{newest:?}");
         }
-        let first = due(&schedule, &[], at("2026-12-22T11:00:00Z"), now, &TimeZone::UTC);
+        let first = due(&schedule, &[], "", at("2026-12-22T11:00:00Z"), now, &TimeZone::UTC);
         assert_eq!(first, Some(at("2026-12-22T12:00:00Z")));
     }
 
@@ -103,22 +118,39 @@ mod tests {
         ];
         let names = names.map(str::to_owned);
         let now = at("2026-12-22T12:00:00Z");
-        assert_eq!(surplus(&names, 2, now), ["snapshot-2026-12-21T000000Z.db"]);
-        assert_eq!(surplus(&names, 9, now), Vec::<&str>::new());
+        assert_eq!(surplus(&names, "", 2, now), ["snapshot-2026-12-21T000000Z.db"]);
+        assert_eq!(surplus(&names, "", 9, now), Vec::<&str>::new());
     }
 
     #[test]
     fn those_from_the_future_push_no_new_one_out() {
         let [old, now, ahead] =
             ["2026-12-21T12:00:00Z", "2026-12-22T12:00:00Z", "2036-01-01T00:00:00Z"].map(at);
-        assert_eq!(surplus(&[old, now, ahead].map(name), 1, now), [name(old).as_str()]);
+        assert_eq!(surplus(&[old, now, ahead].map(|at| name(at, "")), "", 1, now), [name(old, "").as_str()]);
     }
 
     #[test]
     fn only_old_beginnings_of_ours_are_abandoned() {
-        let check = |name| abandoned(name, at("2026-12-22T12:00:00Z"));
+        let check = |name| abandoned(name, "", at("2026-12-22T12:00:00Z"));
         assert!(check("snapshot-2026-12-22T000000Z.db.part"));
         assert!(!check("snapshot-2026-12-22T115900Z.db.part"));
         assert!(!check("snapshot-2026-12-22T000000Z.db") && !check("mine.db.part"));
+    }
+
+    #[test]
+    fn clusters_that_share_a_directory_count_only_their_own() {
+        let schedule = kinds::cron::parse("0 */12 * * *").unwrap();
+        let [old, newer, now] =
+            ["2026-12-20T12:00:00Z", "2026-12-21T12:00:00Z", "2026-12-22T12:00:00Z"].map(at);
+        let own = mark("a", "01");
+        assert_eq!(name(now, &own), "snapshot-2026-12-22T120000Z.a-01.db");
+        for other in [mark("b", "01"), mark("a", "02"), mark("b.a", "01"), String::new()] {
+            let names = [name(old, &own), name(newer, &own), name(old, &other), name(now, &other)];
+            assert_eq!(surplus(&names, &own, 1, now), [names[0].as_str()]);
+            assert_eq!(surplus(&names, &other, 1, now), [names[2].as_str()]);
+            let next = due(&schedule, &names, &own, now, now, &TimeZone::UTC);
+            assert_eq!(next, Some(at("2026-12-22T00:00:00Z")));
+            assert!(!abandoned(&format!("{}.part", names[2]), &own, now));
+        }
     }
 }
