@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::{Which, process, up};
-use crate::certificates::store::write_file;
+use crate::certificates::store::{signed_by, write_file};
 use crate::cluster::{invitation, settings};
 use crate::components::kubelet_eviction::EvictionFlags;
 
@@ -49,6 +49,18 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if let Some(pid) = process::running(&directory.pid_file())? {
         bail!("the node in {} runs already, as process {pid}", directory.root.display());
     }
+    // By the key: addresses change, and an authority's certificate is renewed.
+    let authority = directory.pki().join("ca.crt");
+    if let Some(server) = kept.as_ref().and_then(|kept| kept.server.as_ref())
+        && authority.exists()
+        && !signed_by(&invited.kubelet.certificate, &crate::components::read(&authority)?)
+    {
+        bail!(
+            "{} is a node of the cluster at {server}, and the invitation is another cluster's: \
+             corten down --purge forgets the old one; nothing was changed",
+            directory.root.display()
+        );
+    }
     let told = invited.told;
     let flags = up::Flags {
         node_name: Some(told.name),
@@ -81,18 +93,26 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     directory.save(&settings)?;
     std::fs::create_dir_all(directory.pki()).context("making the certificate directory")?;
     write_file(&directory.node_conf(), text.as_bytes(), 0o600)?;
-    write_file(&directory.pki().join("ca.crt"), invited.authority.as_bytes(), 0o644)?;
+    write_file(&authority, invited.authority.as_bytes(), 0o644)?;
     up::run(flags)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::Pair;
+    use crate::certificates::issue::{Authority, Subject};
     use crate::cluster::directory::Settings;
 
-    #[test]
-    fn the_invitation_of_another_node_changes_nothing() {
+    fn authority(key: Option<&str>) -> Authority {
+        Authority::new("kubernetes", key, now()).unwrap()
+    }
+
+    fn now() -> jiff::Timestamp {
+        "2026-12-22T12:00:00Z".parse().unwrap()
+    }
+
+    /// Why the node `a` of the cluster `own` does not take an invitation for `name`. It has changed nothing.
+    fn refusal(own: &Authority, inviting: &Authority, name: &str) -> String {
         let temporary = tempfile::tempdir().unwrap();
         let which = Which { data_dir: temporary.path().to_owned() };
         let directory = which.directory().unwrap();
@@ -104,12 +124,15 @@ mod tests {
         .unwrap();
         directory.save(&settings).unwrap();
         std::fs::write(directory.node_conf(), "own").unwrap();
+        std::fs::create_dir(directory.pki()).unwrap();
+        std::fs::write(directory.pki().join("ca.crt"), &own.pair.certificate).unwrap();
 
         let (address, cluster_domain) = (settings.advertise_address, settings.cluster_domain.clone());
-        let told = invitation::Told { name: "b".into(), address, ranges, cluster_domain };
-        let pair = Pair { certificate: "crt".into(), key: "key".into() };
+        let told = invitation::Told { name: name.into(), address, ranges, cluster_domain };
+        let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
-        std::fs::write(&file, invitation::render(&settings, &told, "ca", &pair)).unwrap();
+        std::fs::write(&file, invitation::render(&settings, &told, &inviting.pair.certificate, &pair))
+            .unwrap();
         let flags = Flags {
             which,
             invitation: file,
@@ -120,7 +143,21 @@ mod tests {
             v: 0,
             eviction: EvictionFlags::default(),
         };
-        assert!(run(flags).unwrap_err().to_string().starts_with("--node-name"));
+        let said = run(flags).unwrap_err().to_string();
         assert_eq!(std::fs::read_to_string(directory.node_conf()).unwrap(), "own");
+        said
+    }
+
+    #[test]
+    fn the_invitation_of_another_node_changes_nothing() {
+        let own = authority(None);
+        // An authority that was renewed is the same cluster's.
+        let renewed = authority(Some(own.pair.key.as_str()));
+        assert!(refusal(&own, &renewed, "b").starts_with("--node-name"));
+    }
+
+    #[test]
+    fn the_invitation_of_another_cluster_changes_nothing() {
+        assert!(refusal(&authority(None), &authority(None), "a").contains("is another cluster's"));
     }
 }
