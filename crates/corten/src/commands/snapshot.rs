@@ -126,14 +126,11 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
                 "the state is in the etcd of --etcd-servers: `corten etcdutl snapshot restore` makes its members"
             );
         }
-    } else if !directory.store().join("meta").exists() && !snapshots::list(&directory.store())?.is_empty() {
+    } else if !directory.store().join("meta").exists()
+        && snapshots::list(&directory.store())?.iter().any(|name| name != "LOCK")
+    {
         bail!("{} is not a cluster's store; is --data-dir right?", directory.store().display());
     }
-    directory.create()?;
-    let _claim = match process::claim(&directory.pid_file())? {
-        Ok(claim) => claim,
-        Err(pid) => bail!("the cluster runs, as process {pid}: corten down stops it"),
-    };
     let snapshot = read_only(file).with_context(|| format!("opening {}", file.display()))?;
     match checksum(&*snapshot).with_context(|| format!("reading {}", file.display()))? {
         Checksum::Right | Checksum::Missing => {}
@@ -142,13 +139,33 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         }
     }
     let contents = Contents::open(snapshot).with_context(|| format!("reading {}", file.display()))?;
-    let (store, fresh, before) =
-        (directory.store(), directory.restored_store(), directory.root.join("store.before-restore"));
-    // `corten etcd` may run on it, and would go on writing to what is put aside.
+    directory.create()?;
+    let _claim = match process::claim(&directory.pid_file())? {
+        Ok(claim) => claim,
+        Err(pid) => bail!("the cluster runs, as process {pid}: corten down stops it"),
+    };
+    // `corten etcd` may run on it, and would go on writing to what is put aside. Nobody runs on an empty one, and
+    // locking would leave a file in it.
+    let store = directory.store();
     let old = RealDisk::new(&store);
-    if store.exists() && !old.lock().with_context(|| format!("locking {}", store.display()))? {
+    let used = !snapshots::list(&store)?.is_empty();
+    if used && !old.lock().with_context(|| format!("locking {}", store.display()))? {
         bail!("another process has {} open", store.display());
     }
+    let replaced = replace(directory, contents);
+    // Without a store it stays, and keeps `corten up` from making an empty cluster.
+    if replaced.is_err() && store.join("meta").exists() {
+        let _ = remove(&directory.restored_store());
+    }
+    let revision = replaced.with_context(|| format!("restoring {}", file.display()))?;
+    println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
+    Ok(())
+}
+
+/// Answers with the new store's revision.
+fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
+    let (store, fresh, before) =
+        (directory.store(), directory.restored_store(), directory.root.join("store.before-restore"));
     remove(&fresh)?;
     wiring::store::make_directory(&fresh)?;
     let wanted = Restore {
@@ -156,16 +173,14 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         settings: Vec::new(),
         skip_revisions: Some(SKIP_REVISIONS),
     };
-    let restored = contents.restore(&(Arc::new(RealDisk::new(&fresh)) as _), wanted);
-    let revision = restored.with_context(|| format!("restoring {}", file.display()))?;
+    let revision = contents.restore(&(Arc::new(RealDisk::new(&fresh)) as _), wanted)?;
     if store.exists() {
         remove(&before)?;
         std::fs::rename(&store, &before).with_context(|| format!("moving {}", store.display()))?;
         println!("the state until now is kept in {}", before.display());
     }
     rename_durably(&fresh, &store).with_context(|| format!("moving {}", fresh.display()))?;
-    println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
-    Ok(())
+    Ok(revision)
 }
 
 fn remove(path: &Path) -> Result<()> {
@@ -218,5 +233,33 @@ mod tests {
         assert!(wiring::store::of_cluster(&directory, &settings, &wiring::World::real()).await.is_err());
         save(&directory, None).unwrap_err();
         assert!(!directory.store().exists());
+    }
+
+    #[test]
+    fn a_restore_that_fails_leaves_nothing_in_the_way() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, _) = cluster(temporary.path());
+        let file = temporary.path().join("a.db");
+        let opened = wiring::store::open(&directory.store(), &wiring::World::real()).unwrap();
+        snapshots::save(&opened.store, &file).unwrap();
+        opened.close();
+
+        let other = Directory::new(&temporary.path().join("o")).unwrap();
+        restore(&other, &temporary.path().join("none.db")).unwrap_err();
+        assert!(!other.root.exists());
+
+        // The old store cannot be put aside while a file has that name.
+        let aside = other.root.join("store.before-restore");
+        std::fs::create_dir_all(other.store()).unwrap();
+        std::fs::write(&aside, "").unwrap();
+        restore(&other, &file).unwrap_err();
+        assert!(snapshots::list(&other.store()).unwrap().is_empty());
+        std::fs::remove_file(&aside).unwrap();
+        restore(&other, &file).unwrap();
+
+        std::fs::remove_dir(&aside).unwrap();
+        std::fs::write(&aside, "").unwrap();
+        restore(&other, &file).unwrap_err();
+        assert!(other.store().join("meta").exists() && !other.restored_store().exists());
     }
 }
