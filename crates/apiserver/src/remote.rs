@@ -82,7 +82,8 @@ impl Endpoint {
         access.server = format!("{}://{authority}", parsed.scheme_str().unwrap_or("https"));
         let path = parsed.path_and_query().map_or("/", |path| path.as_str());
         let path = path.parse().map_err(|e| wrong(&e))?;
-        let transport = HttpTransport::new(access).map_err(|e| Error::Configuration(with_causes(&e)))?;
+        let transport = HttpTransport::new(access.or_proxy_of_environment())
+            .map_err(|e| Error::Configuration(with_causes(&e)))?;
         Ok(Self { transport, url, path, first_wait: FIRST_WAIT })
     }
 

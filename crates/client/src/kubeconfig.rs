@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::TransportError;
 use crate::client::null_is_empty;
+use crate::transport::proxy;
 
 /// Everything that a connection needs.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +31,8 @@ pub struct Access {
     pub tls_server_name: String,
     /// Believe any server.
     pub insecure_skip_tls_verify: bool,
+    /// The proxy on the way to the server; empty for none.
+    pub proxy_url: String,
     /// The context's namespace, `default` if it names none.
     pub namespace: String,
 }
@@ -106,6 +109,7 @@ impl Access {
             )?,
             tls_server_name: cluster.tls_server_name.clone(),
             insecure_skip_tls_verify: cluster.insecure_skip_tls_verify,
+            proxy_url: cluster.proxy_url.clone(),
             namespace: if context.namespace.is_empty() {
                 "default".into()
             } else {
@@ -141,6 +145,16 @@ impl Access {
             namespace: if namespace.trim().is_empty() { "default".into() } else { namespace.trim().into() },
             ..Access::default()
         }
+    }
+
+    /// With the proxy that `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` name, unless it has one. A step of its own: on a
+    /// machine of `corten join` they are set for the registries, and the control plane is on the same network.
+    pub fn or_proxy_of_environment(mut self) -> Access {
+        if self.proxy_url.is_empty() {
+            let named = proxy::of_environment(&self.server, |name| std::env::var(name).ok());
+            self.proxy_url = named.unwrap_or_default();
+        }
+        self
     }
 
     /// The Authorization header, from the token as it is now.
@@ -243,6 +257,7 @@ struct Cluster {
     certificate_authority_data: String,
     insecure_skip_tls_verify: bool,
     tls_server_name: String,
+    proxy_url: String,
 }
 
 #[derive(Deserialize)]
@@ -377,5 +392,12 @@ contexts:
         assert_eq!(b.namespace, "n");
         let missing = Access::from_kubeconfig_text(TEXT, dir, Some("x")).unwrap_err();
         assert_eq!(missing.to_string(), "the kubeconfig has no context \"x\"");
+    }
+
+    #[test]
+    fn a_clusters_proxy_comes_before_that_of_the_environment() {
+        let text = TEXT.replace("tls-server-name: kubernetes", "proxy-url: 'http://p:3128'");
+        let access = Access::from_kubeconfig_text(&text, Path::new(""), None).unwrap();
+        assert_eq!(access.or_proxy_of_environment().proxy_url, "http://p:3128");
     }
 }

@@ -19,6 +19,7 @@ use rustls::pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::proxy::Proxy;
 use super::{Body, Transport, TransportError, tls};
 use crate::kubeconfig::{Access, Stamp};
 
@@ -46,6 +47,7 @@ struct Inner {
     port: u16,
     authority: String,
     prefix: String,
+    proxy: Option<Proxy>,
     state: Mutex<State>,
     /// Held while a connection is made, so that requests that come at once share one.
     dialing: tokio::sync::Mutex<()>,
@@ -82,7 +84,9 @@ impl HttpTransport {
         let scheme = server.scheme().cloned().ok_or_else(|| invalid("it has no scheme"))?;
         let host = server.host().ok_or_else(|| invalid("it has no host"))?;
         let port = server.port_u16().unwrap_or(if scheme == Scheme::HTTPS { 443 } else { 80 });
+        let proxy = (!access.proxy_url.is_empty()).then(|| Proxy::parse(&access.proxy_url)).transpose();
         let inner = Inner {
+            proxy: proxy.map_err(|error| TransportError::config("reading the proxy's URL", error))?,
             host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
             port,
             authority: server.authority().map(ToString::to_string).unwrap_or_default(),
@@ -203,7 +207,11 @@ impl Inner {
     }
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
-        let stream = linux::tcp::connect(&self.host, self.port).await?;
+        let stream = match &self.proxy {
+            None => linux::tcp::connect(&self.host, self.port).await?,
+            Some(proxy) if self.scheme == Scheme::HTTPS => proxy.tunnel(&self.host, self.port).await?,
+            Some(proxy) => proxy.connect().await?,
+        };
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -260,7 +268,12 @@ impl Inner {
         let mut parts = request.clone().into_parts();
         let path = parts.0.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let path = format!("{}{path}", self.prefix);
-        let uri = if absolute {
+        // Without TLS there is no tunnel: the proxy reads the request, and passes it on.
+        let reader = self.proxy.as_ref().filter(|_| self.scheme != Scheme::HTTPS);
+        if let Some(credentials) = reader.and_then(|proxy| proxy.authorization.clone()) {
+            parts.0.headers.insert(header::PROXY_AUTHORIZATION, credentials);
+        }
+        let uri = if absolute || reader.is_some() {
             Uri::builder()
                 .scheme(self.scheme.clone())
                 .authority(self.authority.as_str())

@@ -1,6 +1,7 @@
 //! What carries a request to an API server.
 
 mod http_transport;
+pub(crate) mod proxy;
 mod tls;
 
 use bytes::Bytes;

@@ -13,7 +13,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tree::{Value, json};
 
 struct Authority {
@@ -252,4 +253,51 @@ async fn requests_that_get_no_connection_fail_together() {
     let all = join_all((0..10).map(|_| client.get_path::<Value>("/")));
     let answers = tokio::time::timeout(std::time::Duration::from_secs(100), all).await.unwrap();
     assert!(answers.iter().all(Result::is_err));
+}
+
+/// A proxy for one connection, which it leads to `to` if it is asked for `api.invalid` with the password.
+async fn proxy(to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        let (mut near, _) = listener.accept().await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(char::from(near.read_u8().await.unwrap()));
+        }
+        if !head.contains("uthorization: Basic dTpw\r\n") {
+            near.write_all(b"HTTP/1.1 407 Who is there\r\n\r\n").await.unwrap();
+            return;
+        }
+        let mut far = TcpStream::connect(to).await.unwrap();
+        if head.starts_with("CONNECT api.invalid:443 ") {
+            near.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        } else {
+            assert!(head.starts_with("GET http://api.invalid/x "), "{head}");
+            far.write_all(head.as_bytes()).await.unwrap();
+        }
+        let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+    });
+    address
+}
+
+#[tokio::test]
+async fn requests_go_through_a_proxy() {
+    let authority = Authority::new();
+    let (secure, plain) = (serve(Some(server_config(&authority, &["h2"]))).await, serve(None).await);
+    let through = |scheme: &str, user: &str, proxy: SocketAddr| {
+        client(Access {
+            server: format!("{scheme}://api.invalid"),
+            tls_server_name: "localhost".into(),
+            certificate_authority: inline(&authority.pem),
+            proxy_url: format!("http://{user}{proxy}"),
+            ..Access::default()
+        })
+    };
+    for (scheme, to, version) in [("https", secure, "HTTP/2.0"), ("http", plain, "HTTP/1.1")] {
+        let answer = through(scheme, "u:p@", proxy(to).await).get_path::<Value>("/x").await.unwrap();
+        assert_eq!(answer["version"], version);
+    }
+    let error = through("https", "", proxy(secure).await).get_path::<Value>("/x").await.unwrap_err();
+    assert!(format!("{error:?}").contains("407 Who is there"), "{error:?}");
 }

@@ -39,7 +39,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let access = Access::from_kubeconfig(&kubeconfig, None)?;
+        let access = Access::from_kubeconfig(&kubeconfig, None)?.or_proxy_of_environment();
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-explain-pod");
         let world = World::real();
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());

@@ -86,7 +86,8 @@ impl Kubeconfig {
 }
 
 fn access(kubeconfig: &Path) -> Result<Access> {
-    Access::from_kubeconfig(kubeconfig, None).with_context(|| format!("reading {}", kubeconfig.display()))
+    let access = Access::from_kubeconfig(kubeconfig, None).map(Access::or_proxy_of_environment);
+    access.with_context(|| format!("reading {}", kubeconfig.display()))
 }
 
 fn client_of(kubeconfig: &Path, agent: &str) -> Result<Client> {

@@ -187,7 +187,7 @@ impl Extenders {
         informers: &SharedInformers,
     ) -> Result<Extenders, TransportError> {
         let connect = |config: &config::Extender| {
-            let transport = Arc::new(HttpTransport::new(access(config))?);
+            let transport = Arc::new(HttpTransport::new(access(config).or_proxy_of_environment())?);
             Ok(Extender::new(config.clone(), transport, informers))
         };
         let all: Result<Vec<Extender>, TransportError> = configs.iter().map(connect).collect();

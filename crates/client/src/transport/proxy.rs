@@ -1,0 +1,201 @@
+//! HTTP proxies: which one the environment names for a server, by Go's rules, and the way through it.
+
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderValue, Uri};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::BoxError;
+
+/// Of a proxy's answer to CONNECT.
+const LARGEST_HEAD: usize = 16 << 10;
+
+pub(super) struct Proxy {
+    host: String,
+    port: u16,
+    /// From the user and password of its URL.
+    pub authorization: Option<HeaderValue>,
+}
+
+impl Proxy {
+    /// No error shows the URL: a password may be in it.
+    pub fn parse(url: &str) -> Result<Proxy, BoxError> {
+        let url: Uri = if url.contains("://") { url.parse()? } else { format!("http://{url}").parse()? };
+        if url.scheme_str() != Some("http") {
+            return Err("only proxies with http:// are built".into());
+        }
+        let authority = url.authority().ok_or("it has no host")?;
+        let authorization = match authority.as_str().rsplit_once('@') {
+            Some((user, _)) => {
+                let (name, password) = user.split_once(':').unwrap_or((user, ""));
+                let pair = STANDARD.encode(unescape(&format!("{name}:{password}")));
+                let mut value = HeaderValue::from_str(&format!("Basic {pair}"))?;
+                value.set_sensitive(true);
+                Some(value)
+            }
+            None => None,
+        };
+        Ok(Proxy {
+            host: bare(authority.host()).to_owned(),
+            port: url.port_u16().unwrap_or(80),
+            authorization,
+        })
+    }
+
+    /// A connection to the proxy itself, which passes plain requests on.
+    pub async fn connect(&self) -> Result<TcpStream, BoxError> {
+        linux::tcp::connect(&self.host, self.port).await.map_err(|error| self.failed(&error))
+    }
+
+    /// A connection through the proxy, for TLS.
+    pub async fn tunnel(&self, host: &str, port: u16) -> Result<TcpStream, BoxError> {
+        let to = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let credentials = match &self.authorization {
+            Some(value) => format!("Proxy-Authorization: {}\r\n", value.to_str()?),
+            None => String::new(),
+        };
+        let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{credentials}\r\n");
+        let mut stream = self.connect().await?;
+        stream.write_all(request.as_bytes()).await.map_err(|error| self.failed(&error))?;
+        // Byte by byte: what follows the head is the server's.
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            if head.len() == LARGEST_HEAD {
+                return Err(self.failed(&"its answer is too long"));
+            }
+            let byte = stream.read_u8().await.map_err(|error| self.failed(&error))?;
+            head.push(byte);
+        }
+        let head = String::from_utf8_lossy(&head);
+        let line = head.lines().next().unwrap_or_default();
+        if !line.starts_with("HTTP/1.") || line.split(' ').nth(1) != Some("200") {
+            return Err(self.failed(&format!("it answers {line:?}")));
+        }
+        Ok(stream)
+    }
+
+    fn failed(&self, why: &dyn std::fmt::Display) -> BoxError {
+        format!("by the proxy {}:{}: {why}", self.host, self.port).into()
+    }
+}
+
+/// The URL of the proxy that the variables name for a server. There is none for loopback.
+pub(crate) fn of_environment(server: &str, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let given = |names: [&str; 2]| names.into_iter().filter_map(&variable).find(|value| !value.is_empty());
+    let server: Uri = server.parse().ok()?;
+    let (url, port) = match server.scheme_str()? {
+        "https" => (given(["HTTPS_PROXY", "https_proxy"])?, 443),
+        _ => (given(["HTTP_PROXY", "http_proxy"])?, 80),
+    };
+    let (host, port) = (bare(server.host()?).to_lowercase(), server.port_u16().unwrap_or(port));
+    let local = host == "localhost" || address(&host).is_some_and(|address| address.is_loopback());
+    let exceptions = given(["NO_PROXY", "no_proxy"]).unwrap_or_default().to_lowercase();
+    let direct = local || exceptions.split(',').any(|entry| excepts(entry.trim(), &host, port));
+    (!direct).then_some(url)
+}
+
+/// Whether an entry of `NO_PROXY` is about this server: `*`, a range, or an address or a domain with or without a port.
+fn excepts(entry: &str, host: &str, port: u16) -> bool {
+    if entry == "*" {
+        return true;
+    }
+    if let Some((network, length)) = entry.split_once('/') {
+        return within(host, network, length) == Some(true);
+    }
+    // The colons of a bare IPv6 address begin no port.
+    let name = match entry.rsplit_once(':').filter(|_| address(entry).is_none()) {
+        Some((name, only)) if only.parse::<u16>() == Ok(port) => bare(name),
+        Some(_) => return false,
+        None => entry,
+    };
+    if let Some(own) = address(host) {
+        return address(name) == Some(own);
+    }
+    // With a dot at its beginning it is only about the names below.
+    match name.strip_prefix("*.").or(name.strip_prefix('.')) {
+        Some(domain) => host.ends_with(&format!(".{domain}")),
+        None => !name.is_empty() && (host == name || host.ends_with(&format!(".{name}"))),
+    }
+}
+
+fn within(host: &str, network: &str, length: &str) -> Option<bool> {
+    let same = match (address(host)?, address(network)?) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+        _ => return None,
+    };
+    Some(same >= length.parse::<u32>().ok()?)
+}
+
+fn address(text: &str) -> Option<IpAddr> {
+    text.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+}
+
+/// Without the brackets of an IPv6 address.
+fn bare(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+fn unescape(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escaped =
+            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let (byte, rest) = escaped.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn which_servers_the_environment_has_a_proxy_for() {
+        for (server, exceptions, expect) in [
+            ("https://a.example:6443", "", Some("secure")),
+            ("http://a.example", "", Some("plain")),
+            ("https://localhost:6443", "", None),
+            ("https://127.0.0.2", "", None),
+            ("https://[::1]:6443", "", None),
+            ("https://a.example", "*", None),
+            ("https://a.example", "other, EXAMPLE", None),
+            ("https://a.example", "ample,", Some("secure")),
+            ("https://a.example", "*.example", None),
+            ("https://example", ".example", Some("secure")),
+            ("https://a.example", "a.example:443", None),
+            ("https://a.example", "a.example:6443", Some("secure")),
+            ("https://10.1.2.3", "10.0.0.0/8", None),
+            ("https://10.1.2.3", "10.0.0.0/16,2.3,::/0", Some("secure")),
+            ("https://10.1.2.3:6443", "10.1.2.3:6443", None),
+            ("https://[fd00::1]", "fd00::/8", None),
+            ("https://[fd00::1]", "fd00:0::1", None),
+            ("https://[fd00::1]", "[fd00::1]:443", None),
+        ] {
+            let variable = |name: &str| match name {
+                "HTTPS_PROXY" => Some(String::new()),
+                "https_proxy" => Some("secure".to_owned()),
+                "HTTP_PROXY" => Some("plain".to_owned()),
+                "NO_PROXY" => Some(exceptions.to_owned()),
+                _ => None,
+            };
+            assert_eq!(of_environment(server, variable).as_deref(), expect, "{server} {exceptions}");
+        }
+    }
+
+    #[test]
+    fn urls_of_proxies() {
+        let proxy = Proxy::parse("proxy.example:3128").unwrap();
+        assert_eq!((proxy.host.as_str(), proxy.port), ("proxy.example", 3128));
+        let proxy = Proxy::parse("http://u:p%40@proxy.example/").unwrap();
+        assert_eq!((proxy.host.as_str(), proxy.port), ("proxy.example", 80));
+        assert_eq!(proxy.authorization.unwrap(), "Basic dTpwQA==");
+        assert!(Proxy::parse("socks5://proxy.example").is_err());
+    }
+}
