@@ -45,6 +45,10 @@ pub struct Config {
     /// The server's certificate and key; both are read again when they change.
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
+    /// Of TLS 1.2; empty for all. Those of TLS 1.3 are not chosen, as in Go.
+    pub tls_cipher_suites: Vec<rustls::CipherSuite>,
+    /// `tlsMinVersion: VersionTLS13`.
+    pub only_tls13: bool,
     /// Who signs clients' certificates; `None` accepts none.
     pub client_ca_file: Option<PathBuf>,
     /// Whether requests without credentials are asked about as `system:anonymous`.
@@ -114,6 +118,8 @@ impl Config {
             healthz: Some(([127, 0, 0, 1], 10248).into()),
             tls_cert_file: PathBuf::new(),
             tls_private_key_file: PathBuf::new(),
+            tls_cipher_suites: Vec::new(),
+            only_tls13: false,
             client_ca_file: None,
             anonymous_auth: false,
             authorization: Authorization::Webhook,

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
-use apiserver::server::tls::{Agreement, suites};
+use anyhow::{Context, Result};
+use apiserver::server::tls::Agreement;
 use jiff::Timestamp;
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use super::read;
+use super::{read, tls_names};
 use crate::certificates::Pair;
 use crate::certificates::issue::{AUTHORITY_DAYS, Authority, Subject};
 use crate::certificates::store::write_file;
@@ -65,25 +65,10 @@ impl TlsFlags {
 
     /// What a handshake may agree on.
     pub fn agreement(&self) -> Result<Agreement> {
-        let only_tls13 = match self.tls_min_version.as_str() {
-            "" | "VersionTLS12" => false,
-            "VersionTLS13" => true,
-            old @ ("VersionTLS10" | "VersionTLS11") => {
-                bail!("--tls-min-version {old}: TLS 1.2 is the oldest version that is built")
-            }
-            other => bail!("--tls-min-version: unknown tls version {other:?}"),
-        };
-        let known = suites();
-        let find = |name: &String| {
-            // Go's older names leave the hash out.
-            let named = |(known, ..): &&(String, _, _)| known == name || *known == format!("{name}_SHA256");
-            let found = known.iter().find(named);
-            found.map(|(_, suite, _)| *suite).with_context(|| {
-                let names: Vec<&str> = known.iter().map(|(name, ..)| name.as_str()).collect();
-                format!("--tls-cipher-suites: {name} is not supported: there are {}", names.join(", "))
-            })
-        };
-        Ok(Agreement { only_tls13, suites: self.tls_cipher_suites.iter().map(find).collect::<Result<_>>()? })
+        Ok(Agreement {
+            only_tls13: tls_names::only_tls13("--tls-min-version", &self.tls_min_version)?,
+            suites: tls_names::suites("--tls-cipher-suites", &self.tls_cipher_suites)?,
+        })
     }
 
     /// The certificates by the names that clients ask for.

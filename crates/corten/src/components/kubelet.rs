@@ -13,7 +13,7 @@ use kubelet::{Config, Kubelet};
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
-use super::{Common, Kubeconfig, execute, kubelet_configuration, node_name};
+use super::{Common, Kubeconfig, execute, kubelet_configuration, node_name, tls_names};
 use crate::certificates::requested::{Purpose, Requested};
 
 #[derive(Args)]
@@ -67,6 +67,12 @@ pub struct Flags {
     tls_cert_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE")]
     tls_private_key_file: Option<PathBuf>,
+    /// Cipher suites of TLS 1.2 [default: all that there are]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    tls_cipher_suites: Option<Vec<String>>,
+    /// The oldest version of TLS: VersionTLS12 or VersionTLS13 [default: VersionTLS12]
+    #[arg(long, value_name = "VERSION")]
+    tls_min_version: Option<String>,
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
@@ -125,6 +131,12 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         bail!(
             "--tls-cert-file and --tls-private-key-file go together, as do tlsCertFile and tlsPrivateKeyFile"
         );
+    }
+    if let Some(names) = &flags.tls_cipher_suites {
+        config.tls_cipher_suites = tls_names::suites("--tls-cipher-suites", names)?;
+    }
+    if let Some(oldest) = &flags.tls_min_version {
+        config.only_tls13 = tls_names::only_tls13("--tls-min-version", oldest)?;
     }
     if flags.read_only_port.is_some_and(|port| port != 0) {
         bail!("--read-only-port is not built: it can only be 0");

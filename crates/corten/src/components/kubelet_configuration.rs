@@ -13,7 +13,7 @@ use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
 use super::configuration::decode_with;
-use super::{duration, read};
+use super::{duration, read, tls_names};
 
 /// Upstream's other fields.
 const UNBUILT: &[&str] = &[
@@ -22,9 +22,7 @@ const UNBUILT: &[&str] = &[
     "staticPodURL",
     "staticPodURLHeader",
     "readOnlyPort",
-    "tlsCipherSuites",
     "tlsCurvePreferences",
-    "tlsMinVersion",
     "serverTLSBootstrap",
     "registryPullQPS",
     "registryBurst",
@@ -134,6 +132,8 @@ struct File {
     healthz_port: Option<u16>,
     tls_cert_file: Option<PathBuf>,
     tls_private_key_file: Option<PathBuf>,
+    tls_cipher_suites: Option<Vec<String>>,
+    tls_min_version: Option<String>,
     authentication: Authentication,
     authorization: AuthorizationFile,
     #[serde(rename = "clusterDNS")]
@@ -285,6 +285,9 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     config.healthz = (at.port() != 0).then_some(at);
     set(&mut config.tls_cert_file, file.tls_cert_file.map(whole));
     set(&mut config.tls_private_key_file, file.tls_private_key_file.map(whole));
+    config.tls_cipher_suites =
+        tls_names::suites("tlsCipherSuites", &file.tls_cipher_suites.unwrap_or_default())?;
+    config.only_tls13 = tls_names::only_tls13("tlsMinVersion", &file.tls_min_version.unwrap_or_default())?;
     if let Some(path) = file.authentication.x509.client_ca_file {
         config.client_ca_file = Some(whole(path));
     }
@@ -565,5 +568,16 @@ volumeStatsAggPeriod: 0s
         let both = Asked { rotate_certificates: true, systemd: true };
         assert_eq!(asked("rotateCertificates: true\ncgroupDriver: systemd"), both);
         assert!(apply("kind: Pod\napiVersion: v1\n", Path::new(""), &mut config).is_err());
+    }
+
+    #[test]
+    fn cipher_suites_and_versions() {
+        let with = |names: &str| format!("tlsCipherSuites: [{names}]");
+        let (built, unbuilt) = ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_RSA_WITH_AES_256_GCM_SHA384");
+        check(&with(&format!("{built}, {unbuilt}")), Ok(|c| c.tls_cipher_suites.len() == 1 && !c.only_tls13));
+        check(&with(unbuilt), Err("is not supported"));
+        check(&with(&format!("{built}, TLS_NONE")), Err("TLS_NONE is not supported"));
+        check("tlsMinVersion: VersionTLS13", Ok(|c| c.only_tls13));
+        check("tlsMinVersion: VersionTLS11", Err("TLS 1.2 is the oldest"));
     }
 }

@@ -31,6 +31,7 @@ mod kubelet_configuration;
 pub mod kubelet_eviction;
 mod request_header;
 mod service_accounts;
+mod tls_names;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

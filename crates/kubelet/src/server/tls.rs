@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::Config;
@@ -30,7 +30,15 @@ pub struct Tls {
     cert: PathBuf,
     key: PathBuf,
     ca: Option<PathBuf>,
+    agreement: Agreement,
     current: Mutex<(Vec<Option<SystemTime>>, Loaded)>,
+}
+
+/// What a handshake may agree on, as [`Config`] has it.
+#[derive(Default)]
+struct Agreement {
+    suites: Vec<CipherSuite>,
+    only_tls13: bool,
 }
 
 /// What the files say.
@@ -54,8 +62,9 @@ impl Tls {
     pub fn build(config: &Config) -> Result<Tls, TlsError> {
         let (cert, key) = (config.tls_cert_file.clone(), config.tls_private_key_file.clone());
         let ca = config.client_ca_file.clone();
-        let first = (stamps(&cert, &key, ca.as_deref()), load(&cert, &key, ca.as_deref())?);
-        Ok(Tls { cert, key, ca, current: Mutex::new(first) })
+        let agreement = Agreement { suites: config.tls_cipher_suites.clone(), only_tls13: config.only_tls13 };
+        let first = (stamps(&cert, &key, ca.as_deref()), load(&cert, &key, ca.as_deref(), &agreement)?);
+        Ok(Tls { cert, key, ca, agreement, current: Mutex::new(first) })
     }
 
     /// For a new connection.
@@ -81,7 +90,7 @@ impl Tls {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.cert, &self.key, self.ca.as_deref());
         if current.0 != stamps {
-            match load(&self.cert, &self.key, self.ca.as_deref()) {
+            match load(&self.cert, &self.key, self.ca.as_deref(), &self.agreement) {
                 Ok(loaded) => *current = (stamps, loaded),
                 // Half written, perhaps: the old ones serve until the next look.
                 Err(error) => tracing::warn!("{error}"),
@@ -96,14 +105,22 @@ fn stamps(cert: &Path, key: &Path, ca: Option<&Path>) -> Vec<Option<SystemTime>>
     [Some(cert), Some(key), ca].into_iter().flatten().map(modified).collect()
 }
 
-fn load(cert: &Path, key: &Path, ca: Option<&Path>) -> Result<Loaded, TlsError> {
+fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Result<Loaded, TlsError> {
     let fail = |path: &Path, reason: String| TlsError { path: path.display().to_string(), reason };
     let read = |path: &Path| -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| fail(path, e.to_string()))
     };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut provider = rustls::crypto::ring::default_provider();
+    if !agreement.suites.is_empty() {
+        provider
+            .cipher_suites
+            .retain(|suite| suite.tls13().is_some() || agreement.suites.contains(&suite.suite()));
+    }
+    let provider = Arc::new(provider);
+    let only = [&rustls::version::TLS13];
+    let versions = if agreement.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
     let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .map_err(|e| fail(cert, e.to_string()))?;
     let (builder, clients) = match ca {
         None => (builder.with_no_client_auth(), None),
@@ -190,7 +207,7 @@ mod tests {
         let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
         std::fs::write(&cert, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-        let acceptor = load(&cert, &key, None).unwrap().acceptor;
+        let acceptor = load(&cert, &key, None, &Agreement::default()).unwrap().acceptor;
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -206,6 +223,35 @@ mod tests {
             // Tickets come after the handshake.
             served.write_u8(1).await.unwrap();
             asking.read_u8().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_of_tls_12_gets_a_listed_suite_or_nothing() {
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::new("node");
+        config.tls_cert_file = dir.path().join("tls.crt");
+        config.tls_private_key_file = dir.path().join("tls.key");
+        std::fs::write(&config.tls_cert_file, made.cert.pem()).unwrap();
+        std::fs::write(&config.tls_private_key_file, made.signing_key.serialize_pem()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = rustls::ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS12]);
+        let old = builder.unwrap().with_root_certificates(roots).with_no_client_auth();
+        let connector = TlsConnector::from(Arc::new(old));
+        let listed = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+        config.tls_cipher_suites = vec![listed];
+        for (only_tls13, expect) in [(false, Some(listed)), (true, None)] {
+            config.only_tls13 = only_tls13;
+            let acceptor = Tls::build(&config).unwrap().acceptor();
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
+            let both = tokio::try_join!(acceptor.accept(far), connect).ok();
+            let agreed = both.and_then(|(served, _)| served.get_ref().1.negotiated_cipher_suite());
+            assert_eq!(agreed.map(|suite| suite.suite()), expect);
         }
     }
 }
