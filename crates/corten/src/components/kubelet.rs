@@ -13,7 +13,7 @@ use kubelet::{Config, Kubelet};
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
-use super::{Common, Kubeconfig, execute, kubelet_configuration, node_name, tls_names};
+use super::{Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, tls_names};
 use crate::certificates::requested::{Purpose, Requested};
 
 #[derive(Args)]
@@ -30,6 +30,9 @@ pub struct Flags {
     /// Renew the client certificate through requests that somebody signs
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     rotate_certificates: Option<bool>,
+    /// Do not start unless the kernel is set as upstream's kubelet would set it
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    protect_kernel_defaults: Option<bool>,
     /// Where the certificates lie that the kubelet is not given
     #[arg(long, value_name = "D", default_value = "/var/lib/kubelet/pki")]
     cert_dir: PathBuf,
@@ -119,6 +122,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         asked = kubelet_configuration::load(path, &mut config)?;
     }
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
+    asked.protect_kernel_defaults = flags.protect_kernel_defaults.unwrap_or(asked.protect_kernel_defaults);
     flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
@@ -210,6 +214,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap = flags.bootstrap_kubeconfig.clone();
         let (mut config, asked) = configure(flags)?;
+        if asked.protect_kernel_defaults {
+            kubelet_kernel::check(|name| Ok(linux::sysctl::read(name)?))?;
+        }
         check_cgroup_driver(&config.container_runtime_endpoint, asked.systemd).await?;
 
         let own = Requested::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());

@@ -57,7 +57,6 @@ const UNBUILT: &[&str] = &[
     "maxParallelImagePulls",
     "podsPerCore",
     "enableControllerAttachDetach",
-    "protectKernelDefaults",
     "makeIPTablesUtilChains",
     "iptablesMasqueradeBit",
     "iptablesDropBit",
@@ -121,6 +120,7 @@ pub struct Asked {
     pub rotate_certificates: bool,
     /// Control groups through systemd.
     pub systemd: bool,
+    pub protect_kernel_defaults: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -151,6 +151,7 @@ struct File {
     cgroup_root: Option<String>,
     cgroup_driver: Option<String>,
     rotate_certificates: Option<bool>,
+    protect_kernel_defaults: Option<bool>,
     #[serde(rename = "cgroupsPerQOS")]
     cgroups_per_qos: Option<bool>,
     #[serde(rename = "cpuCFSQuota")]
@@ -385,7 +386,11 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.node_lease_duration = Duration::from_secs(seconds);
     }
     set(&mut config.node_status_max_images, file.node_status_max_images);
-    Ok(Asked { rotate_certificates: file.rotate_certificates.unwrap_or(false), systemd })
+    Ok(Asked {
+        rotate_certificates: file.rotate_certificates.unwrap_or(false),
+        systemd,
+        protect_kernel_defaults: file.protect_kernel_defaults.unwrap_or(false),
+    })
 }
 
 #[cfg(test)]
@@ -503,7 +508,7 @@ volumeStatsAggPeriod: 0s
     fn what_kubeadm_writes() {
         let mut config = Config::new("n");
         let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();
-        assert_eq!(asked, Asked { rotate_certificates: true, systemd: true });
+        assert_eq!(asked, Asked { rotate_certificates: true, systemd: true, ..Asked::default() });
         let fresh = Config::new("n");
         // What is empty or zero is the default.
         assert_eq!(config.container_runtime_endpoint, fresh.container_runtime_endpoint);
@@ -565,7 +570,8 @@ volumeStatsAggPeriod: 0s
         let asked =
             |body: &str| apply(&format!("{HEAD}{body}"), Path::new(""), &mut Config::new("n")).unwrap();
         assert_eq!(asked("cgroupDriver: cgroupfs"), Asked::default());
-        let both = Asked { rotate_certificates: true, systemd: true };
+        assert!(asked("protectKernelDefaults: true").protect_kernel_defaults);
+        let both = Asked { rotate_certificates: true, systemd: true, ..Asked::default() };
         assert_eq!(asked("rotateCertificates: true\ncgroupDriver: systemd"), both);
         assert!(apply("kind: Pod\napiVersion: v1\n", Path::new(""), &mut config).is_err());
     }

@@ -29,6 +29,7 @@ pub mod kubelet;
 mod kubelet_certificates;
 mod kubelet_configuration;
 pub mod kubelet_eviction;
+mod kubelet_kernel;
 mod request_header;
 mod service_accounts;
 mod tls_names;

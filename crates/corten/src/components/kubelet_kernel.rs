@@ -1,0 +1,44 @@
+//! `protectKernelDefaults`: the kubelet does not start on a kernel that is set otherwise than upstream's wants it.
+
+use anyhow::{Result, bail};
+
+const WANTED: [(&str, &str); 6] = [
+    ("vm/overcommit_memory", "1"),
+    ("vm/panic_on_oom", "0"),
+    ("kernel/panic", "10"),
+    ("kernel/panic_on_oops", "1"),
+    ("kernel/keys/root_maxkeys", "1000000"),
+    ("kernel/keys/root_maxbytes", "25000000"),
+];
+
+/// # Errors
+/// With every setting that `read` finds otherwise.
+pub fn check(read: impl Fn(&str) -> Result<String>) -> Result<()> {
+    let mut faults = Vec::new();
+    for (name, wanted) in WANTED {
+        let found = read(name)?;
+        if found != wanted {
+            faults.push(format!("{name} is {found}, and {wanted} is wanted"));
+        }
+    }
+    if !faults.is_empty() {
+        bail!("protectKernelDefaults: invalid kernel flag: {}", faults.join("; "));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_that_differs_is_told() {
+        check(|name| Ok(WANTED.iter().find(|wanted| wanted.0 == name).unwrap().1.to_owned())).unwrap();
+        let said = check(|_| Ok("1".to_owned())).unwrap_err().to_string();
+        assert!(
+            said.contains("vm/panic_on_oom is 1") && said.contains("kernel/panic is 1, and 10"),
+            "{said}"
+        );
+        assert!(!said.contains("overcommit"), "{said}");
+    }
+}
