@@ -38,6 +38,13 @@ pub enum Sort {
     Projected,
 }
 
+impl Sort {
+    /// The kubelet writes its files, and keeps them up to date.
+    pub fn is_files(self) -> bool {
+        !matches!(self, Sort::EmptyDir | Sort::HostPath)
+    }
+}
+
 /// The sort of a volume; `None` for what this kubelet cannot mount.
 pub fn sort(volume: &Volume) -> Option<Sort> {
     if volume.empty_dir.is_some() {

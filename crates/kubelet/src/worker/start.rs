@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
-use api::core::v1::{Container, Pod, Secret};
+use api::core::v1::{Container, Pod, Secret, Volume};
 use cri::v1;
 use jiff::Timestamp;
 use kinds::volume_binding::claim_name;
@@ -392,61 +392,80 @@ impl Worker {
         if spec::spec(pod).volumes.iter().flatten().next().is_none() {
             return Ok(());
         }
-        match self.make_volumes(pod, ips).await {
-            Ok(()) => {
-                self.complaint.clear();
-                Ok(())
-            }
-            Err(error) => {
-                if self.complaint != error {
-                    context.events.pod(pod, true, "FailedMount", &error);
-                    self.complaint.clone_from(&error);
-                }
-                Err(error)
-            }
+        let made = self.make_volumes(pod, ips).await;
+        let complaint = made.clone().unwrap_or_else(Some).unwrap_or_default();
+        if !complaint.is_empty() && self.complaint != complaint {
+            context.events.pod(pod, true, "FailedMount", &complaint);
         }
+        self.complaint = complaint;
+        made.map(drop)
     }
 
-    async fn make_volumes(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<(), String> {
+    /// No volume waits for another: a token is renewed though a config map has gone. Files that were written once stay as they
+    /// are if they cannot be brought up to date, and the pod goes on with them; the answer then says why.
+    async fn make_volumes(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<Option<String>, String> {
         let context = self.context.clone();
         let sources = context.objects.resolve(pod).await;
         let facts = context.facts(ips);
         self.find_claims(pod).await?;
         let budget = payload::budget();
+        let (mut missing, mut stale) = (None, None);
         for volume in spec::spec(pod).volumes.iter().flatten() {
+            let tokens = self.tokens(pod, volume).await;
+            let made = tokens.and_then(|tokens| {
+                let resolved =
+                    payload::Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget };
+                self.make_volume(pod, volume, &resolved)
+            });
+            let Err(error) = made else { continue };
             let name = &volume.name;
-            let failed = |e: String| format!("MountVolume.SetUp failed for volume {name:?} : {e}");
-            if let Some(found) = self.claims.get(name) {
-                let read_only = claims::is_read_only(volume);
-                let path = claims::set_up(&context.config.root_dir, pod, found, read_only).map_err(failed)?;
-                self.volumes.insert(name.clone(), path);
-                continue;
+            let is_files = volumes::sort(volume).is_some_and(volumes::Sort::is_files);
+            let first = if is_files && self.volumes.contains_key(name) { &mut stale } else { &mut missing };
+            if first.is_none() {
+                *first = Some(format!("MountVolume.SetUp failed for volume {name:?} : {error}"));
             }
-            // Of claims only those are looked at that a container uses.
-            if claim_name(&**pod, volume).is_some() {
-                continue;
-            }
-            if volume.image.is_some() {
-                continue;
-            }
-            let Some(sort) = volumes::sort(volume) else {
-                return Err(failed("this kubelet does not know this kind of volume".into()));
-            };
-            let Some(path) = volumes::path(&context.config.root_dir, pod, volume) else { continue };
-            let mut tokens = BTreeMap::new();
-            for key in payload::token_keys(volume) {
-                let (token, renew) = context.tokens.get(pod, &key).await.map_err(failed)?;
-                self.soon(renew);
-                tokens.insert(key, token);
-            }
-            let resolved =
-                payload::Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget };
-            let files = payload::payload(pod, volume, &resolved).map_err(failed)?;
-            let now = context.clock.now();
-            let stamp = format!("{}.{}", now.strftime("%Y_%m_%d_%H_%M_%S"), now.subsec_nanosecond());
-            setup::setup(pod, volume, sort, &path, files.as_ref(), &stamp).map_err(failed)?;
-            self.volumes.insert(name.clone(), path);
         }
+        missing.map_or(Ok(stale), Err)
+    }
+
+    /// The tokens that a volume wants. The pod is looked at again when the first of them is to be renewed.
+    async fn tokens(
+        &mut self,
+        pod: &Pod,
+        volume: &Volume,
+    ) -> Result<BTreeMap<payload::TokenKey, String>, String> {
+        let mut tokens = BTreeMap::new();
+        for key in payload::token_keys(volume) {
+            let (token, renew) = self.context.tokens.get(pod, &key).await?;
+            self.soon(renew);
+            tokens.insert(key, token);
+        }
+        Ok(tokens)
+    }
+
+    fn make_volume(
+        &mut self,
+        pod: &Pod,
+        volume: &Volume,
+        resolved: &payload::Resolved,
+    ) -> Result<(), String> {
+        let (root, name) = (&self.context.config.root_dir, &volume.name);
+        if let Some(found) = self.claims.get(name) {
+            let path = claims::set_up(root, pod, found, claims::is_read_only(volume))?;
+            self.volumes.insert(name.clone(), path);
+            return Ok(());
+        }
+        // Of claims only those are looked at that a container uses.
+        if claim_name(pod, volume).is_some() || volume.image.is_some() {
+            return Ok(());
+        }
+        let sort = volumes::sort(volume).ok_or("this kubelet does not know this kind of volume")?;
+        let Some(path) = volumes::path(root, pod, volume) else { return Ok(()) };
+        let files = payload::payload(pod, volume, resolved)?;
+        let now = self.context.clock.now();
+        let stamp = format!("{}.{}", now.strftime("%Y_%m_%d_%H_%M_%S"), now.subsec_nanosecond());
+        setup::setup(pod, volume, sort, &path, files.as_ref(), &stamp)?;
+        self.volumes.insert(name.clone(), path);
         Ok(())
     }
 

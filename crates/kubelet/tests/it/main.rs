@@ -476,6 +476,37 @@ async fn a_pod_starts_only_on_a_node_that_it_selects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_has_lost_its_source_holds_nothing_up() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("stale").await;
+    let put = |name: &str, data: Value| {
+        let map = json!({"metadata": {"name": name, "namespace": "default"}, "data": data});
+        node.api.put("api/v1", "configmaps", map);
+    };
+    put("a", json!({"k": "old"}));
+    put("b", json!({"k": "v"}));
+    // It ends once, when the second volume tells it to.
+    let mut once = shell(&format!(
+        "test -e /e/ended || {{ until test -e /b/end; do sleep 0.1; done; touch /e/ended; exit 1; }}; {WAIT}"
+    ));
+    once["volumeMounts"] = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/b"},
+        {"name": "e", "mountPath": "/e"}]);
+    let volumes = json!([{"name": "a", "configMap": {"name": "a", "items": [{"key": "k", "path": "k"}]}},
+        {"name": "b", "configMap": {"name": "b"}}, {"name": "e", "emptyDir": {}}]);
+    node.create("p", json!({"containers": [once], "volumes": volumes}));
+    until_ready(&node, "p").await;
+    put("a", json!({"other": "new"}));
+    until_event(&node, "p", "FailedMount", "volume \"a\"").await;
+    put("b", json!({"end": "now"}));
+    let again = |pod: &Value| ready(pod) && container(pod, "c")["restartCount"] == json!(1);
+    node.api.until("a restart", |api| api.pod("p").filter(again)).await;
+    assert_eq!(node.exec("p", "c", &["cat", "/a/k"]).await, "old");
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_volume_in_memory_is_sticky() {
     if !node::possible() {
         return;
