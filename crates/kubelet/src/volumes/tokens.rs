@@ -30,6 +30,16 @@ struct Token {
 }
 
 impl Token {
+    /// `issued` is when it was asked for. Its end is by this node's clock too, which may be far from the server's.
+    fn of(answer: TokenRequest, issued: Timestamp) -> Result<Token, String> {
+        let status = answer.status.ok_or("failed to fetch token: the answer has no status")?;
+        let told = status.expiration_timestamp.ok_or("failed to fetch token: the answer has no expiry")?;
+        let text = status.token.ok_or("failed to fetch token: the answer has no token")?;
+        let life = answer.spec.and_then(|spec| spec.expiration_seconds).map(SignedDuration::from_secs);
+        let expires = life.and_then(|life| issued.checked_add(life).ok()).unwrap_or(told.0);
+        Ok(Token { text, issued, expires })
+    }
+
     /// From when on a new one is wanted: 80 % of its life, or a day.
     fn refresh_at(&self) -> Timestamp {
         let life = self.expires.duration_since(self.issued);
@@ -92,10 +102,7 @@ impl Tokens {
             .create_subresource::<ServiceAccount, _, _>(spec::namespace(pod), &account, "token", &request)
             .await
             .map_err(|e| format!("failed to fetch token: {}", e.chain()))?;
-        let status = answer.status.ok_or("failed to fetch token: the answer has no status")?;
-        let expires = status.expiration_timestamp.ok_or("failed to fetch token: the answer has no expiry")?;
-        let text = status.token.ok_or("failed to fetch token: the answer has no token")?;
-        Ok(Token { text, issued, expires: expires.0 })
+        Token::of(answer, issued)
     }
 
     /// Forgets a pod's tokens.
@@ -111,6 +118,17 @@ impl Tokens {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renewal_does_not_go_by_the_server_s_clock() {
+        let at = |s: i64| Timestamp::from_second(s).expect("in range");
+        let answer = tree::json!({"metadata": {}, "spec": {"expirationSeconds": 3600},
+            "status": {"token": "t", "expirationTimestamp": "1970-01-02T01:00:00Z"}});
+        for now in [0, 86_400, 2 * 86_400] {
+            let token = Token::of(tree::from_value(&answer).expect("an answer"), at(now));
+            assert_eq!(token.expect("a token").refresh_at(), at(now + 2880));
+        }
+    }
 
     #[test]
     fn renewal_is_early() {
