@@ -86,6 +86,28 @@ async fn a_token_that_is_not_replaced() {
 }
 
 #[tokio::test]
+async fn an_extended_token_lasts_a_year_whatever_may_be_asked_for() {
+    const YEAR: i64 = service_account::EXTENDED_SECONDS;
+    for (longest, expect) in [(3600, 3600), (7200, YEAR), (2 * YEAR, YEAR)] {
+        let mut issuer =
+            service_account::Issuer::new(ISSUER, jwt::SigningKey::from_pem(KEY.as_bytes()).unwrap());
+        issuer.longest_seconds = Some(longest);
+        let mut config = config(true);
+        config.issuer = Some(Arc::new(issuer));
+        let w = World::with(config);
+        apiserver::bootstrap::run(&w.server).await.unwrap();
+        w.post(&format!("{DEFAULT}/serviceaccounts"), json!({"metadata": {"name": "default"}})).await.ok();
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        w.post(&format!("{DEFAULT}/pods"), pod).await.ok();
+        let request = json!({"spec": {"expirationSeconds": 3607,
+            "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p"}}});
+        let made = w.post(&format!("{DEFAULT}/serviceaccounts/default/token"), request).await.ok();
+        let claims: Value = jwt::unverified_claims(made["status"]["token"].as_str().unwrap()).unwrap();
+        assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), expect, "{longest}");
+    }
+}
+
+#[tokio::test]
 async fn a_blank_too_many_and_a_timeout_that_is_none() {
     let (w, mut entries, _) = audited().await;
     let answer = get(&w, "/version", " root-token").await;

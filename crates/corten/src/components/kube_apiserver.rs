@@ -132,7 +132,7 @@ struct AuthenticationFlags {
     /// Tokens whose service account, pod, node or secret is gone are worth nothing
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     service_account_lookup: bool,
-    /// Tokens are given for no longer than this; 0s: for as long as asked
+    /// Tokens are given for no longer than this, unless they are extended; 0s: for as long as asked
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     service_account_max_token_expiration: Duration,
     /// Tokens of projected volumes last a year, for old clients

@@ -78,6 +78,7 @@ pub async fn token_request(
     let bound = bound(scope, &object["spec"]["boundObjectRef"])?;
     let audiences = super::audiences_of(&object);
     // Clients of old never reload their token: they get a long one, and are only complained about.
+    // As upstream, the limit is on what may be asked for, not on this.
     let extended = issuer.extend
         && matches!(bound, Bound::Pod(..))
         && seconds == WARN_ONLY_SECONDS
@@ -89,11 +90,7 @@ pub async fn token_request(
             service_account: Ref::to(&account),
             bound,
             audiences,
-            seconds: if extended {
-                issuer.longest_seconds.unwrap_or(EXTENDED_SECONDS).max(seconds)
-            } else {
-                seconds
-            },
+            seconds: if extended { EXTENDED_SECONDS } else { seconds },
             warn_after: extended.then_some(seconds),
             now,
             jti: jti.clone(),
