@@ -297,6 +297,15 @@ mod tests {
         assert!(twice.to_string().ends_with("expected 1 certificate, found 2"));
     }
 
+    /// Relying parties compare a subject as a whole.
+    #[test]
+    fn a_subject_is_in_upstream_s_order() {
+        let made = name(&[3, 5, 6, 7, 8, 9, 10, 11, 17].map(|kind: u8| (kind, "x".to_owned())));
+        let (_, made) = x509_parser::x509::X509Name::from_der(&made).unwrap();
+        let kinds: Vec<u8> = made.iter_attributes().map(|part| part.attr_type().as_bytes()[2]).collect();
+        assert_eq!(kinds, [6, 8, 7, 9, 17, 10, 11, 3, 5]);
+    }
+
     /// The subjects of upstream's `TestCertificateAuthority`.
     #[test]
     fn lives() {

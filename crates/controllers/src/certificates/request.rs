@@ -12,8 +12,8 @@ use x509_parser::x509::X509Name;
 use super::{CLIENT, KUBELET_CLIENT, LEGACY, SERVING};
 
 /// The attributes of a subject that certificates carry, by the last number of `2.5.4.N`, in the order in which they
-/// are written: country, organization, unit, locality, province, street, postal code, common name, serial number.
-pub(super) const ATTRIBUTES: [u8; 9] = [6, 10, 11, 7, 8, 9, 17, COMMON_NAME, SERIAL_NUMBER];
+/// are written: country, province, locality, street, postal code, organization, unit, common name, serial number.
+pub(super) const ATTRIBUTES: [u8; 9] = [6, 8, 7, 9, 17, ORGANIZATION, 11, COMMON_NAME, SERIAL_NUMBER];
 const ORGANIZATION: u8 = 10;
 const COMMON_NAME: u8 = 3;
 const SERIAL_NUMBER: u8 = 5;
