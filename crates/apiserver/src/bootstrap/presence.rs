@@ -91,7 +91,7 @@ impl Presence {
             let mut beat = 0_u64;
             while next_beat(&server).await {
                 beat += 1;
-                warn(note_legacy_tokens(&server).await);
+                note_legacy_tokens(&server).await;
                 if beat.is_multiple_of(RENEW) {
                     warn(renew(&server, &holder).await);
                     // An authority may have been read again, or have expired.
@@ -209,26 +209,30 @@ fn is_expired(lease: &Value, now: Timestamp) -> bool {
     renewed.as_second().saturating_add(seconds) < now.as_second()
 }
 
-/// Writes on the Secrets of old tokens when they were last used: the day.
-async fn note_legacy_tokens(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let Some(verifier) = server.authenticator.service_accounts() else { return Ok(()) };
-    let Some(resource) = api::resource("", "v1", "secrets") else { return Ok(()) };
-    let today = server.clock.now().strftime("%Y-%m-%d").to_string();
+/// Writes on the Secrets of old tokens when they were last used: the day. One that is refused keeps no other from it: the
+/// cleaner would take those for unused.
+async fn note_legacy_tokens(server: &Arc<ApiServer>) {
+    let Some(verifier) = server.authenticator.service_accounts() else { return };
     for (namespace, name) in verifier.legacy_used.take() {
-        let Some(mut secret) = server.storage.read(resource, &namespace, &name)? else { continue };
-        if secret["metadata"]["labels"][legacy_token::LAST_USED] == today.as_str() {
-            continue;
-        }
-        let metadata = meta::of(&mut secret);
-        let labels = metadata.entry("labels").or_insert_with(|| json!({}));
-        labels[legacy_token::LAST_USED] = today.as_str().into();
-        match write(server, resource, Method::PUT, &secret).await {
-            // Its next use comes by again.
-            Err(status) if status.is_conflict() || status.is_not_found() => {}
-            other => other?,
-        }
+        warn(note_legacy_token(server, &namespace, &name).await);
     }
-    Ok(())
+}
+
+async fn note_legacy_token(server: &Arc<ApiServer>, namespace: &str, name: &str) -> Result<(), Status> {
+    let Some(resource) = api::resource("", "v1", "secrets") else { return Ok(()) };
+    let Some(mut secret) = server.storage.read(resource, namespace, name)? else { return Ok(()) };
+    let today = server.clock.now().strftime("%Y-%m-%d").to_string();
+    if secret["metadata"]["labels"][legacy_token::LAST_USED] == today.as_str() {
+        return Ok(());
+    }
+    let metadata = meta::of(&mut secret);
+    let labels = metadata.entry("labels").or_insert_with(|| json!({}));
+    labels[legacy_token::LAST_USED] = today.as_str().into();
+    match write(server, resource, Method::PUT, &secret).await {
+        // Its next use comes by again.
+        Err(status) if status.is_conflict() || status.is_not_found() => Ok(()),
+        other => other,
+    }
 }
 
 /// Takes this server's address away, before it stops to answer.
