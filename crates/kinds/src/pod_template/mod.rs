@@ -5,17 +5,21 @@ mod dump;
 
 use api::core::v1::PodTemplateSpec;
 use apimachinery::codec::normal;
-use tree::Value;
+use apimachinery::quantity::Quantity;
+use apimachinery::schema::Shape;
+use tree::{List, Map, Value};
 
 /// The label with which a Deployment tells the pods of its ReplicaSets apart.
 pub const TEMPLATE_HASH: &str = "pod-template-hash";
+
+const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
 /// A short hash of a template, safe in names and labels: upstream's, so that a workload has the same names
 /// whoever runs it. With a collision count another one results.
 pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String {
     let mut value = tree::to_value(template).unwrap_or_default();
     let schema = api::schema();
-    let text = schema.find("io.k8s.api.core.v1.PodTemplateSpec").map(|ty| {
+    let text = schema.find(TEMPLATE).map(|ty| {
         // What is typed fits.
         let _ = normal::normalize(schema, ty, &mut value);
         dump::dump(schema, ty, &value)
@@ -30,9 +34,9 @@ pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String 
     safe_encode(&hash.to_string())
 }
 
-/// Whether two templates are the same but for [`TEMPLATE_HASH`]. Absent and empty are the same.
+/// Whether two templates are the same but for [`TEMPLATE_HASH`], in what they mean.
 pub fn equal_ignoring_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
-    plain(a) == plain(b)
+    api::schema().find(TEMPLATE).is_some_and(|ty| same(&Shape::Message(ty), &plain(a), &plain(b)))
 }
 
 /// Spells text with letters and digits that make no words and are not mistaken for each other (Go's
@@ -47,24 +51,32 @@ fn plain(template: &PodTemplateSpec) -> Value {
     if let Some(labels) = value.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         labels.remove(TEMPLATE_HASH);
     }
-    prune(&mut value);
     value
 }
 
-/// Removes what is empty inside out.
-fn prune(value: &mut Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Object(map) => {
-            map.retain(|_, value| !prune(value));
-            map.is_empty()
+/// Quantities are compared by their amounts. Absent and empty are the same, but for what is a pointer in Go: an empty
+/// selector selects everything, and an absent one does not.
+fn same(shape: &Shape, a: &Value, b: &Value) -> bool {
+    if a == b {
+        return true;
+    }
+    match shape {
+        Shape::Message(ty) => api::schema()[*ty].fields.iter().all(|field| {
+            let (a, b) = (&a[&*field.name], &b[&*field.name]);
+            (!field.pointer || a.is_null() == b.is_null()) && same(&field.shape, a, b)
+        }),
+        Shape::List(list) => {
+            let length = |value: &Value| value.as_array().map_or(0, List::len);
+            length(a) == length(b) && (0..length(a)).all(|at| same(&list.element, &a[at], &b[at]))
         }
-        Value::Array(items) => {
-            // The place of an item counts, so an empty one stays.
-            items.iter_mut().for_each(|item| {
-                prune(item);
-            });
-            items.is_empty()
+        Shape::Map(map) => {
+            let length = |value: &Value| value.as_object().map_or(0, Map::len);
+            let mut entries = a.as_object().into_iter().flat_map(Map::iter);
+            length(a) == length(b) && entries.all(|(key, value)| same(&map.value, value, &b[key]))
+        }
+        Shape::Quantity => {
+            let amount = |value: &Value| Quantity::parse(value.as_str()?).ok();
+            amount(a).is_some_and(|a| Some(a) == amount(b))
         }
         _ => false,
     }
@@ -99,6 +111,31 @@ mod tests {
         );
         check(json!({"spec": spec}), json!({"spec": {"containers": containers, "volumes": []}}), true);
         check(json!({"spec": spec}), json!({"spec": {"containers": [{"name": "c", "image": "j"}]}}), false);
+    }
+
+    #[test]
+    fn an_empty_selector_is_not_an_absent_one() {
+        let with = |term: Value| {
+            let apart = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+            template(json!({"spec": {"containers": [], "affinity": {"podAntiAffinity": apart}}}))
+        };
+        let absent = with(json!({"topologyKey": "z"}));
+        let empty = with(json!({"topologyKey": "z", "namespaceSelector": {}}));
+        assert!(!equal_ignoring_hash(&absent, &empty) && !equal_ignoring_hash(&empty, &absent));
+        let spelt = with(json!({"topologyKey": "z", "namespaceSelector": {"matchLabels": {}}}));
+        assert!(equal_ignoring_hash(&empty, &spelt));
+    }
+
+    #[test]
+    fn quantities_are_the_same_by_their_amounts() {
+        let with = |limits: Value| {
+            template(json!({"spec": {"containers": [{"name": "c", "resources": {"limits": limits}}]}}))
+        };
+        let check = |limits: Value| equal_ignoring_hash(&with(json!({"memory": "1Gi"})), &with(limits));
+        assert!(check(json!({"memory": "1073741824"})));
+        assert!(!check(json!({"memory": "1G"})));
+        assert!(!check(json!({"cpu": "1Gi"})));
+        assert!(!check(json!({"cpu": "1", "memory": "1Gi"})));
     }
 
     /// What upstream's `ComputeHash` answers, without and with a collision.
