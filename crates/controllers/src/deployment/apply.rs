@@ -1,9 +1,8 @@
 //! Carries out what a rollout has decided: makes, sizes and deletes ReplicaSets and writes the status.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
+use api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use client::{EventType, Patch, key_of};
 use kinds::pod_template;
@@ -133,28 +132,14 @@ impl Controller {
         let now = self.context.now();
         let wanted = status::rollout(&rollout.d, &rollout.all(), rollout.new.as_ref(), &now);
         if rollout.d.status.as_ref() == Some(&wanted) {
-            self.look_again(&rollout.d, &wanted);
+            // A rollout that does not move is looked at again when its deadline is over.
+            if let Some(left) = status::times_out_in(&rollout.d, &wanted, now.0) {
+                self.queue.add_after(key_of(&rollout.d), left);
+            }
             return Ok(());
         }
         rollout.d.status = Some(wanted);
         self.write(rollout.d).await.map(|_| ())
-    }
-
-    /// A rollout that does not move is looked at again when its deadline is over.
-    fn look_again(&self, d: &Deployment, status: &DeploymentStatus) {
-        let current = status::find(d.status.as_ref(), status::PROGRESSING);
-        let (Some(seconds), Some(current)) = (status::deadline(d), current) else { return };
-        if status::is_complete(d, status) || current.reason.as_deref() == Some(status::TIMED_OUT) {
-            return;
-        }
-        let Some(updated) = &current.last_update_time else { return };
-        let passed = self.context.clock.now().duration_since(updated.0).as_secs();
-        let left = u64::try_from(i64::from(seconds) - passed).unwrap_or_default();
-        if left < 1 {
-            self.queue.add_rate_limited(key_of(d));
-        } else {
-            self.queue.add_after(key_of(d), Duration::from_secs(left + 1));
-        }
     }
 
     pub(super) async fn write_rollout(&self, rollout: &mut Rollout) -> Result<()> {

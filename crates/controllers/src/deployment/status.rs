@@ -1,5 +1,7 @@
 //! A Deployment's status and conditions. `kubectl rollout status` reads the reasons, `describe` prints them.
 
+use std::time::Duration;
+
 use api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use api::meta::v1::Time;
 use jiff::Timestamp;
@@ -138,6 +140,17 @@ fn is_timed_out(d: &Deployment, status: &DeploymentStatus, now: Timestamp) -> bo
             now.duration_since(since) > jiff::SignedDuration::from_secs(i64::from(seconds))
         }
     }
+}
+
+/// When a rollout will have timed out unless it moves. One that was finished never does, whatever becomes of its pods.
+pub(super) fn times_out_in(d: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
+    let (seconds, current) = (deadline(d)?, find(Some(status), PROGRESSING)?);
+    if is_complete(d, status) || matches!(current.reason.as_deref(), Some(NEW_AVAILABLE | TIMED_OUT)) {
+        return None;
+    }
+    let passed = now.duration_since(current.last_update_time.as_ref()?.0).as_secs();
+    let left = u64::try_from(i64::from(seconds) - passed).unwrap_or_default();
+    Some(Duration::from_secs(left + 1))
 }
 
 /// [`calculate`] in a rollout: with how it goes on, and what the ReplicaSets fail at.
@@ -298,6 +311,19 @@ mod tests {
                 "Available=False MinimumReplicasUnavailable@9999",
             ],
         );
+    }
+
+    #[test]
+    fn only_a_rollout_that_can_time_out_is_looked_at_again() {
+        let check = |reason: &str, second: i64, expect: Option<u64>| {
+            let d = deployment(json!({"conditions": progressing(reason, 10)}));
+            let left = times_out_in(&d, d.status.as_ref().unwrap(), at(second).0);
+            assert_eq!(left, expect.map(Duration::from_secs), "{reason} {second}");
+        };
+        check("ReplicaSetUpdated", 20, Some(51));
+        check("ReplicaSetUpdated", 70, Some(1));
+        check(TIMED_OUT, 9999, None);
+        check(NEW_AVAILABLE, 9999, None);
     }
 
     #[test]
