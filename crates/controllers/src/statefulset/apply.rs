@@ -64,9 +64,12 @@ impl Controller {
     async fn create(&self, set: &StatefulSet, pod: &v1::Pod, claims: Claims) -> Result<()> {
         let made = match self.make(set, pod, &claims).await {
             Ok(()) => match self.client.create(pod).await {
-                // The store is behind.
                 Err(error) if error.is_already_exists() => {
-                    return Err(Error::Behind(format!("pod {}", name(pod))));
+                    // A pod that is not the set's may keep the name for good.
+                    return Err(match self.pods.get_key(&key_of(pod)) {
+                        Some(_) => Error::Expected(format!("the name of pod {} is taken", name(pod))),
+                        None => Error::Behind(format!("pod {}", name(pod))),
+                    });
                 }
                 made => made.map(|made| self.pods_written.note(&made)).doing(|| "creating it".into()),
             },

@@ -116,7 +116,14 @@ impl Controller {
 
     fn pod_changed(&self, event: &Event<Pod>) {
         if let Event::Deleted(pod) = event {
-            self.pods_written.gone(&key_of(&**pod));
+            let key = key_of(&**pod);
+            self.pods_written.gone(&key);
+            // Whoever's it was, a set may have waited for its name.
+            if let Some((parent, _)) = identity::parse(&key.name)
+                && let Some(set) = self.sets.get(&key.namespace, parent)
+            {
+                self.queue.add(key_of(&*set));
+            }
         }
         for set in owners::concerned(event, &self.sets, set_selector) {
             let key = key_of(&*set);

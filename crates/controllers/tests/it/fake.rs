@@ -75,6 +75,7 @@ struct Inner {
     /// Kinds that are not served now, by plural.
     hidden: Vec<String>,
     refused: usize,
+    clashes: usize,
     /// Kinds whose watches tell nothing any more, by plural.
     muted: Vec<String>,
     /// `example.com` has a version v2 beside v1, and prefers it.
@@ -149,6 +150,11 @@ impl Fake {
         self.inner.lock().unwrap().refused
     }
 
+    /// How many creations were refused since the name was taken.
+    pub fn clashes(&self) -> usize {
+        self.inner.lock().unwrap().clashes
+    }
+
     /// Answers a path as another server would behind the same door.
     pub fn answer(&self, path: &str, answer: Value) {
         self.inner.lock().unwrap().served.insert(path.to_owned(), answer);
@@ -210,6 +216,7 @@ impl Inner {
         let name = meta["name"].as_str().unwrap().to_owned();
         let key = (plural.to_owned(), namespace.to_owned(), name.clone());
         if self.objects.contains_key(&key) {
+            self.clashes += 1;
             return Err(Failure(409, "AlreadyExists", format!("{plural} {name:?} already exists")));
         }
         meta["uid"] = json!(format!("uid-{}", self.revision + 1));

@@ -98,6 +98,23 @@ async fn a_stateful_set_rolls_scales_and_goes_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stateful_set_waits_for_a_name_that_is_taken() {
+    let world = World::quiet().await;
+    let spec = template("other")["spec"].clone();
+    world.fake.put("pods", json!({"metadata": {"name": "w-0", "namespace": "n"}, "spec": spec}));
+    world.settle().await;
+    let before = world.fake.clashes();
+    world.fake.put("statefulsets", stateful_set(json!({"replicas": 1})));
+    tokio::time::sleep(std::time::Duration::from_secs(100)).await;
+    let tries = world.fake.clashes() - before;
+    assert!((1..50).contains(&tries), "{tries}");
+    world.fake.delete("pods", "n", "w-0", json!({}));
+    world.settle().await;
+    assert_eq!(world.images(), ["one"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn claims_go_with_their_pod_or_set() {
     let world = World::quiet().await;
     let policy = json!({"whenDeleted": "Delete", "whenScaled": "Delete"});
