@@ -1,5 +1,7 @@
 //! Who a StatefulSet's pods are: their ordinals, names, labels and volumes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api::apps::v1::StatefulSet;
 use api::core::v1::{self, PersistentVolumeClaimVolumeSource, Volume};
 use client::{Key, Kind};
@@ -88,7 +90,8 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
     let mut volumes: Vec<Volume> = templates().map(|template| volume(name(template))).collect();
     let spec = pod.spec.get_or_insert_default();
     let own = spec.volumes.take().unwrap_or_default();
-    volumes.extend(own.into_iter().filter(|own| !templates().any(|template| name(template) == own.name)));
+    let claimed: BTreeSet<&str> = templates().map(name).collect();
+    volumes.extend(own.into_iter().filter(|own| !claimed.contains(own.name.as_str())));
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }
 
@@ -110,10 +113,11 @@ pub(super) fn correct(set: &StatefulSet, pod: &mut v1::Pod) {
 
 /// Whether the pod's volumes are the claims of the set's templates.
 pub(super) fn has_storage(set: &StatefulSet, pod: &impl AnyPod, ordinal: i32) -> bool {
-    let volumes = || pod.spec().into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = pod.spec().into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes: BTreeMap<&str, &Volume> = volumes.map(|volume| (volume.name.as_str(), volume)).collect();
     let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
     templates.all(|template| {
-        let source = volumes().find(|volume| volume.name == name(template));
+        let source = volumes.get(name(template));
         let claim = source.and_then(|volume| volume.persistent_volume_claim.as_ref());
         claim.is_some_and(|claim| claim.claim_name == claim_name(set, name(template), ordinal))
     })
@@ -147,6 +151,25 @@ mod tests {
         check("foo-a1", None);
         check("foo-99999999999", Some(("foo", None)));
         check("-1", Some(("", Some(1))));
+    }
+
+    /// Each with each would hold a thread for long.
+    #[test]
+    fn many_volumes_and_many_claims() {
+        const MANY: usize = 20_000;
+        let claim = |at: usize| {
+            let mut claim = v1::PersistentVolumeClaim::default();
+            claim.metadata.name = Some(format!("c{at}"));
+            claim
+        };
+        let volume = |at: usize| Volume { name: format!("v{at}"), ..Volume::default() };
+        let mut set = StatefulSet::default();
+        set.spec.get_or_insert_default().volume_claim_templates = Some((0..MANY).map(claim).collect());
+        let mut pod = v1::Pod::default();
+        pod.spec.get_or_insert_default().volumes = Some((0..MANY).map(volume).collect());
+        mount(&set, &mut pod, 0);
+        assert!(has_storage(&set, &pod, 0));
+        assert_eq!(pod.spec.unwrap().volumes.unwrap().len(), 2 * MANY);
     }
 
     /// The subjects of upstream's `TestUpdateIdentity` and `TestUpdateStorage`.
