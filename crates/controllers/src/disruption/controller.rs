@@ -91,20 +91,26 @@ struct Wanted {
 impl Controller {
     fn pod_changed(&self, event: &Event<Pod>) {
         let pod = event.object();
-        let selects = |budget: &Arc<PodDisruptionBudget>| {
-            let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector);
-            selector.is_some_and(|selector| selector.matches_map(pod.metadata.labels.as_deref()))
-        };
-        let mut found = self.budgets.list_namespace(namespace(&**pod)).into_iter().filter(selects);
-        if let Some(budget) = found.next() {
-            if found.next().is_some() {
-                let (ns, pod_name, chosen) = (namespace(&**pod), name(&**pod), name(&*budget));
-                let message = format!(
-                    "Pod \"{ns}\"/\"{pod_name}\" matches multiple PodDisruptionBudgets.  Chose \"{chosen}\" arbitrarily."
-                );
-                self.recorder.event(&**pod, EventType::Warning, "MultiplePodDisruptionBudgets", message);
+        let old = if let Event::Updated { old, .. } = event { old } else { pod };
+        // All that count it or have counted it: one that is not told lets other pods be evicted by what is no longer so.
+        let mut found = Vec::new();
+        for budget in self.budgets.list_namespace(namespace(&**pod)) {
+            let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector)
+            else {
+                continue;
+            };
+            let selects = selector.matches_map(pod.metadata.labels.as_deref());
+            if selects || selector.matches_map(old.metadata.labels.as_deref()) {
+                self.queue.add(key_of(&*budget));
             }
-            self.queue.add(key_of(&*budget));
+            found.extend(selects.then_some(budget));
+        }
+        if let [budget, _, ..] = found.as_slice() {
+            let (ns, pod_name, chosen) = (namespace(&**pod), name(&**pod), name(&**budget));
+            let message = format!(
+                "Pod \"{ns}\"/\"{pod_name}\" matches multiple PodDisruptionBudgets.  Chose \"{chosen}\" arbitrarily."
+            );
+            self.recorder.event(&**pod, EventType::Warning, "MultiplePodDisruptionBudgets", message);
         }
         if !matches!(event, Event::Deleted(_))
             && let Some(left) = plan::stale_in(pod, self.context.clock.now())

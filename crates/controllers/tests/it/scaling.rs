@@ -41,6 +41,32 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_budget_follows_a_pod_that_comes_or_leaves() {
+    let world = World::start().await;
+    for name in ["a", "b"] {
+        let spec = json!({"minAvailable": 0, "selector": {"matchLabels": {"app": "p"}}});
+        world
+            .fake
+            .put("poddisruptionbudgets", json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec}));
+    }
+    world.settle().await;
+    let allowed = |name: &str| {
+        let budget = world.fake.get("poddisruptionbudgets", "n", name).unwrap();
+        budget["status"]["disruptionsAllowed"].as_i64().unwrap_or_default()
+    };
+    let metadata = json!({"name": "p", "namespace": "n", "labels": {"app": "p"}});
+    let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    let spec = json!({"nodeName": "node", "containers": []});
+    world.fake.put("pods", json!({"metadata": metadata, "spec": spec, "status": status}));
+    world.settle().await;
+    assert_eq!([allowed("a"), allowed("b")], [1, 1]);
+    world.fake.edit("pods", "n", "p", |pod| pod["metadata"]["labels"]["app"] = json!("other"));
+    world.settle().await;
+    assert_eq!([allowed("a"), allowed("b")], [0, 0]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn budgets_know_what_they_allow() {
     let world = World::start().await;
     let budget = |name: &str, label: &str, spec: Value| {
