@@ -1,7 +1,8 @@
 //! The next time of a schedule.
 
+use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Span, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, Zoned};
 
 use super::{Fields, STAR, Schedule};
 
@@ -30,6 +31,11 @@ fn later(at: &Zoned, seconds: i64) -> Option<Zoned> {
     at.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
+/// When the next day begins: at one o'clock, where the clock goes forward at midnight.
+fn day_after(day: Date, zone: &TimeZone) -> Option<Zoned> {
+    day.tomorrow().ok()?.to_zoned(zone.clone()).ok()
+}
+
 impl Fields {
     /// The first matching time that is not before `at`: each field in turn is counted up until it matches, the
     /// finer ones starting anew; where a field wraps around, the coarser ones are looked at again.
@@ -41,24 +47,15 @@ impl Fields {
                 return None;
             }
             while self.month & 1 << at.month() == 0 {
-                if !std::mem::replace(&mut moved, true) {
-                    at = at.with().day(1).build().ok()?.start_of_day().ok()?;
-                }
-                at = at.checked_add(Span::new().months(1)).ok()?;
+                moved = true;
+                at = day_after(at.date().last_of_month(), at.time_zone())?;
                 if at.month() == 1 {
                     continue 'again;
                 }
             }
             while !self.day_matches(&at) {
-                if !std::mem::replace(&mut moved, true) {
-                    at = at.start_of_day().ok()?;
-                }
-                at = at.checked_add(Span::new().days(1)).ok()?;
-                // Where the clock changes at midnight, back to the beginning of the day.
-                let hour = i64::from(at.hour());
-                if hour != 0 {
-                    at = later(&at, 3600 * if hour > 12 { 24 - hour } else { -hour })?;
-                }
+                moved = true;
+                at = day_after(at.date(), at.time_zone())?;
                 if at.day() == 1 {
                     continue 'again;
                 }
