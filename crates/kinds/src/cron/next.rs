@@ -40,6 +40,10 @@ impl Fields {
     /// The first matching time that is not before `at`: each field in turn is counted up until it matches, the
     /// finer ones starting anew; where a field wraps around, the coarser ones are looked at again.
     fn from(&self, mut at: Zoned) -> Option<Zoned> {
+        // A field may be a comma alone: every minute of five years would be tried.
+        if self.minute == 0 || self.hour == 0 {
+            return None;
+        }
         let last_year = at.year().checked_add(YEARS)?;
         let mut moved = false;
         'again: loop {
