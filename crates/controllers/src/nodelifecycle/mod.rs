@@ -360,11 +360,12 @@ impl Controller {
     fn judge_zones(&self, nodes: &[Node]) -> (bool, bool) {
         let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
         for node in nodes {
+            // A zone has its rate even if none of its nodes counts.
+            let count = counts.entry(plan::zone_of(node)).or_default();
             let labels = node.metadata.labels.as_ref();
             if labels.is_some_and(|l| l.contains_key("node.kubernetes.io/exclude-disruption")) {
                 continue;
             }
-            let count = counts.entry(plan::zone_of(node)).or_default();
             if plan::ready(node) == Some("True") { count.0 += 1 } else { count.1 += 1 }
         }
         let config = &self.context.config;
@@ -373,11 +374,11 @@ impl Controller {
             self.show_zone(gone, 0, 0);
         }
         state.zones.retain(|zone, _| counts.contains_key(zone));
-        let mut all_lost = !counts.is_empty();
+        let all_lost = counts.values().all(|(ready, _)| *ready == 0)
+            && counts.values().any(|(_, not_ready)| *not_ready > 0);
         for (zone, (ready, not_ready)) in counts {
             self.show_zone(&zone, ready, not_ready);
             let judged = plan::zone(ready, not_ready, config.unhealthy_zone_threshold);
-            all_lost &= judged == Zone::Full;
             let rate = match judged {
                 Zone::Normal | Zone::Full => config.node_eviction_rate,
                 Zone::Partial if ready + not_ready > config.large_cluster_size_threshold => {

@@ -346,3 +346,28 @@ async fn nodes_say_how_long_secrets_keep() {
     assert_eq!(node["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"], "0");
     world.stop().await;
 }
+
+fn is_sent_off(world: &World, node: &str) -> bool {
+    let node = world.fake.get("nodes", "", node).unwrap();
+    node["spec"]["taints"]
+        .as_array()
+        .is_some_and(|all| all.iter().any(|taint| taint["effect"] == "NoExecute"))
+}
+
+fn put_node(world: &World, name: &str, labels: Value) {
+    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2023-11-14T22:13:20Z"});
+    world.fake.put(
+        "nodes",
+        json!({"metadata": {"name": name, "labels": labels}, "spec": {}, "status": {"conditions": [ready]}}),
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_does_not_count_for_its_zone_is_tainted_too() {
+    let world = World::over(World::cluster(), &["node-lifecycle-controller"]).await;
+    let labels = json!({"topology.kubernetes.io/zone": "far", "node.kubernetes.io/exclude-disruption": ""});
+    put_node(&world, "edge", labels);
+    world.pass(70).await;
+    assert!(is_sent_off(&world, "edge"));
+    world.stop().await;
+}
