@@ -225,8 +225,7 @@ impl Controller {
             }
             let taken = {
                 let mut state = self.state();
-                let (all_lost, now) = (state.all_lost, Instant::now());
-                state.zones.get_mut(&zone).filter(|_| !all_lost).map_or(Err(None), |zone| zone.take(now))
+                state.zones.get_mut(&zone).map_or(Err(None), |zone| zone.take(Instant::now()))
             };
             match taken {
                 Ok(()) => {
@@ -380,6 +379,7 @@ impl Controller {
             self.show_zone(&zone, ready, not_ready);
             let judged = plan::zone(ready, not_ready, config.unhealthy_zone_threshold);
             let rate = match judged {
+                _ if all_lost => 0.0,
                 Zone::Normal | Zone::Full => config.node_eviction_rate,
                 Zone::Partial if ready + not_ready > config.large_cluster_size_threshold => {
                     config.secondary_node_eviction_rate

@@ -23,6 +23,10 @@ impl ZoneState {
     pub(super) fn set_rate(&mut self, rate: f64, now: Instant) {
         self.fill(now);
         self.rate = rate;
+        // When a disruption ends, nodes come back one by one: the others have a token's time to follow the first.
+        if rate <= 0.0 {
+            self.tokens = 0.0;
+        }
     }
 
     fn fill(&mut self, now: Instant) {
@@ -67,6 +71,6 @@ mod tests {
         zone.set_rate(0.0, at(105));
         assert_eq!(zone.take(at(1000)), Err(None));
         zone.set_rate(0.5, at(1000));
-        assert_eq!(zone.take(at(1000)), Err(Some(at(1001))));
+        assert_eq!(zone.take(at(1000)), Err(Some(at(1002))));
     }
 }

@@ -371,3 +371,22 @@ async fn a_node_that_does_not_count_for_its_zone_is_tainted_too() {
     assert!(is_sent_off(&world, "edge"));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn after_all_nodes_were_lost_none_is_tainted_with_the_return_of_the_first() {
+    let world = World::over(World::cluster(), &["node-lifecycle-controller"]).await;
+    put_node(&world, "late", json!({"a": "b"}));
+    // They go silent together.
+    world.pass(1).await;
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    assert!(!is_sent_off(&world, "late"));
+    world.fake.edit("nodes", "", "node", |node| {
+        node["status"]["conditions"][0] =
+            json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2024-01-01T00:00:00Z"});
+    });
+    world.pass(8).await;
+    assert!(!is_sent_off(&world, "late"));
+    world.pass(20).await;
+    assert!(is_sent_off(&world, "late"));
+    world.stop().await;
+}
