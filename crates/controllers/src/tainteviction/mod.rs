@@ -117,6 +117,32 @@ fn plan(taints: &[Taint], tolerations: &[Toleration]) -> Stay {
     })
 }
 
+/// A pod that will be evicted.
+struct Waiting {
+    uid: String,
+    since: Instant,
+    /// What its tolerations allowed at the last look.
+    tolerated: Duration,
+    /// How long after `since` it goes.
+    due: Duration,
+}
+
+impl Waiting {
+    fn new(uid: &str, tolerated: Duration, now: Instant) -> Waiting {
+        Waiting { uid: uid.to_owned(), since: now, tolerated, due: tolerated }
+    }
+
+    /// A shorter time counts from now: it may be for a taint that has only just come.
+    fn allow(&mut self, tolerated: Duration, now: Instant) {
+        self.due = if tolerated > self.tolerated {
+            self.due.max(tolerated)
+        } else {
+            self.due.min(now.saturating_duration_since(self.since).saturating_add(tolerated))
+        };
+        self.tolerated = tolerated;
+    }
+}
+
 struct Controller {
     client: Client,
     context: Context,
@@ -124,12 +150,11 @@ struct Controller {
     nodes: Store<Node>,
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
-    /// Pods that will be evicted: which object, since when they wait.
-    waiting: Mutex<BTreeMap<Key, (String, Instant)>>,
+    waiting: Mutex<BTreeMap<Key, Waiting>>,
 }
 
 impl Controller {
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Key, (String, Instant)>> {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Key, Waiting>> {
         self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
@@ -152,14 +177,15 @@ impl Controller {
             }
             Stay::For(time) => time,
         };
-        let since = {
-            let mut waiting = self.waiting();
-            let fresh = (uid(&*pod).to_owned(), Instant::now());
-            let entry = waiting.entry(key.clone()).or_insert_with(|| fresh.clone());
-            if entry.0 != fresh.0 {
-                *entry = fresh;
+        let (since, time) = {
+            let (mut waiting, now) = (self.waiting(), Instant::now());
+            let fresh = || Waiting::new(uid(&*pod), time, now);
+            let entry = waiting.entry(key.clone()).or_insert_with(fresh);
+            if entry.uid != uid(&*pod) {
+                *entry = fresh();
             }
-            entry.1
+            entry.allow(time, now);
+            (entry.since, entry.due)
         };
         let left = time.saturating_sub(since.elapsed());
         if !left.is_zero() {

@@ -366,3 +366,21 @@ async fn a_pod_is_evicted_whether_it_or_the_taint_came_first() {
     assert_eq!(world.count("pods"), 0);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_taint_is_tolerated_from_when_it_comes() {
+    let world = World::over(World::cluster(), &["taint-eviction-controller"]).await;
+    let bears = |key: &str, seconds: i64| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+    let spec =
+        json!({"nodeName": "node", "containers": [], "tolerations": [bears("a", 3600), bears("b", 300)]});
+    world.fake.put("pods", json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}));
+    let taint = |key: &str| json!({"key": key, "effect": "NoExecute"});
+    world.fake.edit("nodes", "", "node", |node| node["spec"]["taints"] = json!([taint("a")]));
+    tokio::time::sleep(Duration::from_secs(1000)).await;
+    world.fake.edit("nodes", "", "node", |node| node["spec"]["taints"] = json!([taint("a"), taint("b")]));
+    tokio::time::sleep(Duration::from_secs(200)).await;
+    assert_eq!(world.count("pods"), 1);
+    tokio::time::sleep(Duration::from_secs(200)).await;
+    assert_eq!(world.count("pods"), 0);
+    world.stop().await;
+}
