@@ -168,6 +168,16 @@ pub(crate) fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f
     [slices, endpoints, services.values().map(wanted).sum()].map(|count| count as f64)
 }
 
+/// Whether a slice has a name such as the API server makes up for those of a Service. It cuts a long beginning short.
+pub(crate) fn is_named_after(slice: &Key, service: &Key) -> bool {
+    const MAX_GENERATED: usize = 58;
+    let named = match service.name.get(..MAX_GENERATED) {
+        Some(cut) => slice.name.starts_with(cut),
+        None => slice.name.strip_prefix(&*service.name).is_some_and(|rest| rest.starts_with('-')),
+    };
+    slice.namespace == service.namespace && named
+}
+
 /// The Service that a slice of this controller belongs to.
 pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     let labels = slice.metadata.labels.as_ref()?;

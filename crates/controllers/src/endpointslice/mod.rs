@@ -202,9 +202,7 @@ impl Controller {
             return Ok(());
         };
         let Some(pods) = service_pods::selected(&service, &self.pods) else { return Ok(()) };
-        let prefix = format!("{}-", key.name);
-        let ours = |slice: &Key| slice.namespace == key.namespace && slice.name.starts_with(&prefix);
-        if self.written.behind(&self.slices, ours) {
+        if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
             return Err(Error::Behind(format!("EndpointSlices of {key}")));
         }
         let trigger = self.triggers.next(&service, &pods);

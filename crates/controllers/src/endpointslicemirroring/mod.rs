@@ -133,9 +133,7 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
-        let prefix = format!("{}-", key.name);
-        let ours = |slice: &Key| slice.namespace == key.namespace && slice.name.starts_with(&prefix);
-        if self.written.behind(&self.slices, ours) {
+        if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
             return Err(Error::Behind(format!("EndpointSlices of {key}")));
         }
         let existing = self.slices.by_index(BY_SERVICE, &key.to_string());

@@ -211,7 +211,7 @@ impl Inner {
     fn create(&mut self, plural: &str, namespace: &str, mut object: Value) -> Answer {
         let meta = &mut object["metadata"];
         if let Some(prefix) = meta["generateName"].as_str().filter(|_| meta["name"].is_null()) {
-            meta["name"] = json!(format!("{prefix}{}", self.revision + 1));
+            meta["name"] = json!(format!("{prefix:.58}{}", self.revision + 1));
         }
         let name = meta["name"].as_str().unwrap().to_owned();
         let key = (plural.to_owned(), namespace.to_owned(), name.clone());

@@ -390,3 +390,17 @@ async fn after_all_nodes_were_lost_none_is_tainted_with_the_return_of_the_first(
     assert!(is_sent_off(&world, "late"));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_service_with_a_long_name_waits_for_its_slices_too() {
+    let world = World::over(World::cluster(), &["endpointslice-controller"]).await;
+    world.fake.mute("endpointslices");
+    let name = "s".repeat(63);
+    let spec = json!({"selector": {"a": "b"}, "clusterIP": "10.0.0.1", "ipFamilies": ["IPv4"]});
+    world.fake.put("services", json!({"metadata": {"name": name.as_str(), "namespace": "n"}, "spec": spec}));
+    world.settle().await;
+    world.fake.edit("services", "n", &name, |service| service["metadata"]["labels"] = json!({"c": "d"}));
+    world.settle().await;
+    assert_eq!(world.count("endpointslices"), 1);
+    world.stop().await;
+}
