@@ -13,6 +13,15 @@ type AddressKey = (String, Option<String>);
 /// Pairs of an address and a port; more are left out. Neither list has a limit, and only a thousand addresses are kept in the end.
 const MOST_PAIRS: usize = 1_000_000;
 
+/// For how many pairs one with this address counts. Each may come to hold a copy, and what it refers to has no limit.
+fn weight(address: &EndpointAddress) -> usize {
+    let Some(to) = &address.target_ref else { return 1 };
+    let texts =
+        [&to.api_version, &to.field_path, &to.kind, &to.name, &to.namespace, &to.resource_version, &to.uid];
+    let bytes: usize = texts.into_iter().flatten().map(String::len).sum();
+    1 + bytes.saturating_sub(256) / 32
+}
+
 /// Addresses and their ports under way to their canonical form.
 #[derive(Default)]
 pub(crate) struct Subsets {
@@ -46,7 +55,7 @@ impl Subsets {
         if self.pairs >= MOST_PAIRS {
             return;
         }
-        self.pairs += 1;
+        self.pairs += weight(address);
         let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone());
         let key = (address.ip.clone(), uid);
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
@@ -150,5 +159,14 @@ mod tests {
             all.add(&address(ip), None, true);
         }
         assert_eq!(all.pack()[0].addresses, Some(vec![address("1"), address("2")]));
+    }
+
+    #[test]
+    fn a_long_reference_is_not_copied_for_every_port() {
+        let address = json!({"ip": "1", "targetRef": {"uid": "u".repeat(1 << 20)}});
+        let ports: Value = (1..=100).map(|port: i32| json!({"port": port})).collect();
+        let read: Vec<EndpointSubset> =
+            tree::from_value(json!([{"addresses": [address], "ports": ports}])).unwrap();
+        assert!((1..50).contains(&Subsets::read(&read).ports.len()));
     }
 }

@@ -20,6 +20,9 @@ const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
+/// Every slice has a copy of the object's labels and annotations: so many bytes at most between them.
+const MOST_COPIED: usize = 16 << 20;
+
 /// What to write, and what could not be mirrored.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -44,6 +47,7 @@ type Wanted = BTreeMap<EndpointKey, Endpoint>;
 pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: usize) -> Plan {
     let mut plan = Plan::default();
     let mut wanted: BTreeMap<(&str, Ports), (Vec<EndpointPort>, Wanted)> = BTreeMap::new();
+    let most = most_slices(&endpoints.metadata);
     for subset in Subsets::read(endpoints.subsets.as_deref().unwrap_or_default()).pack() {
         let ports: Vec<EndpointPort> = subset
             .ports
@@ -70,8 +74,13 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: 
                 plan.skipped += 1;
                 continue;
             };
+            let place = (family, key.clone());
+            if wanted.len() >= most && !wanted.contains_key(&place) {
+                plan.skipped += 1;
+                continue;
+            }
             mirrored += 1;
-            let group = wanted.entry((family, key.clone())).or_insert_with(|| (ports.clone(), Wanted::new()));
+            let group = wanted.entry(place).or_insert_with(|| (ports.clone(), Wanted::new()));
             group.1.insert(endpoint_key(&endpoint), endpoint);
         }
     }
@@ -104,6 +113,15 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: 
         plan.changes.create.clear();
     }
     plan
+}
+
+/// How many slices an object may have; one for each family in any case.
+fn most_slices(meta: &ObjectMeta) -> usize {
+    let all = meta.labels.iter().chain(&meta.annotations).flatten();
+    // An entry takes some room besides its text.
+    let bytes: usize =
+        all.filter(|(key, _)| *key != LAST_APPLIED).map(|(key, value)| key.len() + value.len() + 64).sum();
+    (MOST_COPIED / bytes.max(1)).max(2)
 }
 
 /// The family of an address, and its endpoint.
@@ -269,5 +287,15 @@ mod tests {
         assert!(is_mirrored(&first));
         other.metadata.labels = Some([(SKIP.to_owned(), "true".to_owned())].into());
         assert!(!is_mirrored(&other));
+    }
+
+    #[test]
+    fn long_annotations_are_not_copied_without_end() {
+        let subset = |n: i32| json!([[format!("10.0.0.{n}")], [], [n]]);
+        let mut endpoints = endpoints((1..=100).map(subset).collect::<Value>());
+        assert_eq!(plan(&endpoints, &[], 3).changes.create.len(), 100);
+        endpoints.metadata.annotations.get_or_insert_default().insert("e".into(), "f".repeat(250_000));
+        let plan = plan(&endpoints, &[], 3);
+        assert!(plan.skipped > 0 && plan.changes.create.len() + plan.skipped == 100);
     }
 }
