@@ -20,7 +20,6 @@ use api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricStatu
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
 use client::{ApiResource, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
-use futures::future::join_all;
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
@@ -282,21 +281,16 @@ impl Controller {
             now: self.context.clock.now(),
         };
         let specs = hpa.spec.metrics.as_deref().unwrap_or_default();
-        let begun = Instant::now();
-        let read = specs
-            .iter()
-            .map(|spec| measure::measure(&self.client, &self.scales, spec, &key.namespace, &selector));
-        let read = join_all(read).await;
-        let outcomes: Vec<_> = specs
-            .iter()
-            .zip(read)
-            .map(|(spec, measured)| proposal::propose(spec, measured, &target))
-            .zip(specs)
-            .map(|(outcome, spec)| {
-                self.count_metric(hpa, spec, &outcome, begun);
-                outcome
-            })
-            .collect();
+        let mut outcomes = Vec::new();
+        // One after the other: there may be thousands, each with a sample of every pod.
+        for spec in specs {
+            let begun = Instant::now();
+            let measured =
+                measure::measure(&self.client, &self.scales, spec, &key.namespace, &selector).await;
+            let outcome = proposal::propose(spec, measured, &target);
+            self.count_metric(hpa, spec, &outcome, begun);
+            outcomes.push(outcome);
+        }
         for failure in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
             self.warn(hpa, failure.reason, &failure.why);
         }

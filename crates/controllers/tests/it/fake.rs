@@ -82,6 +82,8 @@ struct Inner {
     newer: bool,
     /// Answers of other servers, by path.
     served: BTreeMap<String, Value>,
+    /// Requests to other servers: those under way, and the most that were.
+    asking: (usize, usize),
 }
 
 struct Failure(u16, &'static str, String);
@@ -158,6 +160,11 @@ impl Fake {
     /// Answers a path as another server would behind the same door.
     pub fn answer(&self, path: &str, answer: Value) {
         self.inner.lock().unwrap().served.insert(path.to_owned(), answer);
+    }
+
+    /// The most requests that other servers had at a time.
+    pub fn most_asked(&self) -> usize {
+        self.inner.lock().unwrap().asking.1
     }
 
     /// How many writes there were.
@@ -496,7 +503,18 @@ impl Transport for Fake {
         request: http::Request<Bytes>,
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
         let answer = self.inner.lock().unwrap().handle(&request);
+        let passed_on = self.inner.lock().unwrap().served.contains_key(request.uri().path());
+        let inner = self.inner.clone();
         Box::pin(async move {
+            if passed_on {
+                {
+                    let mut inner = inner.lock().unwrap();
+                    let (now, most) = inner.asking;
+                    inner.asking = (now + 1, most.max(now + 1));
+                }
+                tokio::task::yield_now().await;
+                inner.lock().unwrap().asking.0 -= 1;
+            }
             let (code, body) = match answer {
                 Ok(Ok(value)) => (200, client::full_body(value.to_string())),
                 Ok(Err(receiver)) => {

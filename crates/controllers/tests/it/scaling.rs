@@ -257,6 +257,7 @@ async fn autoscalers_read_metrics_of_others() {
         message.unwrap()["message"],
         "the HPA was able to successfully calculate a replica count from Service metric hits"
     );
+    assert_eq!(world.fake.most_asked(), 1, "metrics are read one after the other");
     world.stop().await;
 }
 
