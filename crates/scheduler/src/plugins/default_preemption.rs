@@ -125,8 +125,8 @@ fn violations(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
 }
 
 /// More important pods first: by priority, then by how long they have been running.
-fn importance(pod: &PodInfo) -> (i32, i64) {
-    (-pod.template.priority, pod.started.unwrap_or(i64::MAX))
+fn importance(pod: &PodInfo) -> (i64, i64) {
+    (-i64::from(pod.template.priority), pod.started.unwrap_or(i64::MAX))
 }
 
 /// The pods that must leave a node.
@@ -554,5 +554,10 @@ mod tests {
         let term = json!({"labelSelector": {"matchLabels": {"guarded": "false"}}, "topologyKey": "kubernetes.io/hostname"});
         let away = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
         check(&[&["a 1 100m", "b! 1 100m"]], "1", away, "n0 a");
+    }
+
+    #[test]
+    fn the_lowest_priority_goes_first() {
+        check(&[&["a -2147483648 1", "b 0 1"]], "1", Value::Null, "n0 a");
     }
 }
