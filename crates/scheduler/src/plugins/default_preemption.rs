@@ -23,6 +23,7 @@ use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
 
 const NAME: &str = "DefaultPreemption";
+const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
 /// `DefaultPreemptionArgs`: how many nodes are tried out, as a part of all that may help, and at least.
 #[derive(Clone, Debug, Deserialize)]
@@ -195,6 +196,10 @@ impl Rehearsal<'_> {
                 gone.push(pod);
             }
         }
+        // An extender has refused the node: nobody's going changes that, and for no victims it would be the cheapest.
+        if gone.is_empty() {
+            return Err(Rejection::unresolvable(NAME, NO_VICTIMS));
+        }
         gone.sort_by_key(|pod| importance(pod));
         let price = price(&gone, violations);
         Ok(Victims { node: self.node.id, pods: gone, violations, price })
@@ -228,8 +233,7 @@ impl DefaultPreemption {
         let (version, budgets) = self.budgets.current();
         let rehearse = |node: &NodeInfo| -> Outcome {
             if !node.pods.iter().any(|other| other.template.priority < pod.template.priority) {
-                let reason = "No preemption victims found for incoming pod";
-                return Err(Arc::new(Rejection::unresolvable(NAME, reason)));
+                return Err(Arc::new(Rejection::unresolvable(NAME, NO_VICTIMS)));
             }
             let rehearsal = Rehearsal { pod, profile, cluster, node: node.clone(), state: state.clone() };
             rehearsal.victims(&budgets).map(Arc::new).map_err(Arc::new)
@@ -559,5 +563,21 @@ mod tests {
     #[test]
     fn the_lowest_priority_goes_first() {
         check(&[&["a -2147483648 1", "b 0 1"]], "1", Value::Null, "n0 a");
+    }
+
+    /// Such a node is tried out when only an extender has refused it.
+    #[test]
+    fn a_node_with_room_is_no_candidate() {
+        let mut trial = Trial::new(default_plugins(&handle()).unwrap());
+        trial.set_node(&json!({"metadata": {"name": "n0"},
+            "status": {"allocatable": {"cpu": "2", "pods": "10"}}}));
+        trial.place(pod("a 1 1", &Value::Null), "n0");
+        let incoming = trial.pod(pod("p 100 1", &Value::Null));
+        let decided = trial.decider.schedule(&incoming, &mut trial.cluster, &trial.profile, 0);
+        let Ok(decision) = decided else { panic!("it does not fit") };
+        let (cluster, profile) = (&trial.cluster, &trial.profile);
+        let node = cluster.node(decision.node).clone();
+        let rehearsal = Rehearsal { pod: &incoming, profile, cluster, node, state: decision.state };
+        assert!(rehearsal.victims(&[]).is_err());
     }
 }
