@@ -4,7 +4,7 @@ use std::any::Any;
 use std::ops::BitOr;
 use std::sync::Arc;
 
-use crate::pod::{PodInfo, Uid};
+use crate::pod::PodInfo;
 
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -137,7 +137,6 @@ pub struct Change {
     pub event: ClusterEvent,
     before: Option<Object>,
     after: Option<Object>,
-    activates: Option<Uid>,
 }
 
 impl Change {
@@ -147,16 +146,7 @@ impl Change {
         after: Option<Arc<K>>,
     ) -> Change {
         let (before, after) = (before.map(|it| it as Object), after.map(|it| it as Object));
-        Change { event, before, after, activates: None }
-    }
-
-    /// Somebody wants this pod to be tried again.
-    pub(crate) fn activate(pod: Uid) -> Change {
-        Change { event: ClusterEvent::ANY, before: None, after: None, activates: Some(pod) }
-    }
-
-    pub(crate) fn activates(&self) -> Option<Uid> {
-        self.activates
+        Change { event, before, after }
     }
 
     /// Whether the pod itself was changed.

@@ -263,13 +263,15 @@ impl Queue {
         self.events.add(change.clone());
     }
 
-    /// Tries a pod again at once, whatever refused it.
-    pub fn activate(&mut self, uid: Uid, now: Duration) {
+    /// What was begun for a refused pod has failed, so no event will come of it. It is tried again as after an error: at
+    /// once, it would fail again as fast as the server answers.
+    pub fn retry(&mut self, uid: Uid, now: Duration) {
         self.cause = Cause::Queue("ForceActivate");
-        match self.entries.get(&uid).map(|entry| entry.place) {
-            Some(Place::Unschedulable | Place::Backoff(..) | Place::Error(..)) => self.ready(uid, now),
-            Some(Place::InFlight(_)) => self.events.add(Change::activate(uid)),
-            _ => {}
+        let Some(entry) = self.entries.get(&uid) else { return };
+        let until = self.backoff_until(entry).max(now);
+        if matches!(entry.place, Place::Unschedulable | Place::Backoff(..)) && self.passes(uid) {
+            let order = self.order(uid);
+            self.put(uid, Place::Error(until, order));
         }
     }
 
@@ -347,9 +349,6 @@ impl Queue {
     /// What an event means for a pod: a plugin that had refused it must want it tried again.
     fn worth(&self, uid: Uid, change: &Change) -> Worth {
         let Some(entry) = self.entries.get(&uid) else { return Worth::Nothing };
-        if let Some(target) = change.activates() {
-            return if target == uid { Worth::AfterBackoff } else { Worth::Nothing };
-        }
         let helps = |plugins: &Plugins| {
             plugins.iter().any(|plugin| self.profiles.may_help(plugin, &entry.pod, change))
         };

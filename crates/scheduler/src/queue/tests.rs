@@ -179,3 +179,16 @@ fn pending_plugins_need_no_backoff() {
     queue.event(&node(Action::ADD), Duration::ZERO);
     assert_eq!(queue.lengths(), [1, 0, 0, 0]);
 }
+
+#[test]
+fn a_preemption_that_fails_backs_off() {
+    let mut queue = queue();
+    queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
+    for (now, again) in [(0, 2), (2, 5), (5, 10)] {
+        assert_eq!(pop(&mut queue, now), "p");
+        queue.failed(uid("p"), by(&["Fit"]), now * SECOND);
+        queue.retry(uid("p"), now * SECOND);
+        assert_eq!(pop(&mut queue, again - 1), "");
+        assert_eq!(queue.next(), Some(again * SECOND));
+    }
+}

@@ -17,7 +17,7 @@ impl Shared {
             let (shared, uid) = (self.clone(), pod.uid);
             tokio::spawn(async move {
                 if !work.await {
-                    shared.core().queue.activate(uid, shared.now());
+                    shared.core().queue.retry(uid, shared.now());
                     shared.wake.notify_one();
                 }
             });
