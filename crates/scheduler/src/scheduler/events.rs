@@ -127,6 +127,9 @@ impl Shared {
                 core.cluster.nominated_mut().remove(new.uid);
                 core.queue.remove(new.uid);
                 self.pod_added(core, new);
+                if old.nominated_node_name != new.node_name {
+                    self.nomination_ended(core, old);
+                }
             }
             Event::Updated { old, new } => {
                 core.cluster.place(new.clone(), &new.node_name, false);
@@ -161,6 +164,7 @@ impl Shared {
         }
         if old.nominated_node_name != new.nominated_node_name {
             core.cluster.nominated_mut().set(new, &new.nominated_node_name);
+            self.nomination_ended(core, old);
         }
         core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
         self.wake.notify_one();
@@ -172,6 +176,15 @@ impl Shared {
         if core.cluster.is_assumed(pod.uid) {
             self.assumed_pod_deleted(core, pod);
         } else if core.cluster.remove_pod(pod.uid).is_some() {
+            self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod.clone()), None));
+        } else {
+            self.nomination_ended(core, pod);
+        }
+    }
+
+    /// If the pod was nominated, others have left it a place: to them it is as if it had gone from that node.
+    fn nomination_ended(&self, core: &mut Core, pod: &Arc<PodInfo>) {
+        if !pod.nominated_node_name.is_empty() {
             self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod.clone()), None));
         }
     }

@@ -173,3 +173,31 @@ async fn gates_and_late_nodes() {
     pass(1).await;
     assert_eq!(node_of(&api, "p"), "one");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_nomination_is_noticed() {
+    for end in ["deleted", "taken back", "bound elsewhere"] {
+        let api = Api::default();
+        api.put("nodes", node("one", "1"));
+        // The gate keeps it waiting.
+        let mut first = pod("first", "1");
+        first["spec"]["schedulingGates"] = json!([{"name": "g"}]);
+        first["status"] = json!({"nominatedNodeName": "one"});
+        api.put("pods", first);
+        api.put("pods", pod("p", "1"));
+        let _shutdown = start(&api).drop_guard();
+        pass(20).await;
+        assert_eq!(node_of(&api, "p"), "", "{end}");
+        let mut first = api.pod("first");
+        first["status"] = json!({});
+        if end == "bound elsewhere" {
+            first["spec"]["nodeName"] = "other".into();
+        }
+        match end {
+            "deleted" => api.delete("pods", "first"),
+            _ => api.put("pods", first),
+        }
+        pass(1).await;
+        assert_eq!(node_of(&api, "p"), "one", "{end}");
+    }
+}
