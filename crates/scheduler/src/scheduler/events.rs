@@ -157,6 +157,10 @@ impl Shared {
             return;
         }
         if core.cluster.is_assumed(new.uid) {
+            // Should its binding fail, it is tried again as it is now. One that is bound has left the queue.
+            if core.queue.get(new.uid).is_some() {
+                core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
+            }
             if new.is_terminating() && !old.is_terminating() {
                 self.assumed_pod_deleted(core, new);
             }

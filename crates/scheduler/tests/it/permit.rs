@@ -124,3 +124,13 @@ async fn a_pod_waits_only_so_long() {
     pass(2).await;
     check_refused(&api, &doorman, "p", "timeout after waiting 10s at plugin Doorman").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_being_deleted_gets_no_place_again() {
+    let (api, doorman, _shutdown) = arrived("p").await;
+    let mut ending = api.pod("p");
+    ending["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    api.put("pods", ending);
+    pass(3).await;
+    assert!(doorman.waiting.get().unwrap().list().is_empty());
+}
