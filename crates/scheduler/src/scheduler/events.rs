@@ -110,6 +110,11 @@ impl Shared {
                 }
             }
             Event::Deleted(node) => {
+                // Who waits there for volumes or devices would be bound to nothing, and be collected.
+                for pod in core.cluster.find(node.name()).into_iter().flat_map(|gone| &gone.pods) {
+                    let why = format!("node {:?} not found", node.name());
+                    self.handle.waiting.reject(pod.uid, Rejection::error("", why));
+                }
                 core.cluster.remove_node(node.name());
                 self.tell(&mut core, &change(Action::DELETE, Some(node.clone()), None));
             }

@@ -134,3 +134,12 @@ async fn a_pod_that_is_being_deleted_gets_no_place_again() {
     pass(3).await;
     assert!(doorman.waiting.get().unwrap().list().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn nobody_waits_for_a_node_that_is_gone() {
+    let (api, doorman, _shutdown) = arrived("p").await;
+    api.delete("nodes", "one");
+    pass(3).await;
+    assert!(doorman.waiting.get().unwrap().list().is_empty());
+    assert_eq!(api.bindings(), 0);
+}
