@@ -152,6 +152,13 @@ mod tests {
 
     /// What is decided about a pod when there are nodes a, b and c.
     async fn decide(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Attempt) {
+        let (shared, next) = taken_up(each, nominated);
+        let attempt = shared.consult(next).await;
+        (shared, attempt)
+    }
+
+    /// The same before extenders are asked.
+    fn taken_up(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Next) {
         let client = Client::new(Arc::new(World), "test");
         let informers = SharedInformers::new(client.clone(), Arc::new(World));
         let mut scheduler =
@@ -168,8 +175,7 @@ mod tests {
         shared.core().queue.set(pod, &[], shared.now());
         let (attempts, asked) = shared.decide();
         assert!(attempts.is_empty());
-        let attempt = shared.consult(asked.unwrap()).await;
-        (scheduler.shared, attempt)
+        (scheduler.shared, asked.unwrap())
     }
 
     #[tokio::test]
@@ -210,6 +216,18 @@ mod tests {
             let (shared, attempt) = decide(&[filter, bind], "").await;
             shared.clone().finish(attempt).await;
             assert_eq!(shared.core().cluster.pods(), usize::from(is_there), "{node}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_held_for_a_pod_that_goes_meanwhile() {
+        for left in [json!(["b"]), json!([])] {
+            let filter = (json!({"prioritizeVerb": "", "preemptVerb": ""}), json!({"NodeNames": left}));
+            let (shared, next) = taken_up(&[filter], "");
+            shared.core().queue.remove(next.pod.uid);
+            let attempt = shared.consult(next).await;
+            assert!(matches!(attempt.outcome, Outcome::Skipped));
+            assert_eq!(shared.core().cluster.pods(), 0);
         }
     }
 }

@@ -91,6 +91,14 @@ impl Next {
     }
 }
 
+impl Core {
+    /// Whether the pod was deleted, or bound by somebody else, while extenders were asked. Nothing may be done or held
+    /// for it then: no event would come to free it.
+    fn has_left(&self, pod: &PodInfo) -> bool {
+        self.queue.get(pod.uid).is_none()
+    }
+}
+
 impl Shared {
     /// Decides about the next pods. Those that fit count on their nodes from now on. Stops at one that extenders have a
     /// say in, which comes last.
@@ -152,6 +160,9 @@ impl Shared {
         profile: &Profile,
         decision: Decision,
     ) -> Outcome {
+        if core.has_left(pod) {
+            return Outcome::Skipped;
+        }
         match self.hold(core, pod, profile, decision) {
             Ok(place) => Outcome::Place(place),
             Err(rejection) => {
@@ -176,6 +187,9 @@ impl Shared {
         done: PostFilter,
         also_by: Option<&'static str>,
     ) -> Outcome {
+        if core.has_left(pod) {
+            return Outcome::Skipped;
+        }
         diagnosis.post_filter = done.message;
         let mut refused = Refused { plugins: diagnosis.plugins(), pending: diagnosis.pending() };
         refused.plugins.extend(also_by);
