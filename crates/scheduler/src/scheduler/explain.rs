@@ -34,11 +34,16 @@ impl Shared {
         if same && nominated.is_none() {
             return;
         }
-        let mut status = json!({"conditions": [{
+        let mut condition = json!({
             "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
-            "lastTransitionTime": self.handle.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             "observedGeneration": current.meta.generation,
-        }]});
+        });
+        // Another reason is no transition: the time says since when the pod has had no node.
+        if told.is_none() {
+            let now = self.handle.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+            condition["lastTransitionTime"] = json!(now);
+        }
+        let mut status = json!({"conditions": [condition]});
         if let Some(node) = nominated {
             status["nominatedNodeName"] = if node.is_empty() { json!(null) } else { json!(node) };
         }

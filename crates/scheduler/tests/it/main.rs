@@ -201,3 +201,18 @@ async fn the_end_of_a_nomination_is_noticed() {
         assert_eq!(node_of(&api, "p"), "one", "{end}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn another_reason_is_no_transition() {
+    let api = Api::default();
+    api.put("pods", pod("p", "2"));
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    let told = || api.pod("p")["status"]["conditions"][0].clone();
+    assert_eq!(told()["lastTransitionTime"], "2026-01-01T00:00:00Z");
+    api.put("nodes", node("small", "1"));
+    pass(5).await;
+    // This API does not merge: the condition is what the patch has said.
+    assert!(told()["message"].as_str().unwrap().contains("Insufficient cpu"));
+    assert!(told()["lastTransitionTime"].is_null());
+}
