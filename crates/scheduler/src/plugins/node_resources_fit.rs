@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use api::dynamic_resources::v1::DeviceClass;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use tree::Value;
 
 use super::allocation::{ResourceSpec, Share, default_resources, shares};
@@ -37,8 +37,18 @@ pub struct NodeResourcesFit {
 struct Strategy {
     #[serde(rename = "type")]
     kind: StrategyType,
+    #[serde(deserialize_with = "defaulted")]
     resources: Vec<ResourceSpec>,
     requested_to_capacity_ratio: Shape,
+}
+
+/// As upstream: an empty list and a weight of 0 are the same as none.
+fn defaulted<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<ResourceSpec>, D::Error> {
+    let mut given = Vec::<ResourceSpec>::deserialize(from)?;
+    for resource in &mut given {
+        resource.weight = resource.weight.max(1);
+    }
+    Ok(if given.is_empty() { default_resources() } else { given })
 }
 
 impl Default for Strategy {
@@ -443,5 +453,13 @@ mod tests {
         by_node(Some(size("2", "10")), size("2", "10"), false);
         by_node(Some(size("3", "10")), size("2", "10"), false);
         assert!(crate::plugins::default_plugins(&handle()).is_ok());
+    }
+
+    #[test]
+    fn what_says_nothing_has_its_default() {
+        for resources in [json!([]), json!([{"name": "cpu", "weight": 0}, {"name": "memory"}])] {
+            let fit = plugin(json!({"scoringStrategy": {"type": "MostAllocated", "resources": resources}}));
+            assert_eq!(fit.scoring_strategy.resources, default_resources());
+        }
     }
 }
