@@ -11,16 +11,19 @@ use client::{Key, SharedInformers};
 use scheduler::{Scheduler, View};
 
 use super::health::{self, Page, Serving};
-use super::kube_scheduler_configuration::load;
+use super::kube_scheduler_configuration::{Given, load};
 use super::{Common, Leadership, client_of, execute, measured};
 
 const NAME: &str = "kube-scheduler";
 
 #[derive(Args)]
 pub struct Flags {
+    // First: the other fields take their arguments out of what it looks at.
+    #[command(flatten)]
+    given: Given,
     #[command(flatten)]
     common: Common,
-    /// A KubeSchedulerConfiguration; what it says comes before the flags, except --kubeconfig
+    /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* come before what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The kubeconfig that says where the API server is and who this is
@@ -36,7 +39,7 @@ pub fn run(mut flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {
-            let kubeconfig = load(path, &mut config, &mut flags.leadership)?;
+            let kubeconfig = load(path, &mut config, &mut flags.leadership, &flags.given)?;
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);
         }
         let kubeconfig =
@@ -75,4 +78,27 @@ fn with_explanations(pages: health::Pages, view: View) -> health::Pages {
         }
         None => pages(path),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+
+    use super::*;
+
+    #[test]
+    fn flags_of_the_election_come_before_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config");
+        let text = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
+                    leaderElection: {leaderElect: false, resourceName: file, retryPeriod: 3s}\n";
+        std::fs::write(&path, text).unwrap();
+        let line = [NAME, "--config=c", "--leader-elect=true", "--leader-elect-resource-name=flag"];
+        let matches = Flags::augment_args(clap::Command::new(NAME)).get_matches_from(line);
+        let Flags { given, mut leadership, .. } = Flags::from_arg_matches(&matches).unwrap();
+        load(&path, &mut scheduler::Config::default(), &mut leadership, &given).unwrap();
+        assert!(leadership.leader_elect);
+        assert_eq!(leadership.leader_elect_resource_name.as_deref(), Some("flag"));
+        assert_eq!(leadership.leader_elect_retry_period.as_secs(), 3);
+    }
 }

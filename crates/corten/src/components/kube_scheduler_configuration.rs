@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use scheduler::Config;
 use scheduler::config::{Extender, Profile};
 use serde::Deserialize;
@@ -42,9 +44,46 @@ struct LeaderElection {
     resource_namespace: String,
 }
 
-/// Sets in `config` and `leadership` what the file sets, and says where its kubeconfig is.
-pub fn load(path: &Path, config: &mut Config, leadership: &mut Leadership) -> Result<Option<PathBuf>> {
-    apply(&read(path)?, path.parent().unwrap_or(Path::new("")), config, leadership)
+/// The flags that are on the command line, by the names of their fields: a default does not come before the file.
+#[derive(Default)]
+pub struct Given(Vec<String>);
+
+impl Given {
+    fn lacks(&self, field: &str) -> bool {
+        !self.0.iter().any(|given| given == field)
+    }
+}
+
+impl FromArgMatches for Given {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Given, clap::Error> {
+        let ids = matches.ids().map(|id| id.as_str().to_owned());
+        Ok(Given(ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Given::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Given {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+/// Sets in `config` and `leadership` what the file sets and no flag, and says where its kubeconfig is.
+pub fn load(
+    path: &Path,
+    config: &mut Config,
+    leadership: &mut Leadership,
+    given: &Given,
+) -> Result<Option<PathBuf>> {
+    apply(&read(path)?, path.parent().unwrap_or(Path::new("")), config, leadership, given)
         .with_context(|| format!("reading the scheduler's configuration {}", path.display()))
 }
 
@@ -53,6 +92,7 @@ fn apply(
     directory: &Path,
     config: &mut Config,
     leadership: &mut Leadership,
+    given: &Given,
 ) -> Result<Option<PathBuf>> {
     let file: File = decode(text, "kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", &[])?;
     file.client_connection.check()?;
@@ -77,20 +117,30 @@ fn apply(
     if !matches!(election.resource_lock.as_str(), "" | "leases") {
         bail!("leaderElection.resourceLock {:?}: leases is wanted", election.resource_lock);
     }
-    leadership.leader_elect = election.leader_elect.unwrap_or(leadership.leader_elect);
-    for (field, text) in [
-        (&mut leadership.leader_elect_lease_duration, &election.lease_duration),
-        (&mut leadership.leader_elect_renew_deadline, &election.renew_deadline),
-        (&mut leadership.leader_elect_retry_period, &election.retry_period),
+    if given.lacks("leader_elect") {
+        leadership.leader_elect = election.leader_elect.unwrap_or(leadership.leader_elect);
+    }
+    for (name, field, text) in [
+        (
+            "leader_elect_lease_duration",
+            &mut leadership.leader_elect_lease_duration,
+            &election.lease_duration,
+        ),
+        (
+            "leader_elect_renew_deadline",
+            &mut leadership.leader_elect_renew_deadline,
+            &election.renew_deadline,
+        ),
+        ("leader_elect_retry_period", &mut leadership.leader_elect_retry_period, &election.retry_period),
     ] {
-        if !matches!(text.as_str(), "" | "0s") {
+        if given.lacks(name) && !matches!(text.as_str(), "" | "0s") {
             *field = duration(text).map_err(|error| anyhow::anyhow!("leaderElection {text:?}: {error}"))?;
         }
     }
-    if !election.resource_name.is_empty() {
+    if given.lacks("leader_elect_resource_name") && !election.resource_name.is_empty() {
         leadership.leader_elect_resource_name = Some(election.resource_name);
     }
-    if !election.resource_namespace.is_empty() {
+    if given.lacks("leader_elect_resource_namespace") && !election.resource_namespace.is_empty() {
         leadership.leader_elect_resource_namespace = election.resource_namespace;
     }
     let kubeconfig = file.client_connection.kubeconfig;
@@ -118,7 +168,13 @@ mod tests {
         let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
         let read = |body: &str| {
             let (mut config, mut leadership) = (Config::default(), leadership());
-            let kubeconfig = apply(&format!("{head}{body}"), Path::new("/d"), &mut config, &mut leadership)?;
+            let kubeconfig = apply(
+                &format!("{head}{body}"),
+                Path::new("/d"),
+                &mut config,
+                &mut leadership,
+                &Given::default(),
+            )?;
             anyhow::Ok((config, leadership, kubeconfig))
         };
         let (config, leadership, kubeconfig) = read(
