@@ -4,7 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+/// Bytes of events that may wait beside the full queue of a blocking backend. Many watches may end at once, but clients that
+/// hang up on a backend that is stuck could leave events without end.
+const OVERFLOW: usize = 128 << 20;
+/// About what such an event takes beside its text.
+const WAITING: usize = 512;
 
 /// `--audit-log-mode`, `--audit-webhook-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +57,8 @@ pub struct Sink {
     pub(super) name: &'static str,
     mode: Mode,
     queue: mpsc::Sender<Entry>,
+    /// What is left of [`OVERFLOW`].
+    overflow: Arc<Semaphore>,
     pub(super) lost: Arc<AtomicU64>,
 }
 
@@ -58,7 +66,8 @@ impl Sink {
     /// A sink and where its events come out. `room` is how many may wait.
     pub fn new(name: &'static str, mode: Mode, room: usize) -> (Sink, mpsc::Receiver<Entry>) {
         let (queue, entries) = mpsc::channel(room.max(1));
-        (Sink { name, mode, queue, lost: Arc::default() }, entries)
+        let overflow = Arc::new(Semaphore::new(OVERFLOW));
+        (Sink { name, mode, queue, overflow, lost: Arc::default() }, entries)
     }
 
     /// Whether requests wait for it.
@@ -92,19 +101,48 @@ impl Sink {
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
     pub(super) fn send(&self, event: Bytes) {
         let entry = Entry { event, kept: None, lost: Some(self.lost.clone()) };
-        match (self.queue.try_send(entry), tokio::runtime::Handle::try_current()) {
-            (Ok(()), _) => {}
-            (Err(mpsc::error::TrySendError::Full(entry)), Ok(runtime)) if self.mode != Mode::Batch => {
-                let (queue, lost) = (self.queue.clone(), self.lost.clone());
-                runtime.spawn(async move {
-                    if queue.send(entry).await.is_err() {
-                        lost.fetch_add(1, Ordering::Relaxed);
-                    }
-                });
+        let is_taken = match self.queue.try_send(entry) {
+            Ok(()) => true,
+            Err(mpsc::error::TrySendError::Full(entry)) => self.blocks() && self.send_later(entry),
+            Err(mpsc::error::TrySendError::Closed(_)) => false,
+        };
+        if !is_taken {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Lets it wait for a place in the queue. False if too much does so already.
+    fn send_later(&self, entry: Entry) -> bool {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return false };
+        let weight = u32::try_from(entry.event.len() + WAITING).unwrap_or(u32::MAX);
+        let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return false };
+        let (queue, lost) = (self.queue.clone(), self.lost.clone());
+        runtime.spawn(async move {
+            if queue.send(entry).await.is_err() {
+                lost.fetch_add(1, Ordering::Relaxed);
             }
-            (Err(_), _) => {
-                self.lost.fetch_add(1, Ordering::Relaxed);
+            drop(room);
+        });
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_waits_for_a_backend_that_is_stuck_has_a_limit() {
+        let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
+        let event = Bytes::from(vec![b' '; OVERFLOW / 100 - WAITING]);
+        // One in the queue, a hundred beside it. The second time the room is there again.
+        for lost in [9, 18] {
+            (0..110).for_each(|_| sink.send(event.clone()));
+            assert_eq!(sink.lost.load(Ordering::Relaxed), lost);
+            for _ in 0..101 {
+                entries.recv().await.unwrap().done(true);
             }
+            assert!(entries.try_recv().is_err());
         }
     }
 }
