@@ -754,3 +754,23 @@ async fn its_objects_stay_out_of_the_audit_log() {
     assert_eq!(event["responseStatus"]["code"], 201);
     assert!(!event.to_string().contains("hush"), "{event}");
 }
+
+#[tokio::test]
+async fn a_change_of_protocols_is_audited_as_such_on_any_path() {
+    let policy = "omitStages: [RequestReceived]\nrules: [{level: Metadata, resources: [{group: ext.test}]}]";
+    let (config, mut entries) =
+        crate::audit::audited(access::config(true), policy, apiserver::audit::Mode::Batch);
+    let e = Extension::with(config).await;
+    e.register().await;
+    e.until("Passed").await;
+    // Here it is a name, and no subresource that is known to stay open.
+    let request = Request::post(format!("{THINGS}/exec")).header(header::HOST, "h");
+    let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "echo");
+    let answer = e.connection(request.body(Empty::new()).unwrap()).await;
+    let mut io = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
+    io.write_all(b"hello").await.unwrap();
+    io.read_exact(&mut [0; 5]).await.unwrap();
+    drop(io);
+    let event: Value = serde_json::from_slice(&entries.recv().await.unwrap().event).unwrap();
+    assert_eq!(event["responseStatus"]["code"], 101);
+}

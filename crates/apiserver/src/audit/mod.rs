@@ -219,8 +219,11 @@ impl Trail {
     pub(crate) async fn answered(&self, response: Response<Body>, stays_open: bool) -> Response<Body> {
         let code = response.status().as_u16();
         let (parts, body) = response.into_parts();
-        if stays_open {
+        // An extension server may change the protocol of any request.
+        if stays_open || code == 101 {
             self.event().answered(code, None);
+        }
+        if stays_open {
             self.keep(Stage::ResponseStarted).await;
         }
         if code == 101 {
