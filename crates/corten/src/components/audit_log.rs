@@ -191,6 +191,8 @@ fn tidy(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
     for (index, (at, file)) in old_files(path)?.into_iter().enumerate() {
         let too_many = rotation.files > 0 && index >= rotation.files;
         if too_many || rotation.days > 0 && at < oldest {
+            // The server may have ended while it compressed this one.
+            let _ = fs::remove_file(file.with_added_extension("gz.tmp"));
             fs::remove_file(&file)?;
         } else if rotation.compress && file.extension().is_none_or(|end| end != "gz") {
             compress(&file)?;
@@ -284,5 +286,16 @@ mod tests {
         go.send(()).unwrap();
         log.tidying.take().unwrap().join().unwrap();
         assert!(packed.exists());
+    }
+
+    #[test]
+    fn half_a_compression_goes_with_its_file() {
+        let directory = tempfile::tempdir().unwrap();
+        for end in ["log", "log.gz.tmp"] {
+            fs::write(directory.path().join(format!("audit-1970-01-01T00-00-00.000.{end}")), "").unwrap();
+        }
+        let rotation = Rotation { bytes: 1, files: 0, days: 1, compress: true };
+        tidy(&directory.path().join("audit.log"), rotation, "2026-01-01T00:00:00Z".parse().unwrap()).unwrap();
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }
