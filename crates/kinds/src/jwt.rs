@@ -1,4 +1,4 @@
-//! JSON web tokens, as thin as service accounts need them: compact form, ES256 and RS256, keys from PEM.
+//! JSON web tokens, as thin as service accounts need them: compact form, ES256, ES384 and RS256, keys from PEM.
 
 use std::sync::Arc;
 
@@ -42,6 +42,9 @@ pub enum Algorithm {
     /// ECDSA over P-256 with SHA-256.
     #[serde(rename = "ES256")]
     Es256,
+    /// ECDSA over P-384 with SHA-384.
+    #[serde(rename = "ES384")]
+    Es384,
     /// RSA with SHA-256.
     #[serde(rename = "RS256")]
     Rs256,
@@ -54,7 +57,7 @@ pub struct VerifyingKey {
     pub algorithm: Algorithm,
     /// Upstream's `kid`: the SHA-256 of the key's SubjectPublicKeyInfo, base64url.
     pub id: String,
-    /// An uncompressed P-256 point, or an `RSAPublicKey` in DER: what ring takes.
+    /// An uncompressed point, or an `RSAPublicKey` in DER: what ring takes.
     raw: Vec<u8>,
 }
 
@@ -63,6 +66,12 @@ const P256_SPKI: &[u8] = &[
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
     0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
+/// The same for a P-384 key.
+const P384_SPKI: &[u8] = &[
+    0x30, 0x76, 0x30, 0x10, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x05, 0x2b, 0x81,
+    0x04, 0x00, 0x22, 0x03, 0x62, 0x00,
+];
+const UNSUPPORTED: &str = "only RSA, P-256 and P-384 keys are supported";
 /// The algorithm identifier of an RSA key, NULL parameters included.
 const RSA_ALGORITHM: &[u8] =
     &[0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01, 0x05, 0x00];
@@ -71,6 +80,7 @@ impl VerifyingKey {
     fn new(algorithm: Algorithm, raw: Vec<u8>) -> Self {
         let spki = match algorithm {
             Algorithm::Es256 => [P256_SPKI, &raw].concat(),
+            Algorithm::Es384 => [P384_SPKI, &raw].concat(),
             Algorithm::Rs256 => der::sequence(&[RSA_ALGORITHM, &der::bits(&raw)]),
         };
         Self { algorithm, id: URL_SAFE_NO_PAD.encode(Sha256::digest(spki)), raw }
@@ -81,7 +91,8 @@ impl VerifyingKey {
         match spki.parsed() {
             Ok(PublicKey::RSA(_)) => Ok(Self::new(Algorithm::Rs256, raw)),
             Ok(PublicKey::EC(_)) if raw.len() == 65 => Ok(Self::new(Algorithm::Es256, raw)),
-            _ => Err(Error::Key("only RSA and P-256 keys are supported".into())),
+            Ok(PublicKey::EC(_)) if raw.len() == 97 => Ok(Self::new(Algorithm::Es384, raw)),
+            _ => Err(Error::Key(UNSUPPORTED.into())),
         }
     }
 
@@ -115,6 +126,7 @@ impl VerifyingKey {
     fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         let algorithm: &dyn signature::VerificationAlgorithm = match self.algorithm {
             Algorithm::Es256 => &signature::ECDSA_P256_SHA256_FIXED,
+            Algorithm::Es384 => &signature::ECDSA_P384_SHA384_FIXED,
             Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
         };
         UnparsedPublicKey::new(algorithm, &self.raw).verify(message, signature).is_ok()
@@ -123,12 +135,15 @@ impl VerifyingKey {
     /// The key as a JSON web key, for `/openid/v1/jwks`.
     pub fn to_jwk(&self) -> Value {
         let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+        let on_curve = |curve: &str, algorithm: &str| {
+            let point = self.raw.get(1..).unwrap_or_default();
+            let (x, y) = point.split_at(point.len() / 2);
+            json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": curve, "alg": algorithm,
+                "x": encode(x), "y": encode(y)})
+        };
         match self.algorithm {
-            Algorithm::Es256 => {
-                let (x, y) = self.raw.get(1..).unwrap_or_default().split_at(32);
-                json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256",
-                    "x": encode(x), "y": encode(y)})
-            }
+            Algorithm::Es256 => on_curve("P-256", "ES256"),
+            Algorithm::Es384 => on_curve("P-384", "ES384"),
             Algorithm::Rs256 => {
                 let (n, e) = rsa_parts(&self.raw).unwrap_or_default();
                 json!({"use": "sig", "kty": "RSA", "kid": self.id, "alg": "RS256",
@@ -149,7 +164,7 @@ fn rsa_parts(raw: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((unsigned(0)?, unsigned(1)?))
 }
 
-/// A key that signs tokens. New clusters have P-256; RSA keys of clusters that are taken over go on signing.
+/// A key that signs tokens. New clusters have P-256; RSA and P-384 keys of clusters that are taken over go on signing.
 pub struct SigningKey {
     key: PrivateKey,
     /// What verifies them.
@@ -173,7 +188,8 @@ impl SigningKey {
         let algorithm = match key.algorithm() {
             private_key::Algorithm::Rsa => Algorithm::Rs256,
             private_key::Algorithm::P256 => Algorithm::Es256,
-            _ => return Err(Error::Key("only RSA and P-256 keys are supported".into())),
+            private_key::Algorithm::P384 => Algorithm::Es384,
+            private_key::Algorithm::Ed25519 => return Err(Error::Key(UNSUPPORTED.into())),
         };
         let public = VerifyingKey::new(algorithm, key.public().to_vec());
         Ok(Self { key, public })

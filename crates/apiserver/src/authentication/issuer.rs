@@ -18,6 +18,7 @@ pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
     for key in verifier.keys() {
         let name = match key.algorithm {
             Algorithm::Es256 => "ES256",
+            Algorithm::Es384 => "ES384",
             Algorithm::Rs256 => "RS256",
         };
         if !algorithms.contains(&name) {

@@ -323,6 +323,19 @@ fn key_ids_and_forms() {
 }
 
 #[test]
+fn a_key_on_p384() {
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    let signing = jwt::SigningKey::from_pem(pair.serialize_pem().as_bytes()).unwrap();
+    assert_eq!(signing.public.id, URL_SAFE_NO_PAD.encode(Sha256::digest(pair.subject_public_key_info())));
+    let public = jwt::VerifyingKey::from_pem(pair.public_key_pem().as_bytes()).unwrap();
+    let jwk = public[0].to_jwk();
+    assert_eq!((jwk["crv"].as_str(), jwk["alg"].as_str()), (Some("P-384"), Some("ES384")));
+    assert_eq!(["x", "y"].map(|half| jwk[half].as_str().unwrap().len()), [64, 64]);
+    let token = Issuer::new(ISSUER, signing).issue(request()).unwrap();
+    assert_eq!(who(&authenticator(public, true), &token, now()), Ok(SA.into()));
+}
+
+#[test]
 fn headers() {
     let a = authenticator(Vec::new(), true);
     let strict = authenticator(Vec::new(), false);
