@@ -129,7 +129,7 @@ pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
         (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
         (Format::Json, true) => bytes(code, "application/json", indent(&json, 0)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json).map_or(json, Bytes::from)),
-        (Format::Protobuf, _) => match serde_json::from_slice(&json).ok().as_ref().and_then(protobuf) {
+        (Format::Protobuf, _) => match json::parse(&json).ok().and_then(|(value, _)| protobuf(&value)) {
             Some(packed) => bytes(code, Format::Protobuf.media_type(), packed),
             None => bytes(code, "application/json", json),
         },
@@ -308,6 +308,15 @@ mod tests {
         let json = br#"{"a":[1,{"b":"x,:{\"y"}],"c":{},"d":[ ],"e":null}"#;
         let expect = "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x,:{\\\"y\"\n    }\n  ],\n  \"c\": {},\n  \"d\": [],\n  \"e\": null\n}";
         assert_eq!(String::from_utf8(indent(json, 0)).unwrap(), expect);
+    }
+
+    #[test]
+    fn a_deep_object_goes_out_as_protobuf() {
+        let deep = r#"{"a":"#.repeat(150) + "{}" + &"}".repeat(150);
+        let text =
+            format!(r#"{{"apiVersion":"apps/v1","kind":"ControllerRevision","data":{deep},"revision":1}}"#);
+        let answer = json_text(200, text.into(), Output { format: Format::Protobuf, ..Output::JSON });
+        assert_eq!(answer.headers()[header::CONTENT_TYPE], Format::Protobuf.media_type());
     }
 
     #[test]
