@@ -2,6 +2,7 @@
 
 use api::Read as _;
 use api::meta::v1::DeleteOptions;
+use apimachinery::codec;
 use bytes::Bytes;
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -38,7 +39,8 @@ impl Dynamic {
 
     /// Reads one object.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Value> {
-        self.client.call(Method::GET, one(&self.gvr, namespace, name, "")?, "", Bytes::new()).await
+        let uri = one(&self.gvr, namespace, name, "")?;
+        whole(self.client.call(Method::GET, uri, "", Bytes::new()).await?)
     }
 
     /// Reads one object's metadata.
@@ -59,7 +61,7 @@ impl Dynamic {
         self.client.call(Method::GET, one(&self.gvr, namespace, name, subresource)?, "", Bytes::new()).await
     }
 
-    /// Lists one namespace, or with an empty `namespace` all of them.
+    /// Lists one namespace, or with an empty `namespace` all of them. The items are not for writing back: see [`api::Read::read`].
     pub async fn list(&self, namespace: &str, params: &ListParams) -> Result<List<Value>> {
         read_items(self.client.list_as(&self.gvr, namespace, params, JSON).await?)
     }
@@ -80,7 +82,7 @@ impl Dynamic {
 
     /// Creates an object in a namespace.
     pub async fn create(&self, namespace: &str, object: &Value) -> Result<Value> {
-        self.client.call(Method::POST, path(&self.gvr, namespace, "", "")?, JSON, json(object)?).await
+        whole(self.client.call(Method::POST, path(&self.gvr, namespace, "", "")?, JSON, json(object)?).await?)
     }
 
     /// Replaces an object, or a subresource of it.
@@ -92,7 +94,7 @@ impl Dynamic {
         subresource: &str,
     ) -> Result<Value> {
         let uri = one(&self.gvr, namespace, name, subresource)?;
-        self.client.call(Method::PUT, uri, JSON, json(object)?).await
+        whole(self.client.call(Method::PUT, uri, JSON, json(object)?).await?)
     }
 
     /// Changes an object, or a subresource of it.
@@ -103,7 +105,7 @@ impl Dynamic {
         patch: &Patch,
         subresource: &str,
     ) -> Result<Value> {
-        self.client.patch_as(&self.gvr, namespace, name, patch, subresource, JSON).await
+        whole(self.client.patch_as(&self.gvr, namespace, name, patch, subresource, JSON).await?)
     }
 
     /// Changes an object and reads its metadata back.
@@ -127,4 +129,9 @@ impl Dynamic {
     ) -> Result<()> {
         self.client.delete_collection_as(&self.gvr, namespace, options, params).await
     }
+}
+
+/// With as many levels as the server takes, and nothing left out: it may be written back.
+fn whole(answer: Box<RawValue>) -> Result<Value> {
+    codec::json::parse(answer.get().as_bytes()).map(|(object, _)| object).map_err(Error::decode)
 }

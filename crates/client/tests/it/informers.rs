@@ -273,3 +273,12 @@ async fn deep_managed_fields_fail_no_request_for_metadata() {
     assert_eq!(maps.list_metadata("n", &ListParams::default()).await.unwrap().items.len(), 2);
     assert_eq!(maps.list("n", &ListParams::default()).await.unwrap().items.len(), 2);
 }
+
+#[tokio::test]
+async fn a_deep_object_is_read_whole() {
+    let object = r#"{"a":"#.repeat(150) + "{}" + &"}".repeat(150);
+    let script = Script::new([ok(&object), ok(&object)]);
+    let things = script.client().dynamic(&client::Gvr::new("example.com", "v1", "things"));
+    let read = things.get("n", "a").await.unwrap();
+    assert_eq!(things.update("n", "a", &read, "").await.unwrap().to_string(), object);
+}
