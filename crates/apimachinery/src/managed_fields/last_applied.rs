@@ -23,7 +23,7 @@ pub(super) fn of(object: &Value) -> Option<&str> {
 /// The fields that the annotation says were applied, and which still are as it says. `None` if it cannot be
 /// used.
 pub(super) fn allowed(schema: &Schema, ty: TypeId, api_version: &str, live: &Value) -> Option<FieldSet> {
-    let applied: Value = serde_json::from_str(of(live)?).ok()?;
+    let (applied, _) = codec::json::parse(of(live)?.as_bytes()).ok()?;
     let fits = |object: &Value| faults(schema, ty, object, false).is_none();
     if applied["apiVersion"] != api_version || !fits(&applied) || !fits(live) {
         return None;

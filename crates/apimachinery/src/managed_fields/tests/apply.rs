@@ -416,6 +416,11 @@ fn coming_from_client_side_apply() {
     let mut old = applied.clone();
     old["apiVersion"] = json!("v0");
     assert_eq!(try_it(&annotated(&old), "kubectl", labels(json!({"a": "2"}))).unwrap_err(), a);
+    // the annotation may be as deep as an object
+    let mut deep = applied.clone();
+    let free = (0..130).fold(json!(1), |inner, _| json!([inner]));
+    deep["spec"] = json!({"free": free});
+    try_it(&annotated(&deep), "kubectl", labels(json!({"a": "2"}))).unwrap();
 }
 
 #[test]
