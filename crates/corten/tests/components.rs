@@ -111,12 +111,17 @@ fn free_port(address: IpAddr) -> u16 {
     TcpListener::bind((address, 0)).unwrap().local_addr().unwrap().port()
 }
 
-/// Runs a program to its end; success with its output, or everything it said.
-fn run(command: &mut Command) -> Result<String, String> {
+/// The API server is at the bridge's address, which a proxy of the machine's cannot reach.
+fn without_proxy(command: &mut Command) -> &mut Command {
     for name in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"] {
         command.env_remove(name);
     }
-    let output = command.stdin(Stdio::null()).output().unwrap();
+    command
+}
+
+/// Runs a program to its end; success with its output, or everything it said.
+fn run(command: &mut Command) -> Result<String, String> {
+    let output = without_proxy(command).stdin(Stdio::null()).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     if output.status.success() { Ok(out.into_owned()) } else { Err(format!("{command:?}: {out}{err}")) }
 }
@@ -296,7 +301,7 @@ impl Machine {
         let log = self.dir.join(format!("{name}.log"));
         let file = File::create(&log).unwrap();
         let mut command = Command::new(CORTEN);
-        command.arg(name).args(flags).stdin(Stdio::null()).current_dir(&self.dir);
+        without_proxy(&mut command).arg(name).args(flags).stdin(Stdio::null()).current_dir(&self.dir);
         command.stdout(file.try_clone().unwrap()).stderr(file);
         self.programs.push(Program { name, child: command.spawn().unwrap(), log });
     }
