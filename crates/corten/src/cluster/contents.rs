@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// May be there before the first start: brought by the user, or made on the way to it.
 const BROUGHT: [&str; 8] =
-    ["corten.lock", "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
+    [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// The rest. A `.new` is what a crash leaves of a file that was being written.
 const MADE: [&str; 16] = [
@@ -29,6 +29,9 @@ const MADE: [&str; 16] = [
     "volumes",
 ];
 
+/// Nobody else's, and made before the pid file.
+const LOCK: &str = "corten.lock";
+
 /// What a new file system has.
 const LOST: &str = "lost+found";
 
@@ -41,18 +44,22 @@ pub fn is_own(name: &OsStr) -> bool {
     among(&BROUGHT, name) || among(&MADE, name)
 }
 
-/// The first name that says that a directory without a cluster is in use for something else.
-pub fn foreign(root: &Path) -> io::Result<Option<OsString>> {
+/// The first of the cluster's names that, in a directory without a cluster, may be somebody else's. Other names alone
+/// are in no danger: a purge leaves them, and the next start must not stumble over them.
+pub fn doubtful(root: &Path) -> io::Result<Option<OsString>> {
+    let all = match names(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        all => all?,
+    };
+    // Beside somebody's other files, `images` need not have been brought for the cluster.
+    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST], name));
+    let is_brought = |name: &OsStr| !is_shared && among(&BROUGHT, name);
     // A disk may be mounted there beforehand, and `--detach` opens the log before its process looks.
     let unused = |name: &OsStr| {
         names(&root.join(name)).is_ok_and(|all| all.iter().all(|name| among(&[LOST, "corten.log"], name)))
     };
-    let fits = |name: &OsStr| among(&[LOST], name) || among(&BROUGHT, name) || (is_own(name) && unused(name));
-    match names(root) {
-        Ok(all) => Ok(all.into_iter().filter(|name| !fits(name.as_os_str())).min()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let fits = |name: &OsStr| !is_own(name) || among(&[LOCK], name) || is_brought(name) || unused(name);
+    Ok(all.into_iter().filter(|name| !fits(name.as_os_str())).min())
 }
 
 fn names(directory: &Path) -> io::Result<Vec<OsString>> {

@@ -103,15 +103,15 @@ impl Directory {
     /// Makes the directory, or takes one that is there.
     ///
     /// # Errors
-    /// Also when it is in use for something else.
+    /// Also when a purge would delete what may be somebody else's.
     pub fn create(&self) -> Result<()> {
         // A restore, and a first start that has failed, leave the pid file and no settings.
         if self.settings()?.is_none() && !self.pid_file().exists() {
             let root = self.root.display();
-            if let Some(name) = contents::foreign(&self.root).with_context(|| format!("reading {root}"))? {
+            if let Some(name) = contents::doubtful(&self.root).with_context(|| format!("reading {root}"))? {
                 bail!(
-                    "{root} holds no cluster and is not empty (there is {}): give a new or empty --data-dir; \
-                     nothing was changed",
+                    "{root} holds no cluster, and a cluster would take its {} for its own: give a new or empty \
+                     --data-dir; nothing was changed",
                     name.display()
                 );
             }
@@ -281,8 +281,9 @@ mod tests {
         let table: [(&[&str], bool); 7] = [
             (&["lost+found/1", "images/a.tar", "pki/ca.crt", "snapshots/a.db", "node.conf"], true),
             (&["logs/corten.log", "volumes/lost+found/1"], true),
-            (&["corten.pid", "notes"], true),
-            (&["notes"], false),
+            (&["corten.pid", "logs/corten.log.1"], true),
+            // As a purge leaves it.
+            (&["encryption.yaml", "backups/a.db"], true),
             (&["images/a.png", "src/main.rs"], false),
             (&["logs/mail.log"], false),
             (&["kubelet/config.yaml"], false),
