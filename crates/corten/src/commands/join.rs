@@ -57,8 +57,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     {
         bail!(
             "{} is a node of the cluster at {server}, and the invitation is another cluster's: \
-             corten down --purge forgets the old one; nothing was changed",
-            directory.root.display()
+             corten down --purge forgets the old one, with this node's volumes; if it is the same cluster with \
+             a new authority, remove {}; nothing was changed",
+            directory.root.display(),
+            authority.display()
         );
     }
     let told = invited.told;
@@ -158,6 +160,7 @@ mod tests {
 
     #[test]
     fn the_invitation_of_another_cluster_changes_nothing() {
-        assert!(refusal(&authority(None), &authority(None), "a").contains("is another cluster's"));
+        let said = refusal(&authority(None), &authority(None), "a");
+        assert!(said.contains("is another cluster's") && said.contains("pki/ca.crt"), "{said}");
     }
 }
