@@ -77,7 +77,8 @@ impl Indexes {
 
     /// The first `count` below `completions` that are not among them.
     pub(crate) fn missing(&self, count: usize, completions: i32) -> Vec<i32> {
-        let ends = self.0.iter().map(|(_, last)| last + 1);
+        // A pod's annotation may name any index.
+        let ends = self.0.iter().map(|(_, last)| last.saturating_add(1));
         let starts = self.0.iter().map(|(first, _)| *first).chain([completions]);
         let gaps = std::iter::once(0).chain(ends).zip(starts);
         gaps.flat_map(|(from, to)| from..to.min(completions)).take(count).collect()
@@ -182,5 +183,6 @@ mod tests {
         check("0-8", 3, 9, &[]);
         check("1,12-20", 4, 4, &[0, 2, 3]);
         check("1", 0, 9, &[]);
+        assert_eq!([1, i32::MAX].into_iter().collect::<Indexes>().missing(5, 3), [0, 2]);
     }
 }
