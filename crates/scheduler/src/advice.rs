@@ -135,7 +135,8 @@ fn shortage(pod: &PodInfo, node: &NodeInfo) -> Option<Advice> {
     let (wanted, used, all) = (pod.requests(), &node.requested, &node.node.allocatable);
     let names = ["cpu", "memory", "ephemeral-storage"];
     let names = names.into_iter().chain(wanted.scalar.iter().map(|(name, _)| name.as_ref()));
-    let lacks = |name: &str| (name.to_owned(), wanted.get(name) - (all.get(name) - used.get(name)));
+    let free = |name: &str| all.get(name).saturating_sub(used.get(name));
+    let lacks = |name: &str| (name.to_owned(), wanted.get(name).saturating_sub(free(name)));
     let mut short: Vec<(String, i64)> =
         names.filter(|name| wanted.get(name) > 0).map(lacks).filter(|(_, amount)| *amount > 0).collect();
     if node.pods.len() as i64 + 1 > node.node.allowed_pods {
@@ -144,7 +145,9 @@ fn shortage(pod: &PodInfo, node: &NodeInfo) -> Option<Advice> {
     let [(name, amount)] = short.as_slice() else { return None };
     let text = match name.as_str() {
         "cpu" => format!("{amount}m more cpu"),
-        "memory" | "ephemeral-storage" => format!("{} MiB more {name}", (amount + (1 << 20) - 1) >> 20),
+        "memory" | "ephemeral-storage" => {
+            format!("{} MiB more {name}", amount.unsigned_abs().div_ceil(1 << 20))
+        }
         "pods" => "room for one more pod".to_owned(),
         _ => format!("{amount} more {name}"),
     };

@@ -189,8 +189,17 @@ impl NodeInfo {
     pub fn remove_pod(&mut self, uid: Uid) -> Option<Arc<PodInfo>> {
         let at = self.pods.iter().position(|pod| pod.uid == uid)?;
         let pod = self.pods.swap_remove(at);
-        self.requested.subtract(pod.requests());
-        self.ranked.subtract(pod.ranked());
+        if self.requested.is_saturated() || self.ranked.is_saturated() {
+            // Such a sum does not tell what is left.
+            (self.requested, self.ranked) = (Resources::default(), Resources::default());
+            for other in &self.pods {
+                self.requested.add(other.requests());
+                self.ranked.add(other.ranked());
+            }
+        } else {
+            self.requested.subtract(pod.requests());
+            self.ranked.subtract(pod.ranked());
+        }
         for port in &pod.template.host_ports {
             if let Some(at) = self.used_ports.iter().position(|used| used == port) {
                 self.used_ports.swap_remove(at);

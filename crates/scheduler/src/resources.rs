@@ -49,22 +49,29 @@ impl Resources {
             || self.scalar.iter().any(|(name, amount)| *amount > other.get(name))
     }
 
+    /// Whether an amount is the most that can be counted, and so may stand for more.
+    pub fn is_saturated(&self) -> bool {
+        [self.milli_cpu, self.memory, self.ephemeral_storage].contains(&i64::MAX)
+            || self.scalar.iter().any(|(_, amount)| *amount == i64::MAX)
+    }
+
     pub fn add(&mut self, other: &Resources) {
-        self.change(other, 1);
+        self.change(other, i64::saturating_add);
     }
 
+    /// Undoes [`Resources::add`], unless the sum [is saturated](Resources::is_saturated).
     pub fn subtract(&mut self, other: &Resources) {
-        self.change(other, -1);
+        self.change(other, i64::saturating_sub);
     }
 
-    fn change(&mut self, other: &Resources, sign: i64) {
-        self.milli_cpu += sign * other.milli_cpu;
-        self.memory += sign * other.memory;
-        self.ephemeral_storage += sign * other.ephemeral_storage;
+    fn change(&mut self, other: &Resources, by: impl Fn(i64, i64) -> i64) {
+        self.milli_cpu = by(self.milli_cpu, other.milli_cpu);
+        self.memory = by(self.memory, other.memory);
+        self.ephemeral_storage = by(self.ephemeral_storage, other.ephemeral_storage);
         for (name, amount) in &other.scalar {
             match self.find(name) {
-                Ok(at) => self.scalar[at].1 += sign * amount,
-                Err(at) => self.scalar.insert(at, (name.clone(), sign * amount)),
+                Ok(at) => self.scalar[at].1 = by(self.scalar[at].1, *amount),
+                Err(at) => self.scalar.insert(at, (name.clone(), by(0, *amount))),
             }
         }
     }

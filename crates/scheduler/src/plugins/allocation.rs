@@ -50,6 +50,6 @@ pub fn shares<'a>(
             return None;
         }
         let allocated = used.get(name);
-        Some(Share { weight: *weight, allocatable, allocated, with_pod: allocated + wanted })
+        Some(Share { weight: *weight, allocatable, allocated, with_pod: allocated.saturating_add(wanted) })
     })
 }

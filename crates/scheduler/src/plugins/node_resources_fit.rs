@@ -151,7 +151,7 @@ impl NodeResourcesFit {
             reasons.push("Too many pods".into());
         }
         let mut check = |wanted: i64, used: i64, all: i64, reason: &dyn Fn() -> Cow<'static, str>| {
-            if wanted > 0 && wanted > all - used {
+            if wanted > 0 && wanted > all.saturating_sub(used) {
                 reasons.push(reason());
                 if wanted > all {
                     code = Code::Unresolvable;
@@ -461,5 +461,27 @@ mod tests {
             let fit = plugin(json!({"scoringStrategy": {"type": "MostAllocated", "resources": resources}}));
             assert_eq!(fit.scoring_strategy.resources, default_resources());
         }
+    }
+
+    /// Pods that name their node are on it, whatever they ask for.
+    #[test]
+    fn absurd_requests_fill_a_node_until_they_go() {
+        let mut trial = Trial::new(crate::plugins::default_plugins(&handle()).unwrap());
+        let mut one = size("4", "10");
+        one["metadata"]["name"] = "n".into();
+        trial.set_node(&one);
+        let pod = |name: &str, memory: &str| json!({"metadata": {"name": name}, "spec": {"containers": asks("0", memory)}});
+        trial.place(pod("small", "4"), "n");
+        let (fitting, large) = (trial.pod(pod("fitting", "6")), trial.pod(pod("large", "7")));
+        let absurd = ["a", "b"].map(|name| trial.pod(pod(name, "1e30")));
+        assert!(trial.schedule(&absurd[0], 0).is_err());
+        for it in &absurd {
+            trial.cluster.place(it.clone(), "n", false);
+        }
+        for it in &absurd {
+            assert!(trial.schedule(&fitting, 0).is_err());
+            trial.cluster.remove_pod(it.uid);
+        }
+        assert!(trial.schedule(&fitting, 0).is_ok() && trial.schedule(&large, 0).is_err());
     }
 }
