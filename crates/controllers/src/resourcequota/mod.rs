@@ -131,12 +131,12 @@ impl Controller {
             if READ.contains(&(group, name)) {
                 let items =
                     self.listed(resource, all.list(&key.namespace, &params).await).doing(doing)?.items;
-                objects.extend(
-                    items
-                        .iter()
-                        .filter_map(|item| Object::read(group, name, item).ok())
-                        .map(Object::into_owned),
-                );
+                for item in &items {
+                    // No count is better than one that gives back what is still used.
+                    let object = Object::read(group, name, item)
+                        .map_err(|error| Error::NotYet(format!("{}: {error}", doing())))?;
+                    objects.push(object.into_owned());
+                }
             } else {
                 let found = self.listed(resource, all.list_metadata(&key.namespace, &params).await);
                 let count = found.doing(doing)?.items.len();

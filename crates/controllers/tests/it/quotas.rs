@@ -51,3 +51,16 @@ async fn a_claim_counts_as_the_extended_resource_of_its_class() {
     assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"][name], "3");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_an_odd_time_counts() {
+    let fake = World::cluster();
+    let (spec, status) =
+        (json!({"nodeName": "node", "containers": []}), json!({"startTime": "9999-12-31T23:59:59Z"}));
+    fake.put("pods", json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec, "status": status}));
+    let hard = json!({"pods": "5"});
+    fake.put("resourcequotas", json!({"metadata": {"name": "q", "namespace": "n"}, "spec": {"hard": hard}}));
+    let world = World::over(fake, &["resourcequota-controller"]).await;
+    assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"]["pods"], "1");
+    world.stop().await;
+}

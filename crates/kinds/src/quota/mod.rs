@@ -21,6 +21,7 @@ use apimachinery::labels::{Operator, Requirement};
 use apimachinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tree::{Text, Value, json};
 
 pub use self::extended::{charge_extended, paying_pod};
@@ -70,21 +71,17 @@ impl<'a> Object<'a> {
     /// When the value is not of its kind.
     pub fn read(group: &'a str, resource: &'a str, value: &Value) -> Result<Self, serde_json::Error> {
         Ok(match (group, resource) {
-            ("", "pods") => Self::Pod(Box::new(Pod::deserialize(value)?)),
+            ("", "pods") => Self::Pod(typed(value)?),
             ("", "services") => {
                 // The status counts for nothing, and nobody has checked its conditions.
                 let mut counted = value.clone();
                 if let Some(fields) = counted.as_object_mut() {
                     fields.remove("status");
                 }
-                Self::Service(Box::new(Service::deserialize(&counted)?))
+                Self::Service(typed(&counted)?)
             }
-            ("", "persistentvolumeclaims") => {
-                Self::PersistentVolumeClaim(Box::new(PersistentVolumeClaim::deserialize(value)?))
-            }
-            ("resource.k8s.io", "resourceclaims") => {
-                Self::ResourceClaim(Box::new(ResourceClaim::deserialize(value)?), Amounts::new())
-            }
+            ("", "persistentvolumeclaims") => Self::PersistentVolumeClaim(typed(value)?),
+            ("resource.k8s.io", "resourceclaims") => Self::ResourceClaim(typed(value)?, Amounts::new()),
             _ => Self::Other(group.into(), resource.into()),
         })
     }
@@ -165,6 +162,11 @@ impl<'a> Object<'a> {
             }
         }
     }
+}
+
+/// With [`api::Read::read`] for what the struct has no value for: an odd time must not free an object from its quota.
+fn typed<K: api::Read + DeserializeOwned>(value: &Value) -> Result<Box<K>, serde_json::Error> {
+    K::deserialize(value).or_else(|_| K::read(&value.to_string())).map(Box::new)
 }
 
 /// A whole number as a quota writes it.
