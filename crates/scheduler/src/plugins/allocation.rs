@@ -1,6 +1,6 @@
 //! How full a node would be, resource by resource: what NodeResourcesFit and NodeResourcesBalancedAllocation rank by.
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use crate::node::NodeInfo;
 use crate::resources::Resources;
@@ -21,6 +21,15 @@ fn one() -> i64 {
 /// CPU and memory alike: upstream's default.
 pub fn default_resources() -> Vec<ResourceSpec> {
     ["cpu", "memory"].map(|name| ResourceSpec { name: name.into(), weight: 1 }).into()
+}
+
+/// As upstream: an empty list and a weight of 0 are the same as none.
+pub fn defaulted<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<ResourceSpec>, D::Error> {
+    let mut given = Vec::<ResourceSpec>::deserialize(from)?;
+    for resource in &mut given {
+        resource.weight = resource.weight.max(1);
+    }
+    Ok(if given.is_empty() { default_resources() } else { given })
 }
 
 /// One resource of a node.

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::allocation::{ResourceSpec, Share, default_resources, shares};
+use super::allocation::{ResourceSpec, Share, default_resources, defaulted, shares};
 use crate::cluster::Cluster;
 use crate::framework::{CycleState, MAX_NODE_SCORE, Plugin, Point, Reach};
 use crate::node::{NodeId, NodeInfo};
@@ -12,6 +12,7 @@ use crate::pod::PodInfo;
 #[derive(Deserialize)]
 #[serde(default)]
 pub struct NodeResourcesBalancedAllocation {
+    #[serde(deserialize_with = "defaulted")]
     resources: Vec<ResourceSpec>,
 }
 
@@ -121,5 +122,11 @@ mod tests {
         let one_gpu = requests(json!([{"nvidia.com/gpu": "1"}]));
         check(&three, [gpus(), gpus()], [three_gpus, large()], one_gpu, Some([75, 76]));
         check(&three, [gpus(), size("3500m", "40000")], none(), large(), Some([56, 56]));
+    }
+
+    #[test]
+    fn no_resources_are_the_default_ones() {
+        let plugin: NodeResourcesBalancedAllocation = tree::from_value(json!({"resources": []})).unwrap();
+        assert_eq!(plugin.resources, default_resources());
     }
 }

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use api::dynamic_resources::v1::DeviceClass;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use tree::Value;
 
-use super::allocation::{ResourceSpec, Share, default_resources, shares};
+use super::allocation::{ResourceSpec, Share, default_resources, defaulted, shares};
 use crate::cluster::Cluster;
 use crate::device_classes::DeviceClasses;
 use crate::framework::{
@@ -40,15 +40,6 @@ struct Strategy {
     #[serde(deserialize_with = "defaulted")]
     resources: Vec<ResourceSpec>,
     requested_to_capacity_ratio: Shape,
-}
-
-/// As upstream: an empty list and a weight of 0 are the same as none.
-fn defaulted<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<ResourceSpec>, D::Error> {
-    let mut given = Vec::<ResourceSpec>::deserialize(from)?;
-    for resource in &mut given {
-        resource.weight = resource.weight.max(1);
-    }
-    Ok(if given.is_empty() { default_resources() } else { given })
 }
 
 impl Default for Strategy {
