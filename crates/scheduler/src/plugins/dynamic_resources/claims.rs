@@ -132,7 +132,7 @@ impl Claims {
     pub(super) fn of_pod(&self, pod: &PodInfo) -> Result<Vec<Arc<ResourceClaim>>, String> {
         let (namespace, name) = (pod.namespace(), pod.name());
         crate::plugins::few_enough(pod.template.resource_claims.len(), "resource claims")?;
-        let mut claims = Vec::new();
+        let mut claims: Vec<Arc<ResourceClaim>> = Vec::new();
         for entry in &pod.template.resource_claims {
             let made = || pod.claim_statuses.iter().find(|status| status.name == entry.name);
             let (claim, own) = match (&entry.resource_claim_name, &entry.resource_claim_template_name) {
@@ -161,7 +161,10 @@ impl Claims {
                     "ResourceClaim {namespace}/{claim} was not created for Pod {namespace}/{name} (Pod is not owner)"
                 ));
             }
-            claims.push(found);
+            // Several entries may name one claim. It gets its devices once: the ledger has one decision for it.
+            if claims.iter().all(|other| other.metadata.name != found.metadata.name) {
+                claims.push(found);
+            }
         }
         Ok(claims)
     }

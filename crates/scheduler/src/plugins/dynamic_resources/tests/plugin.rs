@@ -97,6 +97,16 @@ fn decided_devices() {
     assert!(trial.schedule(&same, 0).is_ok());
 }
 
+#[test]
+fn a_claim_that_is_named_twice_gets_its_devices_once() {
+    let handle = trial::handle();
+    let mut trial = cluster(&handle, &[slice("p", &["x", "y"])], &[claim("c", &["r"])]);
+    let mut twice = pod("p", &["c", "c"]);
+    twice["spec"]["resourceClaims"][1]["name"] = "again".into();
+    let twice = trial.pod(twice);
+    assert_eq!(shown(&find(&mut trial, &twice, "b").unwrap()), "x");
+}
+
 /// A search that takes too long ends, also when each node took little of it.
 #[test]
 fn long_searches() {
