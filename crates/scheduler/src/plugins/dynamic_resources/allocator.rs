@@ -16,6 +16,8 @@ use super::request::{Alternatives, Count, Request, Wanted};
 
 /// The most devices that a claim can have.
 const MOST: usize = 32;
+/// The most that the claims of one search may come to: each takes it deeper into the stack.
+const MOST_IN_ALL: usize = 512;
 
 /// Why a node has no devices for the claims.
 #[derive(Debug)]
@@ -96,13 +98,14 @@ impl<'a> Search<'a> {
 
     /// Looks for what is known before anything is picked: which devices "all" are, and whether there are too many.
     fn prepare(&mut self) -> Result<(), Refusal> {
+        let mut in_all = 0;
         for (index, wanted) in self.claims.iter().enumerate() {
-            let mut least = 0usize;
+            let (mut least, mut most) = (0usize, 0usize);
             for (request, Alternatives { all, .. }) in wanted.requests.iter().enumerate() {
-                let mut fewest = usize::MAX;
+                let (mut fewest, mut largest) = (usize::MAX, 0usize);
                 for (alternative, it) in all.iter().enumerate() {
                     let at = (index, request, alternative);
-                    fewest = fewest.min(match it.count {
+                    let count = match it.count {
                         Count::Exactly(count) => count,
                         Count::All => {
                             let found = self.all(at)?;
@@ -110,9 +113,10 @@ impl<'a> Search<'a> {
                             self.all.insert(at, found);
                             count
                         }
-                    });
+                    };
+                    (fewest, largest) = (fewest.min(count), largest.max(count));
                 }
-                least = least.saturating_add(fewest);
+                (least, most) = (least.saturating_add(fewest), most.saturating_add(largest));
             }
             if least > MOST {
                 let claim = key_of(&*wanted.claim);
@@ -120,6 +124,10 @@ impl<'a> Search<'a> {
                     "claim {claim}: number of requested devices {least} exceeds the claim limit of {MOST}"
                 );
                 return Err(Refusal::Wrong(why));
+            }
+            in_all += most.min(MOST);
+            if in_all > MOST_IN_ALL {
+                return Err(Refusal::Wrong(format!("the pod asks for more than {MOST_IN_ALL} devices")));
             }
             for (place, constraint) in wanted.constraints().iter().enumerate() {
                 if constraint.match_attribute.is_none() && constraint.distinct_attribute.is_none() {

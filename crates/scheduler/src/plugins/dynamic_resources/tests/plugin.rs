@@ -125,6 +125,19 @@ fn long_searches() {
 }
 
 #[test]
+fn too_many_devices_for_one_search() {
+    let refused = "running \"DynamicResources\" filter plugin: the pod asks for more than 512 devices";
+    for (count, request, expect) in [
+        (16, "r 32", "2 cannot allocate all claims."),
+        (17, "r 32", refused),
+        (17, "r | many 32 | one", refused),
+    ] {
+        let claims: Vec<Value> = (0..count).map(|number| claim(&format!("c{number}"), &[request])).collect();
+        check(&[slice("p", &["x"])], &claims, expect);
+    }
+}
+
+#[test]
 fn hints() {
     let handle = trial::handle();
     let (own, other) = (claim("c", &[]), claim("other", &[]));
