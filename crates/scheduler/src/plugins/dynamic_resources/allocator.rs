@@ -96,6 +96,10 @@ impl<'a> Search<'a> {
         Refusal::Wrong(format!("claim {claim}, request {request}: {why}"))
     }
 
+    fn in_time(&self) -> Result<(), Refusal> {
+        if self.until.is_some_and(|until| Instant::now() >= until) { Err(Refusal::TimedOut) } else { Ok(()) }
+    }
+
     /// Looks for what is known before anything is picked: which devices "all" are, and whether there are too many.
     fn prepare(&mut self) -> Result<(), Refusal> {
         let mut in_all = 0;
@@ -166,6 +170,8 @@ impl<'a> Search<'a> {
     fn selects(&self, at: At, offer: &Offer) -> Result<bool, Refusal> {
         let request = self.request(at);
         for selecting in &request.selectors {
+            // Each may take long, and many are asked before anything is picked.
+            self.in_time()?;
             let selected = selecting.expression.selects(offer, self.inventory).map_err(|fault| {
                 let whose = match selecting.of_class {
                     true => format!("class {}", request.class.metadata.name.as_deref().unwrap_or_default()),
@@ -238,9 +244,7 @@ impl<'a> Search<'a> {
     /// Picks the devices of a request from the `done`th on, and then goes on. Which of them comes first makes no
     /// difference, so those before `from` (pool and device) have had their turn.
     fn pick(&mut self, at: At, done: usize, from: (usize, usize)) -> Result<End, Refusal> {
-        if self.until.is_some_and(|until| Instant::now() >= until) {
-            return Err(Refusal::TimedOut);
-        }
+        self.in_time()?;
         let count = match self.request(at).count {
             Count::Exactly(count) => count,
             Count::All => match self.all.get(&at).map_or(0, Vec::len) {

@@ -124,6 +124,21 @@ fn long_searches() {
     );
 }
 
+/// This one would fail if it were asked.
+#[test]
+fn no_selector_is_asked_when_the_time_is_over() {
+    let handle = trial::handle();
+    let request = format!(r#"r all ? device.attributes["{DRIVER}"].model == "big""#);
+    let mut trial = cluster(&handle, &[slice("p", &["x"])], &[claim("c", &[&request])]);
+    let pod = trial.pod(pod("p", &["c"]));
+    let plugin = trial.profile.plugins().next().unwrap();
+    let mut state = CycleState::default();
+    plugin.pre_filter(&mut state, &pod, &mut trial.cluster).unwrap();
+    state.get::<Asked>().unwrap().0.has_searched(Args::default().filter_timeout);
+    let refused = plugin.filter(&state, &pod, trial.cluster.find("b").unwrap(), &trial.cluster).unwrap_err();
+    assert_eq!(&*refused.message(), "node b: timed out trying to allocate devices");
+}
+
 #[test]
 fn too_many_devices_for_one_search() {
     let refused = "running \"DynamicResources\" filter plugin: the pod asks for more than 512 devices";
