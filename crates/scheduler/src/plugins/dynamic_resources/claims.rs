@@ -105,10 +105,13 @@ impl Claims {
     pub(super) fn wrote(&self, claim: &Arc<ResourceClaim>) {
         let key = key_of(&**claim);
         let mut known = self.known();
-        let shown = self.informer.store().get_key(&key);
-        match shown.filter(|shown| uid(shown) != uid(claim) || version(shown) >= version(claim)) {
-            Some(newer) => known.ledger.settle(uid(claim), allocation(&newer)),
-            None => {
+        match self.informer.store().get_key(&key).filter(|shown| uid(shown) == uid(claim)) {
+            // It was shown before it was decided about, so it is gone, and nothing more will be heard of it.
+            None => known.ledger.settle(uid(claim), None),
+            Some(newer) if version(&newer) >= version(claim) => {
+                known.ledger.settle(uid(claim), allocation(&newer));
+            }
+            Some(_) => {
                 known.ledger.settle(uid(claim), allocation(claim));
                 known.written.insert(key, claim.clone());
             }

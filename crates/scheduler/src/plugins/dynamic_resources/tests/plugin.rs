@@ -107,6 +107,15 @@ fn a_claim_that_is_named_twice_gets_its_devices_once() {
     assert_eq!(shown(&find(&mut trial, &twice, "b").unwrap()), "x");
 }
 
+#[test]
+fn a_claim_that_is_gone_when_its_write_is_answered_has_no_devices() {
+    let handle = trial::handle();
+    let claims = Claims::new(handle.informers.get());
+    let written = allocated(&claim("c", &["r"]), "p", &["x"], &["p"]);
+    claims.wrote(&Arc::new(tree::from_value::<ResourceClaim>(written).unwrap()));
+    assert!(!claims.known().ledger.is_taken(&format!("{DRIVER}/p/x")));
+}
+
 /// A search that takes too long ends, also when each node took little of it.
 #[test]
 fn long_searches() {
