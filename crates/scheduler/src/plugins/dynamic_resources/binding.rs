@@ -40,6 +40,8 @@ pub(super) struct Binder {
 
 /// A claim of a pod that has a node.
 pub(super) struct Taken {
+    /// As it was decided about. One that is made for extended resources gets another uid from the API.
+    decided: Arc<ResourceClaim>,
     /// As it was last read or written.
     claim: Mutex<Arc<ResourceClaim>>,
     /// What was found for it; absent when it had devices before.
@@ -56,7 +58,7 @@ enum WriteError {
 
 impl Taken {
     pub fn new(claim: Arc<ResourceClaim>, allocation: Option<AllocationResult>) -> Taken {
-        Taken { claim: Mutex::new(claim), allocation, mappings: Vec::new() }
+        Taken { decided: claim.clone(), claim: Mutex::new(claim), allocation, mappings: Vec::new() }
     }
 
     pub fn extended(
@@ -90,7 +92,7 @@ impl Binder {
         let mut known = self.claims.known();
         for it in taken {
             if let Some(allocation) = &it.allocation {
-                known.ledger.decide(uid(&it.claim()), allocation);
+                known.ledger.decide(uid(&it.decided), allocation);
             }
         }
     }
@@ -102,7 +104,7 @@ impl Binder {
             if !is_reserved_for(&claim, pod) {
                 let written = self.write(it, &claim, pod).await;
                 if it.allocation.is_some() {
-                    self.claims.give_up(&claim);
+                    self.claims.give_up(&it.decided);
                 }
                 written?;
             }
@@ -274,7 +276,7 @@ impl Binder {
         for it in taken.iter() {
             let claim = it.claim();
             if it.allocation.is_some() {
-                self.claims.give_up(&claim);
+                self.claims.give_up(&it.decided);
             }
             written |= is_reserved_for(&claim, pod) || it.is_extended() && !is_unnamed(&claim);
         }
@@ -334,4 +336,32 @@ impl Binder {
 /// As metadata shows times.
 fn whole_seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trial::{self, Trial};
+
+    /// The pod is deleted, or loses its node, when its claim has just been made.
+    #[test]
+    fn a_binding_that_is_cut_short_keeps_no_devices() {
+        let handle = trial::handle();
+        let claims = Arc::new(Claims::new(handle.informers.get()));
+        let binder = Arc::new(Binder { handle, claims, longest: Duration::ZERO });
+        let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": []}});
+        let pod = Trial::new(Vec::new()).pod(pod);
+        let wanted = super::super::extended::claim(&pod, Vec::new());
+        let mut made = wanted.clone();
+        (made.metadata.name, made.metadata.uid) = (Some("made".to_owned()), Some("other".to_owned()));
+        let found =
+            json!({"devices": {"results": [{"request": "r", "driver": "d", "pool": "p", "device": "x"}]}});
+        let found: AllocationResult = tree::from_value(found).unwrap();
+        let taken = Arc::new(vec![Taken::extended(Arc::new(wanted), found, vec![Mapping::default()])]);
+        binder.hold(&taken);
+        assert!(binder.claims.known().ledger.is_taken("d/p/x"));
+        taken[0].set(Arc::new(made));
+        assert!(binder.release(&taken, &pod).is_some());
+        assert!(!binder.claims.known().ledger.is_taken("d/p/x"));
+    }
 }
