@@ -282,10 +282,10 @@ impl Controller {
         {
             return Ok(true);
         }
-        if let Some(pod) = self.pods.get(space, &consumer.name) {
-            return Ok(uid(&*pod) == consumer.uid && !is_done(&pod));
+        if let Some(pod) = self.pods.get(space, &consumer.name).filter(|pod| uid(&**pod) == consumer.uid) {
+            return Ok(!is_done(&pod));
         }
-        // The informer may not know it yet, and the scheduler may be about to bind it.
+        // The informer may not know it yet, or still the last of its name, and the scheduler may be about to bind it.
         match self.client.get::<Pod>(space, &consumer.name).await {
             Ok(pod) => Ok(uid(&pod) == consumer.uid),
             Err(error) if error.is_not_found() => Ok(false),

@@ -82,6 +82,23 @@ async fn shared_claims_give_their_devices_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_keeps_its_devices_while_the_last_of_its_name_is_still_seen() {
+    let world = World::over(World::cluster(), &["resourceclaim-controller"]).await;
+    let user = || pod("p", json!([{"name": "x", "resourceClaimName": "c"}]));
+    world.fake.put("resourceclaims", json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {}}));
+    world.fake.put("pods", user());
+    world.settle().await;
+    world.fake.mute("pods");
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.fake.put("pods", user());
+    world.allocate("c", "p");
+    world.settle().await;
+    let claim = world.fake.get("resourceclaims", "n", "c").unwrap();
+    assert!(!claim["status"]["allocation"].is_null(), "{claim}");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn pods_leave_tainted_devices() {
     let world = World::start().await;
     world.fake.put("resourceclaims", json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {}}));
