@@ -7,6 +7,8 @@
 
 pub mod directory;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::path::PathBuf;
@@ -281,6 +283,14 @@ impl Worker {
 
     async fn volume(&self, volume: &PersistentVolume) -> Result<(), String> {
         let name = volume.metadata.name.clone().unwrap_or_default();
+        if plan::end(volume, &self.config) == plan::End::No {
+            return Ok(());
+        }
+        // What is removed does not come back, and somebody may have saved the volume since it was seen.
+        let volume = &match self.client.get::<PersistentVolume>("", &name).await {
+            Err(error) if error.is_not_found() => return Ok(()),
+            answer => answer.map_err(|error| format!("reading volume {name}: {}", error.chain()))?,
+        };
         let end = plan::end(volume, &self.config);
         if end == plan::End::No {
             return Ok(());

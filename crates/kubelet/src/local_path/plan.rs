@@ -126,8 +126,11 @@ pub fn end(volume: &PersistentVolume, config: &Config) -> End {
     if !is_here(volume, config) || !held || phase(volume) == "Bound" {
         return End::No;
     }
+    // One whose claim has been struck out is for the next claim, though its phase does not say so yet.
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    let released = phase(volume) == "Released" && claim.is_some_and(|uid| !uid.is_empty());
     match policy {
-        Some("Delete") if deleted || phase(volume) == "Released" => End::Remove,
+        Some("Delete") if deleted || released => End::Remove,
         Some("Delete") => End::No,
         _ if deleted => End::Forget,
         _ => End::No,
@@ -235,6 +238,7 @@ mod tests {
         ] {
             assert_eq!(made(phase, policy, deleted, same), expect, "{phase} {policy} {deleted}");
         }
+        assert_eq!(made("Released", "Delete", false, |v| v["spec"]["claimRef"] = Value::Null), End::No);
         // Others' volumes, and paths that are not this node's, are left alone.
         for edit in [
             |v: &mut Value| v["spec"]["local"]["path"] = json!("/etc"),

@@ -1,0 +1,82 @@
+//! What becomes of a directory when the server knows better than the stores, or does not say how a write has ended.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use client::{Body, Transport, TransportError, full_body};
+use kinds::volume_binding::STORAGE_PROVISIONER;
+use tree::json;
+
+use super::*;
+
+/// A server that has this volume or none, and fails every write with this code.
+struct Server(Option<PersistentVolume>, u16);
+
+impl Transport for Server {
+    fn send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        let (code, body) = match (request.method().as_str(), &self.0) {
+            ("GET", Some(volume)) => (200, serde_json::to_string(volume).expect("JSON")),
+            ("GET", None) => (404, r#"{"kind":"Status","code":404,"reason":"NotFound"}"#.to_owned()),
+            _ => (self.1, format!(r#"{{"kind":"Status","code":{}}}"#, self.1)),
+        };
+        let answer = http::Response::builder().status(code).body(full_body(body)).expect("an answer");
+        Box::pin(async move { Ok(answer) })
+    }
+}
+
+struct Still;
+
+impl Clock for Still {
+    fn now(&self) -> jiff::Timestamp {
+        jiff::Timestamp::UNIX_EPOCH
+    }
+}
+
+fn config(directory: &Path) -> Config {
+    Config { node_name: "me".into(), hostname: "me".into(), directory: directory.to_owned() }
+}
+
+fn class() -> StorageClass {
+    let class = json!({"metadata": {"name": "local"}, "provisioner": PROVISIONER, "reclaimPolicy": "Delete"});
+    tree::from_value(class).expect("a class")
+}
+
+fn claim() -> PersistentVolumeClaim {
+    let meta =
+        json!({"name": "c", "namespace": "n", "uid": "7", "annotations": {STORAGE_PROVISIONER: PROVISIONER}});
+    tree::from_value(json!({"metadata": meta, "spec": {"storageClassName": "local"}})).expect("a claim")
+}
+
+fn worker(directory: &Path, server: Server) -> Worker {
+    let remove: Remove = Box::new(|below, name| Box::pin(async move { directory::remove(&below, &name) }));
+    let worker = Worker {
+        config: config(directory),
+        client: Client::new(Arc::new(server), "test"),
+        remove,
+        recorder: Recorder::idle(Arc::new(Still)),
+        claims: Store::new(),
+        volumes: Store::new(),
+        classes: Store::new(),
+        pods: Store::new(),
+    };
+    worker.classes.put(Arc::new(class()));
+    worker.pods.add_index(BY_CLAIM, claims_of);
+    worker
+}
+
+#[tokio::test]
+async fn a_volume_that_was_saved_a_moment_ago_is_not_removed() {
+    let root = tempfile::tempdir().expect("tempdir");
+    let mut seen = plan::volume(&claim(), &class(), &config(root.path())).expect("a volume");
+    seen.status.get_or_insert_default().phase = Some("Released".into());
+    directory::make(root.path(), "pvc-7").expect("make");
+    for (policy, stays) in [("Retain", true), ("Delete", false)] {
+        let mut now = seen.clone();
+        now.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some(policy.into());
+        let _ = worker(root.path(), Server(Some(now), 403)).volume(&seen).await;
+        assert_eq!(root.path().join("pvc-7").exists(), stays, "{policy}");
+    }
+}
