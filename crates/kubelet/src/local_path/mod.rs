@@ -254,7 +254,13 @@ impl Worker {
                 Ok(())
             }
             Err(error) => {
-                directory::abandon(directory, &name);
+                // Without a refusal the volume may come to be all the same, and an earlier try may have made it.
+                if (400..500).contains(&error.code()) {
+                    let made = self.client.get::<PersistentVolume>("", &name).await;
+                    if made.is_err_and(|error| error.is_not_found()) {
+                        directory::abandon(directory, &name);
+                    }
+                }
                 Err(format!("creating volume {name}: {}", error.chain()))
             }
         }

@@ -80,3 +80,14 @@ async fn a_volume_that_was_saved_a_moment_ago_is_not_removed() {
         assert_eq!(root.path().join("pvc-7").exists(), stays, "{policy}");
     }
 }
+
+#[tokio::test]
+async fn a_directory_stays_if_its_volume_may_have_been_made() {
+    for (made, code, stays) in [(false, 403, false), (false, 504, true), (true, 403, true)] {
+        let root = tempfile::tempdir().expect("tempdir");
+        let volume = plan::volume(&claim(), &class(), &config(root.path())).expect("a volume");
+        let worker = worker(root.path(), Server(made.then_some(volume), code));
+        assert!(worker.claim(&claim()).await.is_err());
+        assert_eq!(root.path().join("pvc-7").exists(), stays, "{made} {code}");
+    }
+}
