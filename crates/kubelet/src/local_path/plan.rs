@@ -6,7 +6,7 @@ use api::core::v1::{
     LocalVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
     PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
 };
-use api::meta::v1::ObjectMeta;
+use api::meta::v1::{LabelSelector, ObjectMeta};
 use api::storage::v1::StorageClass;
 use kinds::volume_binding::{
     PROVISIONED_BY, PROVISIONER_FINALIZER, SELECTED_NODE, STORAGE_PROVISIONER, annotation, capacity,
@@ -73,6 +73,10 @@ pub fn volume(
     }
     if wanted.data_source.is_some() || wanted.data_source_ref.is_some() {
         return Err("a directory cannot be made from a data source".into());
+    }
+    // Who selects by labels means a volume that has something in it, and waits for that.
+    if wanted.selector.is_some_and(|selector| selector != LabelSelector::default()) {
+        return Err("a new directory has no labels for the claim's selector".into());
     }
     let name = name(claim);
     let path = config.directory.join(&name).to_string_lossy().into_owned();
@@ -206,6 +210,7 @@ mod tests {
         assert_eq!(*term, json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host"]}));
         for spec in [
             json!({"volumeMode": "Block"}),
+            json!({"selector": {"matchLabels": {"backup": "monday"}}}),
             json!({"dataSource": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"}}),
         ] {
             assert!(volume(&claim(json!({}), spec), &class, &config()).is_err());
