@@ -195,6 +195,28 @@ pub fn keep(new: &mut Value, old: &Value, field: &str) {
     }
 }
 
+/// These annotations stay as they were.
+pub fn keep_annotations(new: &mut Value, old: &Value, keys: &[&str]) {
+    drop_annotations(new, keys);
+    for &key in keys {
+        if let Some(text) = old["metadata"]["annotations"].get(key) {
+            new["metadata"]["annotations"][key] = text.clone();
+        }
+    }
+}
+
+/// Takes these annotations away, and leaves no empty map.
+pub fn drop_annotations(object: &mut Value, keys: &[&str]) {
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else { return };
+    for &key in keys {
+        annotations.remove(key);
+    }
+    if annotations.is_empty() {
+        metadata.remove("annotations");
+    }
+}
+
 /// Both or none of a reference to a secret: name and namespace are needed.
 pub fn secret_reference(reference: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     match text(reference, "name") {

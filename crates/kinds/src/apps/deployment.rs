@@ -8,6 +8,9 @@ use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::{self, SPEC, amount, at_most_all, int_or_percent};
 
+/// Asks the controller for the template of an earlier revision. It was a field of the spec before `apps/v1`, and counts as one.
+const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
+
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
     pod_spec: workload::POD_SPEC,
@@ -19,9 +22,10 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Annotations are copied to replica sets, so they count as a change. Who writes the status does not label.
+/// Annotations are copied to replica sets, so they count as a change. Who writes the status neither labels nor rolls back.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
+        meta::keep_annotations(new, old, &[ROLLBACK_TO]);
         return meta::keep(new, old, "labels");
     }
     let annotations = |object: &Value| {
@@ -227,6 +231,22 @@ mod tests {
             validate_update(&new, &old, "status", &mut errors);
             assert_eq!(errors.len(), faults, "{count}");
         }
+    }
+
+    fn back_to(revision: Value) -> Value {
+        json!({"metadata": {"annotations": {ROLLBACK_TO: revision}}})
+    }
+
+    #[test]
+    fn who_writes_the_status_does_not_roll_back() {
+        let (_, new) = subject().update(&json!({}), &back_to(json!("1")), "status");
+        assert_eq!(new["metadata"].get("annotations"), None);
+        for after in [json!("2"), Value::Null] {
+            let (_, new) = subject().update(&back_to(json!("1")), &back_to(after), "status");
+            assert_eq!(new["metadata"]["annotations"][ROLLBACK_TO], "1");
+        }
+        let (_, new) = subject().update(&json!({}), &back_to(json!("1")), "");
+        assert_eq!(new["metadata"]["annotations"][ROLLBACK_TO], "1");
     }
 
     #[test]

@@ -202,28 +202,7 @@ fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
 
 /// Takes the annotations away in which `v1` says what it has no fields for.
 pub fn drop_annotations(object: &mut Value) {
-    remove(object, &[METRICS, CURRENT, CONDITIONS, BEHAVIOR]);
-}
-
-/// Makes these annotations what they are in `old`.
-pub(super) fn restore(new: &mut Value, old: &Value, keys: &[&str]) {
-    remove(new, keys);
-    for key in keys {
-        if let Some(text) = present(&old["metadata"]["annotations"], key) {
-            new["metadata"]["annotations"][*key] = text.clone();
-        }
-    }
-}
-
-fn remove(object: &mut Value, keys: &[&str]) {
-    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else { return };
-    for &key in keys {
-        annotations.remove(key);
-    }
-    if annotations.is_empty() {
-        metadata.remove("annotations");
-    }
+    crate::meta::drop_annotations(object, &[METRICS, CURRENT, CONDITIONS, BEHAVIOR]);
 }
 
 fn is_cpu(metric: &Value) -> bool {

@@ -59,7 +59,7 @@ fn prepare(new: &mut Value, old: &Value, subresource: &str) {
         return conversion::drop_annotations(new);
     }
     let kept = if subresource == "status" { conversion::OF_SPEC } else { conversion::OF_STATUS };
-    conversion::restore(new, old, &kept);
+    crate::meta::keep_annotations(new, old, &kept);
 }
 
 /// What depends on the object's past.
