@@ -15,7 +15,10 @@ pub const STRATEGY: Strategy = Strategy {
     generation: true,
     pod_spec: workload::POD_SPEC,
     prepare_for_update,
-    validate: |object, errors| validate(&object["spec"], &Value::Null, errors),
+    validate: |object, errors| {
+        validate(&object["spec"], &Value::Null, errors);
+        rollback(object, &Value::Null, errors);
+    },
     validate_update,
     warnings: workload::replica_warnings,
     warned_of: workload::replica_warned_of,
@@ -86,7 +89,20 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         return workload::collisions(new, old, errors);
     }
     validate(&new["spec"], &old["spec"], errors);
+    rollback(new, old, errors);
     workload::fixed_selector(new, old, errors);
+}
+
+/// Upstream's server cannot read a Deployment whose revision is no number. One that is stored may stay.
+fn rollback(new: &Value, old: &Value, errors: &mut ErrorList) {
+    let revision = text(&new["metadata"]["annotations"], ROLLBACK_TO);
+    if revision.is_empty() || revision == text(&old["metadata"]["annotations"], ROLLBACK_TO) {
+        return;
+    }
+    if !revision.parse::<i64>().is_ok_and(|number| number >= 0) {
+        let path = Path::new("metadata.annotations");
+        errors.push(Error::invalid(&path.key(ROLLBACK_TO), revision, "must be a whole number, 0 or more"));
+    }
 }
 
 fn status(status: &Value, errors: &mut ErrorList) {
@@ -247,6 +263,19 @@ mod tests {
         }
         let (_, new) = subject().update(&json!({}), &back_to(json!("1")), "");
         assert_eq!(new["metadata"]["annotations"][ROLLBACK_TO], "1");
+    }
+
+    #[test]
+    fn a_rollback_names_a_number() {
+        let fault = format!("metadata.annotations[{ROLLBACK_TO}]: Invalid");
+        for revision in ["x", "-1", "9223372036854775808"] {
+            subject().created(back_to(json!(revision)), &[fault.as_str()]);
+            subject().updated(json!({}), back_to(json!(revision)), "", &[fault.as_str()]);
+            subject().updated(back_to(json!(revision)), json!({}), "", &[]);
+        }
+        for revision in ["", "0", "7"] {
+            subject().created(back_to(json!(revision)), &[]);
+        }
     }
 
     #[test]
