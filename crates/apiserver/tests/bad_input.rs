@@ -219,6 +219,32 @@ async fn an_autoscalers_annotations_write_only_the_half_of_their_path() {
 }
 
 #[tokio::test]
+async fn a_write_in_an_older_version_loses_nothing_of_the_other_half() {
+    let w = World::new().await;
+    let all = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
+    let (in_v2, in_v1) = (format!("{all}/a"), format!("{all}/a").replace("/v2/", "/v1/"));
+    // `v1` has room for one target of the cpu, and for no `value` of a resource.
+    let cpu = |percent: i64| {
+        let target = json!({"type": "Utilization", "averageUtilization": percent});
+        json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
+    };
+    let spec = json!({"maxReplicas": 1, "metrics": [cpu(20), cpu(10)],
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
+    let made = w.post(all, json!({"metadata": {"name": "a"}, "spec": spec})).await.ok();
+    w.patch("merge", &format!("{in_v1}/status"), json!({"status": {"desiredReplicas": 1}})).await.ok();
+    let stored = w.get(&in_v2).await.ok();
+    assert_eq!(stored["spec"], made["spec"]);
+    assert_eq!(stored["status"]["desiredReplicas"], 1);
+    let current = json!([{"type": "Resource", "resource": {"name": "cpu", "current": {"value": "3"}}}]);
+    let status = json!({"status": {"currentMetrics": current}});
+    let told = w.patch("merge", &format!("{in_v2}/status"), status).await.ok();
+    w.patch("merge", &in_v1, json!({"spec": {"maxReplicas": 2}})).await.ok();
+    let stored = w.get(&in_v2).await.ok();
+    assert_eq!(stored["status"], told["status"]);
+    assert_eq!(stored["spec"]["maxReplicas"], 2);
+}
+
+#[tokio::test]
 async fn a_time_that_has_no_year_of_four_digits_in_utc() {
     let w = World::new().await;
     for time in ["9999-12-31T23:59:59-01:00", "0000-01-01T00:00:00+01:00"] {

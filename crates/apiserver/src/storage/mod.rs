@@ -398,10 +398,35 @@ pub fn encode_after(
     let mut converted = object.clone();
     let from = (&*resource.group, &*resource.version);
     conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
+    if let Some(replaced) = replaced.filter(|_| resource.subresource("status").is_some()) {
+        keep_unchanged((resource, at), &mut converted, replaced)?;
+    }
     codec::set_type_meta(&mut converted, &stored, &resource.kind);
     let value = codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
     // What is one annotation in a version may be a long list in another.
     check_readable(resource, &converted, value.len()).map(|()| value)
+}
+
+/// An older version cannot say all that is stored. A spec or status that its writer has left alone stays as it is stored,
+/// not as it comes back from that version.
+fn keep_unchanged(
+    (resource, at): (&Resource, &Location),
+    converted: &mut Value,
+    (kv, old): Replaced<'_>,
+) -> Result<(), Status> {
+    let Some(plain) = api::resource(&at.group, &at.version, &resource.plural) else { return Ok(()) };
+    let mut stored = decode(plain, &kv.value)?;
+    let mut before = old.clone();
+    let from = (&*resource.group, &*resource.version);
+    conversion::convert(&mut before, &resource.kind, from, (&at.group, &at.version));
+    for half in ["spec", "status"] {
+        if converted[half] == before[half]
+            && let Some(kept) = stored.get_mut(half)
+        {
+            converted[half] = kept.take();
+        }
+    }
+    Ok(())
 }
 
 /// Looks whether an object can be read again from the `length` bytes that it is stored as. One that cannot would fail every
