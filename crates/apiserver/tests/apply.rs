@@ -341,6 +341,20 @@ async fn lists_and_subresources() {
 }
 
 #[tokio::test]
+async fn owners_in_a_version_that_was_turned_on() {
+    let mut config = crate::access::config(true);
+    config.served = apiserver::server::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    let world = World::with(config);
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    for (version, code) in [("v1beta1", 201), ("v1", 409)] {
+        let class = json!({"apiVersion": format!("resource.k8s.io/{version}"), "kind": "DeviceClass",
+            "metadata": {"name": "c", "labels": {"by": version}}, "spec": {}});
+        let path = format!("/apis/resource.k8s.io/{version}/deviceclasses/c");
+        assert_eq!(world.apply(&path, version, class).await.code, code);
+    }
+}
+
+#[tokio::test]
 async fn versions() {
     let world = World::new().await;
     let path = format!("{AUTOSCALERS}/h");

@@ -3,7 +3,7 @@
 
 use tree::{Value, json};
 
-use crate::custom::{WIDGETS, serving, widget, widgets};
+use crate::custom::{DEFINITIONS, WIDGETS, serving, widget, widgets};
 use crate::world::{Answer, World};
 
 /// A server of widgets whose `spec` has these fields.
@@ -41,6 +41,21 @@ async fn an_atomic_map_in_a_map_has_one_owner() {
         let both = apply(&w, "two", json!({"all": {"y": {"b": "2"}}})).await.ok();
         assert_eq!(both["spec"]["all"], json!({"x": {"a": "1"}, "y": {"b": "2"}}));
     }
+}
+
+#[tokio::test]
+async fn owners_stay_when_their_version_is_served_no_more() {
+    let w = serving(widgets()).await;
+    let mut older = widget("a", json!({"size": 2, "replicas": 1}));
+    older["apiVersion"] = json!("example.com/v1beta1");
+    let path = format!("{WIDGETS}/a?fieldManager=one").replace("/v1/", "/v1beta1/");
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    w.send("PATCH", &path, &headers, older.to_string().into_bytes()).await.ok();
+    let off = json!([{"op": "replace", "path": "/spec/versions/0/served", "value": false}]);
+    w.patch("json", &format!("{DEFINITIONS}/widgets.example.com"), off).await.ok();
+    assert_eq!(apply(&w, "two", json!({"size": 3})).await.code, 409);
+    let moved = apply(&w, "one", json!({"size": 2})).await.ok();
+    assert_eq!(moved["spec"].get("replicas"), None);
 }
 
 #[tokio::test]

@@ -78,7 +78,7 @@ pub struct Writer<'a> {
 }
 
 /// An object of one version as another has it, and its type there: `(object, from, to)`. `None`: no such version
-/// is served.
+/// is known.
 pub type Convert<'a> = &'a (dyn Fn(&Value, &str, &str) -> Option<(TypeId, Value)> + Sync);
 
 /// What an endpoint does not let be written, and what its writers therefore do not own.

@@ -15,7 +15,7 @@ use apimachinery::{
 use tree::Value;
 
 use super::{conversion, generic::Scope, meta, scale};
-use crate::{custom, handlers::options::WriteOptions};
+use crate::{custom, handlers::options::WriteOptions, server::Served};
 
 macro_rules! fields {
     ($name:ident, $($path:expr),*) => {
@@ -63,24 +63,30 @@ pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
     }
 }
 
-/// Whether the kind is served in a version.
-pub fn is_served(resource: &Resource, api_version: &str) -> bool {
-    version(resource, api_version).is_some()
-}
-
-fn version<'a>(resource: &Resource, api_version: &'a str) -> Option<(TypeId, (&'a str, &'a str))> {
+/// A version in which the kind's fields can have owners: one that this server serves, or that the definition has, served or not.
+fn version<'a>(
+    served: &Served,
+    resource: &Resource,
+    api_version: &'a str,
+) -> Option<(TypeId, (&'a str, &'a str))> {
     let (group, version) = gvk::split(api_version).ok()?;
     if let Some(custom) = custom::of(resource) {
         let definition = &custom.definition;
-        let at = definition.position(version).filter(|at| definition.versions[*at].served)?;
+        let at = definition.position(version)?;
         return (group == resource.group).then(|| (definition.types().of(at).1, (group, version)));
     }
-    let found = api::resources().by_kind(group, version, &resource.kind).filter(|found| found.default_on)?;
+    let found = api::resources().by_kind(group, version, &resource.kind).filter(|found| served.has(found))?;
     Some((found.object, (group, version)))
 }
 
-fn convert(resource: &Resource, object: &Value, from: &str, to: &str) -> Option<(TypeId, Value)> {
-    let (ty, target) = version(resource, to)?;
+fn convert(
+    served: &Served,
+    resource: &Resource,
+    object: &Value,
+    from: &str,
+    to: &str,
+) -> Option<(TypeId, Value)> {
+    let (ty, target) = version(served, resource, to)?;
     let mut object = object.clone();
     if object.is_object() {
         conversion::convert(&mut object, &resource.kind, gvk::split(from).ok()?, target);
@@ -102,7 +108,9 @@ pub struct AppliedTo {
 impl Scope<'_> {
     /// The write as managed fields see it.
     pub(super) fn with_writer<T>(&self, options: &WriteOptions, work: impl FnOnce(&Writer<'_>) -> T) -> T {
-        let convert = |object: &Value, from: &str, to: &str| convert(self.resource, object, from, to);
+        let convert = |object: &Value, from: &str, to: &str| {
+            convert(&self.server.served, self.resource, object, from, to)
+        };
         let (schema, ty) = custom::schema_of(self.resource);
         work(&Writer {
             schema,
@@ -201,7 +209,7 @@ impl Scope<'_> {
 
     /// The workload's Scale, with the owners of its replicas.
     fn owned_scale(&self, workload: &Value) -> Result<Value, Status> {
-        let known = |version: &str| is_served(self.resource, version);
+        let known = |name: &str| version(&self.server.served, self.resource, name).is_some();
         let owners = workload["metadata"].get("managedFields");
         let mut live = scale::to_change(self.resource, workload);
         let shown =
@@ -227,7 +235,7 @@ impl Scope<'_> {
 
     /// The workload with the replicas of a Scale, whose owners are `owners`.
     fn scaled(&self, workload: &Value, wanted: &Value, owners: Option<&Value>) -> Result<Value, Status> {
-        let known = |version: &str| is_served(self.resource, version);
+        let known = |name: &str| version(&self.server.served, self.resource, name).is_some();
         let mut wanted = wanted.clone();
         // The uid of a whole Scale is held against the store's later, in other words.
         if self.verb == "patch" && custom::of(self.resource).is_some() {
