@@ -20,8 +20,8 @@ pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &s
     match (kind, from, to) {
         ("Event", ("", "v1"), ("events.k8s.io", _)) => event::to_events(object),
         ("Event", ("events.k8s.io", _), ("", "v1")) => event::to_core(object),
-        ("HorizontalPodAutoscaler", (_, "v2"), (_, "v1")) => autoscaling::to_v1(object),
-        ("HorizontalPodAutoscaler", (_, "v1"), (_, "v2")) => autoscaling::to_v2(object),
+        ("HorizontalPodAutoscaler", ("autoscaling", "v2"), (_, "v1")) => autoscaling::to_v1(object),
+        ("HorizontalPodAutoscaler", ("autoscaling", "v1"), (_, "v2")) => autoscaling::to_v2(object),
         (_, ("resource.k8s.io", "v1beta1"), _) => resource::to_v1(kind, object),
         (_, _, ("resource.k8s.io", "v1beta1")) => resource::to_v1beta1(kind, object),
         _ => {}
@@ -85,6 +85,13 @@ mod tests {
         // Between the later ones nothing moves.
         let same = json!({"spec": after});
         there_and_back("ResourceClaim", ("resource.k8s.io", "v1beta2"), stable, same.clone(), same);
+    }
+
+    #[test]
+    fn a_custom_kind_of_the_same_name_is_no_autoscaler() {
+        let object = json!({"spec": {"metrics": ["mine"]}});
+        let (v1, v2) = (("example.com", "v1"), ("example.com", "v2"));
+        there_and_back("HorizontalPodAutoscaler", v1, v2, object.clone(), object);
     }
 
     #[test]
