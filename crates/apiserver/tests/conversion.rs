@@ -3,7 +3,7 @@
 use tree::{Value, json};
 
 use crate::hooks::{Hooks, Reply};
-use crate::world::World;
+use crate::world::{Answer, World};
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
@@ -18,8 +18,10 @@ fn convert(asked: &Value) -> Reply {
             return Reply::Response(json!({ "result": result }));
         }
         object["apiVersion"] = wanted.into();
-        let value = object["spec"].as_object_mut().unwrap().remove(from).unwrap();
-        object["spec"][to] = value;
+        let spec = object.get_mut("spec").and_then(Value::as_object_mut);
+        if let Some(value) = spec.and_then(|spec| spec.remove(from)) {
+            object["spec"][to] = value;
+        }
     }
     Reply::Response(json!({"result": {"status": "Success"}, "convertedObjects": objects}))
 }
@@ -58,6 +60,55 @@ async fn serving(hooks: &Hooks) -> World {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     w
+}
+
+/// Applies the widget `a`, which has a label.
+async fn apply(w: &World, manager: &str, version: &str, spec: Value) -> Answer {
+    let api_version = format!("example.com/{version}");
+    let path = format!("/apis/{api_version}/widgets/a?fieldManager={manager}");
+    let metadata = json!({"name": "a", "labels": {"a": "b"}});
+    let widget = json!({"apiVersion": api_version, "kind": "Widget", "metadata": metadata, "spec": spec});
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    w.send("PATCH", &path, &headers, widget.to_string().into_bytes()).await
+}
+
+#[tokio::test]
+async fn a_field_has_its_owners_under_the_name_of_every_version() {
+    let hooks = Hooks::new(|_, asked| {
+        assert!(asked["objects"][0]["metadata"]["name"] == "a");
+        convert(asked)
+    })
+    .await;
+    let w = serving(&hooks).await;
+    apply(&w, "one", "v1", json!({"size": 1})).await.ok();
+    assert_eq!(apply(&w, "two", "v2", json!({"length": 2})).await.code, 409);
+    // It goes when its only owner leaves it out in the next version.
+    assert_eq!(apply(&w, "one", "v2", json!({})).await.ok()["spec"], json!({}));
+
+    // It stays while it has another owner.
+    apply(&w, "one", "v1", json!({"size": 1})).await.ok();
+    apply(&w, "two", "v2", json!({"length": 1})).await.ok();
+    assert_eq!(apply(&w, "one", "v1", json!({})).await.ok()["spec"], json!({"size": 1}));
+
+    // Who changes it takes it.
+    w.patch("merge", "/apis/example.com/v1/widgets/a", json!({"spec": {"size": 3}})).await.ok();
+    assert_eq!(apply(&w, "two", "v2", json!({"length": 1})).await.code, 409);
+    assert_eq!(apply(&w, "two", "v2", json!({})).await.ok()["spec"], json!({"length": 3}));
+}
+
+#[tokio::test]
+async fn only_an_apply_fails_when_its_owners_versions_cannot_be_made() {
+    let hooks = Hooks::new(|_, asked| match asked["objects"][0]["spec"]["size"].as_i64() {
+        Some(13) => Reply::Response(json!({"result": {"status": "Failure"}})),
+        _ => convert(asked),
+    })
+    .await;
+    let w = serving(&hooks).await;
+    apply(&w, "two", "v2", json!({"length": 1})).await.ok();
+    assert_eq!(apply(&w, "one", "v1", json!({"size": 13})).await.code, 500);
+    let patched =
+        w.patch("merge", "/apis/example.com/v1/widgets/a", json!({"spec": {"size": 13}})).await.ok();
+    assert_eq!(patched["metadata"]["managedFields"][0]["manager"], "two");
 }
 
 #[tokio::test]

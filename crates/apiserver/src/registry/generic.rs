@@ -21,7 +21,7 @@ use etcd::{KeyValue, Watch};
 use tokio::time::Instant;
 use tree::Value;
 
-use super::{conversion, hooks, meta, privileged, strategy};
+use super::{conversion, hooks, meta, owners_versions::Versions, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
     admission::{image_policy_webhook, namespace_auto_provision, namespace_lifecycle},
@@ -49,6 +49,8 @@ pub struct Warnings {
     /// Whether the answer follows from more than the request, the object and its namespace: see
     /// [`super::repeated`].
     depends: AtomicBool,
+    /// Here because every [`Scope`] of the request has it.
+    pub(super) versions: Versions,
 }
 
 impl Warnings {
@@ -558,7 +560,10 @@ impl Scope<'_> {
                 }
             };
             let old = self.decode(&kv).await?;
-            let new = change(Some(&old))?;
+            let new = match owners == Owners::Given && custom::needs_webhook(self.resource) {
+                true => apart(|| self.apply_converting(&old, change)).await?,
+                false => change(Some(&old))?,
+            };
             if let Some(outcome) = self.replace(&key, &kv, old, new, options, owners).await? {
                 return Ok((outcome, false));
             }
@@ -629,7 +634,9 @@ impl Scope<'_> {
         meta::match_namespace(&mut new, namespace)?;
         self.deduplicate_owners(&mut new, false);
         // Before the strategy, as in a creation.
-        if owners == Owners::Recorded {
+        if owners == Owners::Recorded && custom::needs_webhook(self.resource) {
+            new = apart(|| self.manage_converting(&old, new, options)).await;
+        } else if owners == Owners::Recorded {
             self.manage_fields(Some(&old), &mut new, options);
         }
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;

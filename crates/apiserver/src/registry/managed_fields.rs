@@ -79,19 +79,14 @@ fn version<'a>(
     Some((found.object, (group, version)))
 }
 
-fn convert(
-    served: &Served,
-    resource: &Resource,
-    object: &Value,
-    from: &str,
-    to: &str,
-) -> Option<(TypeId, Value)> {
-    let (ty, target) = version(served, resource, to)?;
-    let mut object = object.clone();
-    if object.is_object() {
-        conversion::convert(&mut object, &resource.kind, gvk::split(from).ok()?, target);
-        object["apiVersion"] = to.into();
+fn convert(scope: &Scope<'_>, object: &Value, from: &str, to: &str) -> Option<(TypeId, Value)> {
+    let (ty, target) = version(&scope.server.served, scope.resource, to)?;
+    if !object.is_object() {
+        return Some((ty, object.clone()));
     }
+    let mut object = scope.warnings.versions.get(object, to)?;
+    conversion::convert(&mut object, &scope.resource.kind, gvk::split(from).ok()?, target);
+    object["apiVersion"] = to.into();
     Some((ty, object))
 }
 
@@ -108,9 +103,7 @@ pub struct AppliedTo {
 impl Scope<'_> {
     /// The write as managed fields see it.
     pub(super) fn with_writer<T>(&self, options: &WriteOptions, work: impl FnOnce(&Writer<'_>) -> T) -> T {
-        let convert = |object: &Value, from: &str, to: &str| {
-            convert(&self.server.served, self.resource, object, from, to)
-        };
+        let convert = |object: &Value, from: &str, to: &str| convert(self, object, from, to);
         let (schema, ty) = custom::schema_of(self.resource);
         work(&Writer {
             schema,
