@@ -48,7 +48,10 @@ async fn serving(hooks: &Hooks) -> World {
         let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
         let free = json!({"x-kubernetes-preserve-unknown-fields": true});
         let schema = json!({"type": "object", "properties": {"spec": spec, "free": free}});
-        json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": schema}})
+        let scale =
+            json!({"specReplicasPath": format!(".spec.{field}"), "statusReplicasPath": ".status.replicas"});
+        json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": schema},
+            "subresources": {"scale": scale}})
     };
     let conversion = json!({"strategy": "Webhook",
         "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": hooks.url("convert")}});
@@ -94,6 +97,16 @@ async fn a_field_has_its_owners_under_the_name_of_every_version() {
     w.patch("merge", "/apis/example.com/v1/widgets/a", json!({"spec": {"size": 3}})).await.ok();
     assert_eq!(apply(&w, "two", "v2", json!({"length": 1})).await.code, 409);
     assert_eq!(apply(&w, "two", "v2", json!({})).await.ok()["spec"], json!({"length": 3}));
+}
+
+#[tokio::test]
+async fn who_scales_takes_the_replicas_wherever_their_owners_version_has_them() {
+    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+    let w = serving(&hooks).await;
+    apply(&w, "one", "v1", json!({"size": 1})).await.ok();
+    w.patch("merge", "/apis/example.com/v2/widgets/a/scale", json!({"spec": {"replicas": 3}})).await.ok();
+    assert_eq!(apply(&w, "one", "v1", json!({"size": 1})).await.code, 409);
+    assert_eq!(apply(&w, "one", "v1", json!({})).await.ok()["spec"], json!({"size": 3}));
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
 //! Who owns the replicas of a workload, as its `scale` subresource shows it and takes it back. The rules are those
-//! of upstream's `managedfields.ScaleHandler` (KEP-555). `place` is where a workload keeps its replicas.
+//! of upstream's `managedfields.ScaleHandler` (KEP-555).
 
 use tree::Value;
 
@@ -11,22 +11,20 @@ const SCALE: &str = "autoscaling/v1";
 /// Where a Scale has its replicas, and every built-in workload.
 pub const REPLICAS: &[&str] = &["spec", "replicas"];
 
+/// Where a version of the workload keeps its replicas. Empty: it has no Scale. `None`: there is no such version.
+pub type Place<'a, 'n> = &'a dyn Fn(&str) -> Option<Vec<&'n str>>;
+
 fn owns(entry: &Entry, place: &[&str]) -> bool {
     entry.fields.has(&place.iter().map(|name| PathElement::Field((*name).into())).collect::<Vec<_>>())
 }
 
-/// The entries of a workload that own its replicas, as entries of its Scale. `known` tells the versions of the
-/// workload that are served.
+/// The entries of a workload that own its replicas, as entries of its Scale.
 ///
 /// # Errors
 /// If the list cannot be read.
-pub fn to_scale(
-    parent: Option<&Value>,
-    place: &[&str],
-    known: &dyn Fn(&str) -> bool,
-) -> Result<Option<Value>, Error> {
+pub fn to_scale(parent: Option<&Value>, place: Place<'_, '_>) -> Result<Option<Value>, Error> {
     let mut entries = decode(parent)?;
-    entries.retain(|entry| known(&entry.api_version) && owns(entry, place));
+    entries.retain(|entry| place(&entry.api_version).is_some_and(|place| owns(entry, &place)));
     for entry in &mut entries {
         entry.api_version = SCALE.to_owned();
         entry.fields = FieldSet::of_fields(&[REPLICAS]);
@@ -41,27 +39,28 @@ pub fn to_scale(
 /// If a list cannot be read.
 pub fn to_parent(
     parent: Option<&Value>,
-    place: &[&str],
+    place: Place<'_, '_>,
     scale: Option<&Value>,
     api_version: &str,
-    known: &dyn Fn(&str) -> bool,
 ) -> Result<Option<Value>, Error> {
     let mut left = decode(scale)?;
     let mut entries = Vec::new();
-    for mut entry in decode(parent)?.into_iter().filter(|entry| known(&entry.api_version)) {
-        if owns(&entry, place) {
+    for mut entry in decode(parent)? {
+        let Some(place) = place(&entry.api_version) else { continue };
+        if owns(&entry, &place) {
             match left.iter().position(|other| same_writer(other, &entry)) {
                 Some(at) => drop(left.remove(at)),
-                None => entry.fields.subtract(&FieldSet::of_fields(&[place])),
+                None => entry.fields.subtract(&FieldSet::of_fields(&[place.as_slice()])),
             }
         }
         if !entry.fields.is_empty() {
             entries.push(entry);
         }
     }
+    let place = place(api_version).unwrap_or_default();
     for mut entry in left.into_iter().filter(|entry| owns(entry, REPLICAS)) {
         entry.api_version = api_version.to_owned();
-        entry.fields = FieldSet::of_fields(&[place]);
+        entry.fields = FieldSet::of_fields(&[place.as_slice()]);
         match entries.iter_mut().find(|known: &&mut Entry| known.same_manager(&entry)) {
             Some(same) => {
                 same.fields = std::mem::take(&mut same.fields).union(entry.fields);

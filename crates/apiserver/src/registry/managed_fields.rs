@@ -79,6 +79,14 @@ fn version<'a>(
     Some((found.object, (group, version)))
 }
 
+/// Where such a version keeps its replicas: see [`owners_of_scale::Place`].
+fn place<'a>(served: &Served, resource: &'a Resource, api_version: &str) -> Option<Vec<&'a str>> {
+    let (_, (_, name)) = version(served, resource, api_version)?;
+    let Some(custom) = custom::of(resource) else { return Some(owners_of_scale::REPLICAS.to_vec()) };
+    let paths = custom.definition.compiled(custom.definition.position(name)?).scale.as_ref();
+    Some(paths.map(|paths| paths.place()).unwrap_or_default())
+}
+
 fn convert(scope: &Scope<'_>, object: &Value, from: &str, to: &str) -> Option<(TypeId, Value)> {
     let (ty, target) = version(&scope.server.served, scope.resource, to)?;
     if !object.is_object() {
@@ -202,11 +210,10 @@ impl Scope<'_> {
 
     /// The workload's Scale, with the owners of its replicas.
     fn owned_scale(&self, workload: &Value) -> Result<Value, Status> {
-        let known = |name: &str| version(&self.server.served, self.resource, name).is_some();
+        let place = |name: &str| place(&self.server.served, self.resource, name);
         let owners = workload["metadata"].get("managedFields");
         let mut live = scale::to_change(self.resource, workload);
-        let shown =
-            owners_of_scale::to_scale(owners, &scale::place(self.resource), &known).map_err(broken_owners)?;
+        let shown = owners_of_scale::to_scale(owners, &place).map_err(broken_owners)?;
         if shown.is_some() {
             meta::set(&mut live, "managedFields", shown);
         }
@@ -228,7 +235,7 @@ impl Scope<'_> {
 
     /// The workload with the replicas of a Scale, whose owners are `owners`.
     fn scaled(&self, workload: &Value, wanted: &Value, owners: Option<&Value>) -> Result<Value, Status> {
-        let known = |name: &str| version(&self.server.served, self.resource, name).is_some();
+        let place = |name: &str| place(&self.server.served, self.resource, name);
         let mut wanted = wanted.clone();
         // The uid of a whole Scale is held against the store's later, in other words.
         if self.verb == "patch" && custom::of(self.resource).is_some() {
@@ -242,8 +249,7 @@ impl Scope<'_> {
         let mut workload = scale::apply(self.resource, &wanted, workload)?;
         let before = workload["metadata"].get("managedFields");
         let api_version = self.resource.api_version();
-        let after =
-            owners_of_scale::to_parent(before, &scale::place(self.resource), owners, &api_version, &known);
+        let after = owners_of_scale::to_parent(before, &place, owners, &api_version);
         meta::set(&mut workload, "managedFields", after.map_err(broken_owners)?);
         Ok(workload)
     }

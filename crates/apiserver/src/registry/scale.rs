@@ -48,7 +48,7 @@ pub fn to_change(resource: &Resource, object: &Value) -> Value {
 }
 
 /// The names on the way to the replicas that an object wants.
-pub fn place(resource: &Resource) -> Vec<&str> {
+fn place(resource: &Resource) -> Vec<&str> {
     let paths = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref());
     paths.map_or_else(|| apimachinery::managed_fields::scale::REPLICAS.to_vec(), |paths| paths.place())
 }

@@ -669,7 +669,7 @@ fn scales() {
     let replicas = || json!({"f:spec": {"f:replicas": {}}});
     let both = || json!({"f:spec": {"f:replicas": {}, "f:selector": {}}});
     let rest = || json!({"f:spec": {"f:selector": {}}});
-    let known = |version: &str| version == "apps/v1";
+    let place = |version: &str| (version == "apps/v1").then(|| scale::REPLICAS.to_vec());
     let parent = json!([
         entry("test", "Apply", "apps/v1", "", both()),
         entry("none", "Apply", "apps/v1", "", rest()),
@@ -677,16 +677,14 @@ fn scales() {
         entry("scale", "Update", "apps/v1", "scale", replicas()),
     ]);
     assert_eq!(
-        scale::to_scale(Some(&parent), scale::REPLICAS, &known).unwrap(),
+        scale::to_scale(Some(&parent), &place).unwrap(),
         Some(json!([
             entry("test", "Apply", "autoscaling/v1", "", replicas()),
             entry("scale", "Update", "autoscaling/v1", "scale", replicas()),
         ]))
     );
     let check = |parent: tree::List, scale: tree::List, expect: tree::List| {
-        let got =
-            scale::to_parent(Some(&json!(parent)), scale::REPLICAS, Some(&json!(scale)), "apps/v1", &known)
-                .unwrap();
+        let got = scale::to_parent(Some(&json!(parent)), &place, Some(&json!(scale)), "apps/v1").unwrap();
         assert_eq!(got, Some(json!(expect)));
     };
     for (theirs, ours) in [("Apply", "Update"), ("Apply", "Apply"), ("Update", "Update"), ("Update", "Apply")]
