@@ -1,7 +1,7 @@
 //! How far a recommendation is followed: what was recommended before, how fast the target may change, and between
 //! which numbers.
 
-use api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerSpec};
+use api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 use jiff::{SignedDuration, Timestamp};
 
 /// A condition's reason and message.
@@ -71,8 +71,8 @@ impl History {
             true => (&mut self.added, &behavior.scale_up),
             false => (&mut self.removed, &behavior.scale_down),
         };
-        let policies = rules.iter().flat_map(|rules| rules.policies.iter().flatten());
-        let longest = policies.map(|policy| policy.period_seconds).max().unwrap_or_default();
+        let policies = policies(rules.as_ref(), to > from);
+        let longest = policies.iter().map(|policy| policy.period_seconds).max().unwrap_or_default();
         let since = before(now, SignedDuration::from_secs(longest.into()));
         list.retain(|(_, at)| *at >= since);
         list.push(((to - from).abs(), now));
@@ -143,7 +143,7 @@ impl History {
         if select == "Disabled" {
             return current;
         }
-        let proposals = rules.iter().flat_map(|rules| rules.policies.iter().flatten()).map(|policy| {
+        let proposals = policies(rules, up).into_iter().map(|policy| {
             let since = before(now, SignedDuration::from_secs(policy.period_seconds.into()));
             let sum = |list: &[(i32, Timestamp)]| -> i32 {
                 list.iter().filter(|(_, at)| *at > since).map(|(change, _)| *change).sum()
@@ -160,6 +160,17 @@ impl History {
         // `Max` is the largest change.
         let furthest = if (select == "Min") == up { proposals.min() } else { proposals.max() };
         furthest.unwrap_or(current)
+    }
+}
+
+/// Those of one direction, else the API's defaults: upstream stores none for who writes in `v1`, and adds them when it reads.
+fn policies(rules: Option<&HPAScalingRules>, up: bool) -> Vec<HPAScalingPolicy> {
+    let policy =
+        |kind: &str, value: i32| HPAScalingPolicy { type_: kind.to_owned(), value, period_seconds: 15 };
+    match rules.and_then(|rules| rules.policies.clone()) {
+        Some(own) => own,
+        None if up => vec![policy("Pods", 4), policy("Percent", 100)],
+        None => vec![policy("Percent", 100)],
     }
 }
 

@@ -98,6 +98,17 @@ fn windows() {
 }
 
 #[test]
+fn a_direction_without_rules_has_the_default_ones() {
+    let own = rules("Max", json!(0), &[("Pods", 1, 60)]);
+    let reached = |behavior: Value, current: i32, wanted: i32| {
+        History::default().limit(&limits(&spec(behavior), 0), current, wanted).replicas
+    };
+    assert_eq!(reached(json!({"scaleUp": own}), 20, 3), 3);
+    assert_eq!(reached(json!({"scaleDown": own}), 20, 90), 40);
+    assert_eq!(reached(json!({"scaleDown": own}), 2, 90), 6);
+}
+
+#[test]
 fn what_is_remembered() {
     let rules = rules("Max", json!(0), &[("Pods", 4, 60), ("Pods", 8, 120)]);
     let spec = spec(json!({"scaleUp": rules, "scaleDown": rules}));
