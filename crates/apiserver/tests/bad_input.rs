@@ -194,6 +194,22 @@ async fn an_autoscalers_annotation_that_does_not_fit_says_nothing() {
 }
 
 #[tokio::test]
+async fn an_autoscalers_behavior_in_an_annotation_has_its_defaults() {
+    let w = World::new().await;
+    let behavior = r#"{"ScaleUp":{"Policies":[{"Type":"Pods","Value":1,"PeriodSeconds":60}]}}"#;
+    let autoscaler = json!({"metadata": {"name": "a", "annotations": {"autoscaling.alpha.kubernetes.io/behavior": behavior}},
+        "spec": {"maxReplicas": 1, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}}});
+    w.post("/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers", autoscaler).await.ok();
+    let answer = w.get("/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers/a").await;
+    let stored = answer.ok();
+    let policies = |kind: &str, value: i64, seconds: i64| json!([{"type": kind, "value": value, "periodSeconds": seconds}]);
+    let up =
+        json!({"stabilizationWindowSeconds": 0, "selectPolicy": "Max", "policies": policies("Pods", 1, 60)});
+    let down = json!({"selectPolicy": "Max", "policies": policies("Percent", 100, 15)});
+    assert_eq!(stored["spec"]["behavior"], json!({"scaleUp": up, "scaleDown": down}));
+}
+
+#[tokio::test]
 async fn an_autoscalers_annotations_write_only_the_half_of_their_path() {
     let w = World::new().await;
     let annotations = |name: &str| {

@@ -398,6 +398,8 @@ pub fn encode_after(
     let mut converted = object.clone();
     let from = (&*resource.group, &*resource.version);
     conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
+    // The stored version may have defaults that the writer's has not. Upstream adds them when it reads.
+    kinds::defaults::apply(at.object, &mut converted);
     if let Some(replaced) = replaced.filter(|_| resource.subresource("status").is_some()) {
         keep_unchanged((resource, at), &mut converted, replaced)?;
     }
