@@ -22,7 +22,24 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
             }
         }
         ("batch", "CronJob") => service_account(object.pointer_mut("/spec/jobTemplate/spec/template/spec")),
+        ("policy", "PodDisruptionBudget") => empty_selector_mark(object.pointer_mut("/spec/selector")),
         _ => {}
+    }
+}
+
+/// An empty selector of `policy/v1beta1` matched no pod, which `v1` says by a label that no pod has. Beside anything else
+/// the label goes, or a budget that is given a selector later would still protect nothing.
+fn empty_selector_mark(selector: Option<&mut Value>) {
+    const MARK: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
+    let Some(selector) = selector else { return };
+    if *selector == json!({"matchExpressions": [{"key": MARK, "operator": "Exists"}]}) {
+        return;
+    }
+    let Some(fields) = selector.as_object_mut() else { return };
+    let Some(terms) = fields.get_mut("matchExpressions").and_then(Value::as_array_mut) else { return };
+    terms.retain(|term| term["key"] != MARK);
+    if terms.is_empty() {
+        fields.remove("matchExpressions");
     }
 }
 
@@ -120,5 +137,25 @@ mod tests {
             json!({"spec": {"template": {"spec": {"serviceAccountName": "s", "serviceAccount": "s"}}}}),
         );
         check("Pod", json!({}), json!({}));
+    }
+
+    #[test]
+    fn the_mark_of_an_empty_selector_stays_only_alone() {
+        let agreed = |selector: Value| {
+            let mut budget = json!({"spec": {"selector": selector}});
+            agree("policy", "PodDisruptionBudget", &mut budget);
+            budget["spec"]["selector"].clone()
+        };
+        let exists = |key: &str| json!({"key": key, "operator": "Exists"});
+        let mark = exists("pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match");
+        assert_eq!(agreed(json!({"matchExpressions": [mark]})), json!({"matchExpressions": [mark]}));
+        assert_eq!(
+            agreed(json!({"matchLabels": {"a": "b"}, "matchExpressions": [mark]})),
+            json!({"matchLabels": {"a": "b"}})
+        );
+        assert_eq!(
+            agreed(json!({"matchExpressions": [mark, exists("a")]})),
+            json!({"matchExpressions": [exists("a")]})
+        );
     }
 }
