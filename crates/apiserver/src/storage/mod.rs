@@ -395,11 +395,7 @@ pub fn encode_after(
         });
         return codec::encode_after(at.object, &stored, &resource.kind, object, earlier).map_err(broken);
     }
-    let mut converted = object.clone();
-    let from = (&*resource.group, &*resource.version);
-    conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
-    // The stored version may have defaults that the writer's has not. Upstream adds them when it reads.
-    kinds::defaults::apply(at.object, &mut converted);
+    let mut converted = in_stored_version(resource, at, object);
     if let Some(replaced) = replaced.filter(|_| resource.subresource("status").is_some()) {
         keep_unchanged((resource, at), &mut converted, replaced)?;
     }
@@ -407,6 +403,15 @@ pub fn encode_after(
     let value = codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
     // What is one annotation in a version may be a long list in another.
     check_readable(resource, &converted, value.len()).map(|()| value)
+}
+
+/// With the defaults of that version, which the writer's may not have. Upstream adds them when it reads.
+fn in_stored_version(resource: &Resource, at: &Location, object: &Value) -> Value {
+    let mut converted = object.clone();
+    let from = (&*resource.group, &*resource.version);
+    conversion::convert(&mut converted, &resource.kind, from, (&at.group, &at.version));
+    kinds::defaults::apply(at.object, &mut converted);
+    converted
 }
 
 /// An older version cannot say all that is stored. A spec or status that its writer has left alone stays as it is stored,
@@ -418,9 +423,7 @@ fn keep_unchanged(
 ) -> Result<(), Status> {
     let Some(plain) = api::resource(&at.group, &at.version, &resource.plural) else { return Ok(()) };
     let mut stored = decode(plain, &kv.value)?;
-    let mut before = old.clone();
-    let from = (&*resource.group, &*resource.version);
-    conversion::convert(&mut before, &resource.kind, from, (&at.group, &at.version));
+    let before = in_stored_version(resource, at, old);
     for half in ["spec", "status"] {
         if converted[half] == before[half]
             && let Some(kept) = stored.get_mut(half)
@@ -473,4 +476,31 @@ pub fn store_error(error: &etcd::Error) -> Status {
 /// Whether [`store_error`] made this of a value that the store does not take for its size.
 pub fn is_too_large(status: &Status) -> bool {
     *status == store_error(&etcd::Error::TooLarge)
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_spec_that_is_stored_without_its_defaults_is_left_alone_too() {
+        let [v1, v2] = ["v1", "v2"]
+            .map(|version| api::resource("autoscaling", version, "horizontalpodautoscalers").unwrap());
+        // `v1` has room for one target of the cpu.
+        let cpu = |percent: i64| {
+            let target = json!({"type": "Utilization", "averageUtilization": percent});
+            json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
+        };
+        let spec = json!({"minReplicas": 1, "maxReplicas": 2, "metrics": [cpu(20), cpu(10)],
+            "scaleTargetRef": {"kind": "Deployment", "name": "d"}, "behavior": {"scaleUp": {"selectPolicy": "Min"}}});
+        let value = encode(v2, &mut json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
+        let kv = KeyValue { value, ..KeyValue::default() };
+        let old = decode(v1, &kv.value).unwrap();
+        let mut new = old.clone();
+        new["status"] = json!({"currentReplicas": 1, "desiredReplicas": 1});
+        let written = encode_after(v1, &mut new, Some((&kv, &old))).unwrap();
+        assert_eq!(decode(v2, &written).unwrap()["spec"], decode(v2, &kv.value).unwrap()["spec"]);
+    }
 }
