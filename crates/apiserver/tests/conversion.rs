@@ -125,6 +125,31 @@ async fn only_an_apply_fails_when_its_owners_versions_cannot_be_made() {
 }
 
 #[tokio::test]
+async fn the_webhook_is_not_asked_about_any_number_of_versions() {
+    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+    let w = serving(&hooks).await;
+    let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
+    let mut versions = w.get(path).await.ok()["spec"]["versions"].as_array().unwrap().clone();
+    let mut owners = Vec::new();
+    for number in 3..43 {
+        let mut version = versions[1].clone();
+        version["name"] = format!("v{number}").into();
+        versions.push(version);
+        let (manager, api_version) = (format!("m{number}"), format!("example.com/v{number}"));
+        owners.push(json!({"manager": manager, "operation": "Apply", "apiVersion": api_version,
+            "fieldsType": "FieldsV1", "fieldsV1": {"f:free": {}}}));
+    }
+    w.patch("merge", path, json!({"spec": {"versions": versions}})).await.ok();
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget",
+        "metadata": {"name": "a", "managedFields": owners}, "spec": {"size": 1}});
+    w.post("/apis/example.com/v1/widgets", widget).await.ok();
+    hooks.asked();
+    w.patch("merge", "/apis/example.com/v1/widgets/a", json!({"spec": {"size": 2}})).await.ok();
+    assert_eq!(hooks.asked().len(), 64);
+    assert_eq!(apply(&w, "one", "v1", json!({"size": 2})).await.code, 500);
+}
+
+#[tokio::test]
 async fn what_is_read_has_the_defaults_of_the_stored_version_alone() {
     let hooks = Hooks::new(|_, asked| convert(asked)).await;
     let w = serving(&hooks).await;

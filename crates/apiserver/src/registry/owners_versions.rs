@@ -14,6 +14,11 @@ use super::{
 };
 use crate::handlers::options::WriteOptions;
 
+/// A write asks for up to four conversions for each version that has owners, and keeps them all. A definition may have
+/// thousands of versions, and its webhook chooses how long an answer is: no more is asked for after so many, or so many bytes.
+const MOST: usize = 64;
+const MOST_BYTES: usize = 32 << 20;
+
 /// What has been converted for a write. Something is in it only during a run of [`Scope::converting`].
 #[derive(Default)]
 pub(super) struct Versions(Mutex<Option<Run>>);
@@ -21,6 +26,8 @@ pub(super) struct Versions(Mutex<Option<Run>>);
 #[derive(Default)]
 struct Run {
     made: Vec<(Asked, Value)>,
+    /// Of what was made, as JSON.
+    bytes: usize,
     missing: Option<Asked>,
 }
 
@@ -28,6 +35,17 @@ struct Run {
 struct Asked {
     object: Value,
     to: String,
+}
+
+impl Run {
+    fn keep(&mut self, asked: Asked, made: Value) {
+        self.bytes += made.to_string().len();
+        self.made.push((asked, made));
+    }
+
+    fn is_full(&self) -> bool {
+        self.made.len() >= MOST || self.bytes >= MOST_BYTES
+    }
 }
 
 impl Versions {
@@ -56,7 +74,7 @@ impl Scope<'_> {
     /// What an apply makes of `live`.
     ///
     /// # Errors
-    /// Those of `change`, and 500 for a webhook that fails.
+    /// Those of `change`, and 500 for a webhook that fails or would be asked too much.
     pub(super) async fn apply_converting(&self, live: &Value, change: Change<'_>) -> Result<Value, Status> {
         let work = || change(Some(live));
         self.converting(&work).await?
@@ -87,6 +105,9 @@ impl Scope<'_> {
             let done = work();
             run = versions.run().take().unwrap_or_default();
             let Some(asked) = run.missing.take() else { return Ok(done) };
+            if run.is_full() {
+                return Err(Status::internal("too much to convert for the versions in managedFields"));
+            }
             let mut object = asked.object.clone();
             meta::set(&mut object, "managedFields", None);
             // While an apply finds out what to take away, all the metadata may be gone.
@@ -97,7 +118,20 @@ impl Scope<'_> {
                 meta::set(&mut object, "namespace", Some(self.namespace.into()));
             }
             let made = self.server.shown_in(self.resource, object, &asked.to).await?;
-            run.made.push((asked, made));
+            run.keep(asked, made);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_answers_fill_a_run() {
+        let mut run = Run { bytes: MOST_BYTES - 5, ..Run::default() };
+        assert!(!run.is_full());
+        run.keep(Asked { object: Value::Null, to: String::new() }, "long".into());
+        assert!(run.is_full());
     }
 }
