@@ -73,7 +73,9 @@ async fn until(world: &World, path: &str, right: impl Fn(u16) -> bool) {
 async fn a_deep_definition_can_be_deleted() {
     let mut definition = widgets();
     let deep = (0..130).fold(json!({}), |inner, _| json!({"a": inner}));
-    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["example"] = deep;
+    for version in 0..2 {
+        definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"]["example"] = deep.clone();
+    }
     let w = World::new().await;
     tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
     assert_eq!(w.post(DEFINITIONS, definition).await.code, 201);
