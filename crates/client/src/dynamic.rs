@@ -40,7 +40,7 @@ impl Dynamic {
     /// Reads one object.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Value> {
         let uri = one(&self.gvr, namespace, name, "")?;
-        whole(self.client.call(Method::GET, uri, "", Bytes::new()).await?)
+        whole(self.client.call(Method::GET, uri, "", Bytes::new())).await
     }
 
     /// Reads one object's metadata.
@@ -82,7 +82,7 @@ impl Dynamic {
 
     /// Creates an object in a namespace.
     pub async fn create(&self, namespace: &str, object: &Value) -> Result<Value> {
-        whole(self.client.call(Method::POST, path(&self.gvr, namespace, "", "")?, JSON, json(object)?).await?)
+        whole(self.client.call(Method::POST, path(&self.gvr, namespace, "", "")?, JSON, json(object)?)).await
     }
 
     /// Replaces an object, or a subresource of it.
@@ -94,7 +94,7 @@ impl Dynamic {
         subresource: &str,
     ) -> Result<Value> {
         let uri = one(&self.gvr, namespace, name, subresource)?;
-        whole(self.client.call(Method::PUT, uri, JSON, json(object)?).await?)
+        whole(self.client.call(Method::PUT, uri, JSON, json(object)?)).await
     }
 
     /// Changes an object, or a subresource of it.
@@ -105,7 +105,7 @@ impl Dynamic {
         patch: &Patch,
         subresource: &str,
     ) -> Result<Value> {
-        whole(self.client.patch_as(&self.gvr, namespace, name, patch, subresource, JSON).await?)
+        whole(self.client.patch_as(&self.gvr, namespace, name, patch, subresource, JSON)).await
     }
 
     /// Changes an object and reads its metadata back.
@@ -132,6 +132,6 @@ impl Dynamic {
 }
 
 /// With as many levels as the server takes, and nothing left out: it may be written back.
-fn whole(answer: Box<RawValue>) -> Result<Value> {
-    codec::json::parse(answer.get().as_bytes()).map(|(object, _)| object).map_err(Error::decode)
+async fn whole(answer: impl Future<Output = Result<Box<RawValue>>>) -> Result<Value> {
+    codec::json::parse(answer.await?.get().as_bytes()).map(|(object, _)| object).map_err(Error::decode)
 }
