@@ -55,12 +55,13 @@ impl Subsets {
         if self.pairs >= MOST_PAIRS {
             return;
         }
-        self.pairs += weight(address);
         let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone());
         let key = (address.ip.clone(), uid);
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let port = port.map(|p| (text(&p.name), text(&p.protocol), p.port, text(&p.app_protocol)));
-        self.addresses.entry(key.clone()).or_insert_with(|| address.clone());
+        // The first of an address stands for all that come after it, however short those are.
+        let kept = self.addresses.entry(key.clone()).or_insert_with(|| address.clone());
+        self.pairs += weight(kept);
         *self.ports.entry(port).or_default().entry(key).or_insert(true) &= ready;
     }
 
@@ -168,5 +169,14 @@ mod tests {
         let read: Vec<EndpointSubset> =
             tree::from_value(json!([{"addresses": [address], "ports": ports}])).unwrap();
         assert!((1..50).contains(&Subsets::read(&read).ports.len()));
+    }
+
+    #[test]
+    fn a_long_reference_counts_where_its_address_comes_again_without_it() {
+        let long = json!({"ip": "1", "targetRef": {"name": "n".repeat(1 << 20)}});
+        let ports: Value = (1..=100).map(|port: i32| json!({"port": port})).collect();
+        let subsets = json!([{"addresses": [long]}, {"addresses": [{"ip": "1"}], "ports": ports}]);
+        let read: Vec<EndpointSubset> = tree::from_value(subsets).unwrap();
+        assert!((2..50).contains(&Subsets::read(&read).ports.len()));
     }
 }
