@@ -13,6 +13,7 @@ pub mod labels;
 pub mod managed_fields;
 pub mod names;
 pub mod patch;
+pub mod percent;
 pub mod quantity;
 pub mod schema;
 pub mod status;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use apimachinery::percent;
+
 use crate::handlers::options::{DeleteOptions, WriteOptions};
 
 /// Who a request comes from, as the authenticator found out.
@@ -58,7 +60,7 @@ impl RequestInfo {
     /// The rules of upstream's `NewRequestInfo`. `Err` (text for a 400 or 500) for `/api/v1/watch` and the
     /// like, where a special verb lacks its resource.
     pub fn new(method: &http::Method, uri: &http::Uri, query: &Query) -> Result<Self, String> {
-        let path = percent_decode(uri.path(), false);
+        let path = percent::decode(uri.path(), false);
         let mut info = Self { path, verb: method.as_str().to_ascii_lowercase(), ..Self::default() };
         let mut segments = Vec::with_capacity(8);
         segments.extend(split_path(&info.path));
@@ -177,7 +179,7 @@ impl Query {
                 .filter(|pair| !pair.is_empty())
                 .map(|pair| {
                     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                    (percent_decode(key, true), percent_decode(value, true))
+                    (percent::decode(key, true), percent::decode(value, true))
                 })
                 .collect(),
         )
@@ -201,31 +203,6 @@ impl Query {
     pub fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(|v| !v.eq_ignore_ascii_case("false") && v != "0")
     }
-}
-
-/// Percent-decoding; bytes that are not UTF-8 become replacement characters, a broken escape stays as it is.
-fn percent_decode(text: &str, plus_is_space: bool) -> String {
-    let encoded = text.contains('%') || plus_is_space && text.contains('+');
-    if !encoded {
-        return text.to_owned();
-    }
-    let hex = |b: Option<&u8>| b.and_then(|b| (*b as char).to_digit(16));
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut i = 0;
-    while let Some(&b) = bytes.get(i) {
-        match (b, hex(bytes.get(i + 1)), hex(bytes.get(i + 2))) {
-            (b'%', Some(high), Some(low)) => {
-                out.push((high * 16 + low) as u8);
-                i += 3;
-                continue;
-            }
-            (b'+', ..) if plus_is_space => out.push(b' '),
-            _ => out.push(b),
-        }
-        i += 1;
-    }
-    String::from_utf8(out).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
 }
 
 /// What a write is to an admission plugin.

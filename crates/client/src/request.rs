@@ -172,13 +172,7 @@ fn segment(path: &mut String, text: &str) -> Result<(), Error> {
 }
 
 fn escape(out: &mut String, text: &str) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~' | b':') {
-            out.push(byte as char);
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
+    apimachinery::percent::encode_into(out, text.as_bytes(), b"-_.~:");
 }
 
 /// A query string under construction.

@@ -6,12 +6,12 @@
 //! identity may be taken (`impersonate:<mode>`). The last is the way of old: `impersonate` on every part,
 //! whatever the request.
 
-use apimachinery::names;
 use apimachinery::status::Status;
+use apimachinery::{names, percent};
 use http::HeaderMap;
 
 use super::service_account;
-use super::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, UserInfo, unescape};
+use super::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 use crate::authorization::{Attributes, PRIVILEGED_GROUP, forbidden};
 
 const USER: &str = "impersonate-user";
@@ -70,7 +70,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     for name in headers.keys() {
         if let Some(key) = name.as_str().strip_prefix(EXTRA) {
             let values = headers.get_all(name).iter().map(text);
-            wanted.extra.entry(unescape(key)).or_default().extend(values);
+            wanted.extra.entry(percent::decode_or_keep(key)).or_default().extend(values);
         }
     }
     match only_name(&wanted) && wanted.name.is_empty() {

@@ -405,24 +405,6 @@ fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (a, b)| d | (a ^ b)) == 0
 }
 
-/// Percent-decoded; a key with a broken escape stays as it is.
-fn unescape(key: &str) -> String {
-    let mut out = Vec::with_capacity(key.len());
-    let mut bytes = key.bytes();
-    while let Some(b) = bytes.next() {
-        if b != b'%' {
-            out.push(b);
-            continue;
-        }
-        let digit = |b: Option<u8>| b.and_then(|b| (b as char).to_digit(16));
-        match (digit(bytes.next()), digit(bytes.next())) {
-            (Some(high), Some(low)) => out.push((high * 16 + low) as u8),
-            _ => return key.to_owned(),
-        }
-    }
-    String::from_utf8(out).unwrap_or_else(|_| key.to_owned())
-}
-
 /// Whether a token may have been meant, and [`client::bearer_token`] has found none because of a blank too many.
 fn has_blank(headers: &HeaderMap) -> bool {
     let value = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());

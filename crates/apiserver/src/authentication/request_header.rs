@@ -8,7 +8,7 @@ use http::HeaderMap;
 use jiff::Timestamp;
 use kinds::certificates::pem;
 
-use super::{UserInfo, authenticated, unescape, x509};
+use super::{UserInfo, authenticated, x509};
 
 /// Which headers say what. `--requestheader-*-headers`, `--requestheader-extra-headers-prefix`; in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -136,7 +136,7 @@ impl Verifier {
             for name in headers.keys() {
                 if let Some(key) = name.as_str().strip_prefix(&*prefix) {
                     let values = headers.get_all(name).iter().map(text);
-                    user.extra.entry(unescape(key)).or_default().extend(values);
+                    user.extra.entry(apimachinery::percent::decode_or_keep(key)).or_default().extend(values);
                 }
             }
         }

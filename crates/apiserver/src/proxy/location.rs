@@ -1,6 +1,7 @@
 //! Where on a node a request about a pod belongs. Rules and texts of upstream's
 //! `registry/core/pod/strategy.go` and `kubelet/client`.
 
+use apimachinery::percent;
 use apimachinery::status::Status;
 use tree::Value;
 
@@ -140,24 +141,12 @@ pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<
 
 /// Percent-encoding for one path segment or query part.
 pub fn escape(text: &str) -> String {
-    escape_but(text, b"")
+    percent::encode(text.as_bytes(), b"-_.~")
 }
 
 /// The same for a whole path.
 pub fn escape_path(path: &str) -> String {
-    escape_but(path, b"/$&+,:;=@")
-}
-
-fn escape_but(text: &str, kept: &[u8]) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') || kept.contains(&byte) {
-            out.push(byte as char);
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    percent::encode_path(path)
 }
 
 #[cfg(test)]

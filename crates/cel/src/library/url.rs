@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use apimachinery::percent::encode_path;
+
 use crate::error::Error;
 use crate::library::string;
 use crate::value::{Result, Value};
@@ -95,7 +97,7 @@ fn parse(text: &str, request: bool) -> std::result::Result<Url, Fault> {
         rest = &after[end..];
     }
     url.path = unescape(rest, Part::Path)?;
-    if escape(&url.path) != rest {
+    if encode_path(&url.path) != rest {
         url.raw_path = rest.to_owned();
     }
     Ok(url)
@@ -195,19 +197,6 @@ fn host_may_hold(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~!$&'()*+,;=:[]<>\"".contains(&byte)
 }
 
-/// A path with what must be escaped escaped.
-fn escape(path: &str) -> String {
-    let mut out = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            out.push(byte as char);
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
-}
-
 impl Url {
     /// Bytes of its text, about.
     pub(crate) fn bulk(&self) -> usize {
@@ -237,7 +226,7 @@ impl Url {
         if !self.raw_path.is_empty() && self.raw_path.bytes().all(encoded) {
             return self.raw_path.clone();
         }
-        if self.path == "*" { self.path.clone() } else { escape(&self.path) }
+        if self.path == "*" { self.path.clone() } else { encode_path(&self.path) }
     }
 }
 
@@ -268,7 +257,7 @@ impl fmt::Display for Url {
             write!(out, "?{query}")?;
         }
         if !self.fragment.is_empty() {
-            write!(out, "#{}", escape(&self.fragment))?;
+            write!(out, "#{}", encode_path(&self.fragment))?;
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use apimachinery::percent;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
@@ -74,22 +75,14 @@ fn content(mut file: io::Take<File>) -> Response<Body> {
 
 fn listing(directory: &Path) -> io::Result<String> {
     let line = |entry: fs::DirEntry| {
-        let name = encode(entry.file_name().as_encoded_bytes());
+        // A name in which nothing means anything to a URL or a page.
+        let name = percent::encode(entry.file_name().as_encoded_bytes(), b"-._");
         let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
         format!("<a href=\"{name}{slash}\">{name}{slash}</a>\n")
     };
     let mut lines: Vec<String> = fs::read_dir(directory)?.flatten().map(line).collect();
     lines.sort();
     Ok(format!("<!doctype html>\n<pre>\n{}</pre>\n", lines.concat()))
-}
-
-/// A name in which nothing means anything to a URL or a page.
-fn encode(name: &[u8]) -> String {
-    let one = |byte: &u8| match byte.is_ascii_alphanumeric() || b"-._".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    name.iter().map(one).collect()
 }
 
 #[cfg(test)]
