@@ -1,4 +1,5 @@
-//! Handshakes of TLS that prove only that the other side has the key of its certificate, and a bound for those that prove more.
+//! Handshakes of TLS that prove only that the other side has the key of its certificate, a bound for those that prove more,
+//! and what a server agrees on.
 
 use std::sync::Arc;
 
@@ -6,7 +7,37 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CipherSuite, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme, WantsVerifier,
+};
+
+/// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
+#[derive(Clone, Debug, Default)]
+pub struct Agreement {
+    /// TLS 1.3 and nothing older.
+    pub only_tls13: bool,
+    /// Of TLS 1.2; empty: all. Those of TLS 1.3 are not chosen, as in Go.
+    pub suites: Vec<CipherSuite>,
+}
+
+impl Agreement {
+    /// The beginning of a server that agrees on nothing else.
+    ///
+    /// # Errors
+    /// When nothing is left to agree on.
+    pub fn server(&self) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
+        let mut provider = rustls::crypto::ring::default_provider();
+        if !self.suites.is_empty() {
+            provider
+                .cipher_suites
+                .retain(|suite| suite.tls13().is_some() || self.suites.contains(&suite.suite()));
+        }
+        let only = [&rustls::version::TLS13];
+        let versions = if self.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
+        ServerConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(versions)
+    }
+}
 
 /// How a client shows that it has the key.
 pub struct Proof<'a> {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::core::v1::Taint;
+use client::handshake::Agreement;
 
 pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
 pub use crate::images::access::plan::Verification;
@@ -45,10 +46,8 @@ pub struct Config {
     /// The server's certificate and key; both are read again when they change.
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
-    /// Of TLS 1.2; empty for all. Those of TLS 1.3 are not chosen, as in Go.
-    pub tls_cipher_suites: Vec<rustls::CipherSuite>,
-    /// `tlsMinVersion: VersionTLS13`.
-    pub only_tls13: bool,
+    /// `tlsMinVersion` and `tlsCipherSuites`.
+    pub tls_agreement: Agreement,
     /// Who signs clients' certificates; `None` accepts none.
     pub client_ca_file: Option<PathBuf>,
     /// Whether requests without credentials are asked about as `system:anonymous`.
@@ -118,8 +117,7 @@ impl Config {
             healthz: Some(([127, 0, 0, 1], 10248).into()),
             tls_cert_file: PathBuf::new(),
             tls_private_key_file: PathBuf::new(),
-            tls_cipher_suites: Vec::new(),
-            only_tls13: false,
+            tls_agreement: Agreement::default(),
             client_ca_file: None,
             anonymous_auth: false,
             authorization: Authorization::Webhook,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+pub use client::handshake::Agreement;
 use client::handshake::{self, AnyClient, AnyServer, Proof};
 use rustls::{
     CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
@@ -58,15 +59,6 @@ pub fn server_config(certificates: Arc<dyn ResolvesServerCert>) -> Result<Arc<Se
     config(certificates, &Agreement::default(), &[])
 }
 
-/// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
-#[derive(Clone, Debug, Default)]
-pub struct Agreement {
-    /// TLS 1.3 and nothing older.
-    pub only_tls13: bool,
-    /// Of TLS 1.2; empty: all. Those of TLS 1.3 are not chosen, as in Go.
-    pub suites: Vec<CipherSuite>,
-}
-
 /// The cipher suites that there are, by the names that upstream's flags use, and whether they are of TLS 1.3.
 pub fn suites() -> Vec<(String, CipherSuite, bool)> {
     let each = provider().cipher_suites.clone().into_iter();
@@ -82,22 +74,12 @@ fn config(
     agreement: &Agreement,
     authorities: &[Vec<u8>],
 ) -> Result<Arc<ServerConfig>, Error> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    if !agreement.suites.is_empty() {
-        provider
-            .cipher_suites
-            .retain(|suite| suite.tls13().is_some() || agreement.suites.contains(&suite.suite()));
-    }
-    let only = [&rustls::version::TLS13];
-    let versions = if agreement.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
+    let builder = agreement.server()?;
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MOST_NAMED;
     let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
-    let verifier =
-        Arc::new(AnyClient { named, algorithms: provider.signature_verification_algorithms, verify });
-    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
-        .with_protocol_versions(versions)?
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(certificates);
+    let verifier = Arc::new(AnyClient { named, algorithms, verify });
+    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});

@@ -137,10 +137,10 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         );
     }
     if let Some(names) = &flags.tls_cipher_suites {
-        config.tls_cipher_suites = tls_names::suites("--tls-cipher-suites", names)?;
+        config.tls_agreement.suites = tls_names::suites("--tls-cipher-suites", names)?;
     }
     if let Some(oldest) = &flags.tls_min_version {
-        config.only_tls13 = tls_names::only_tls13("--tls-min-version", oldest)?;
+        config.tls_agreement.only_tls13 = tls_names::only_tls13("--tls-min-version", oldest)?;
     }
     if flags.read_only_port.is_some_and(|port| port != 0) {
         bail!("--read-only-port is not built: it can only be 0");

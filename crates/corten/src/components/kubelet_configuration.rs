@@ -286,9 +286,10 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     config.healthz = (at.port() != 0).then_some(at);
     set(&mut config.tls_cert_file, file.tls_cert_file.map(whole));
     set(&mut config.tls_private_key_file, file.tls_private_key_file.map(whole));
-    config.tls_cipher_suites =
+    config.tls_agreement.suites =
         tls_names::suites("tlsCipherSuites", &file.tls_cipher_suites.unwrap_or_default())?;
-    config.only_tls13 = tls_names::only_tls13("tlsMinVersion", &file.tls_min_version.unwrap_or_default())?;
+    config.tls_agreement.only_tls13 =
+        tls_names::only_tls13("tlsMinVersion", &file.tls_min_version.unwrap_or_default())?;
     if let Some(path) = file.authentication.x509.client_ca_file {
         config.client_ca_file = Some(whole(path));
     }
@@ -580,10 +581,13 @@ volumeStatsAggPeriod: 0s
     fn cipher_suites_and_versions() {
         let with = |names: &str| format!("tlsCipherSuites: [{names}]");
         let (built, unbuilt) = ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_RSA_WITH_AES_256_GCM_SHA384");
-        check(&with(&format!("{built}, {unbuilt}")), Ok(|c| c.tls_cipher_suites.len() == 1 && !c.only_tls13));
+        check(
+            &with(&format!("{built}, {unbuilt}")),
+            Ok(|c| c.tls_agreement.suites.len() == 1 && !c.tls_agreement.only_tls13),
+        );
         check(&with(unbuilt), Err("is not supported"));
         check(&with(&format!("{built}, TLS_NONE")), Err("TLS_NONE is not supported"));
-        check("tlsMinVersion: VersionTLS13", Ok(|c| c.only_tls13));
+        check("tlsMinVersion: VersionTLS13", Ok(|c| c.tls_agreement.only_tls13));
         check("tlsMinVersion: VersionTLS11", Err("TLS 1.2 is the oldest"));
     }
 }

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use client::handshake::{self, AnyClient};
+use client::handshake::{self, Agreement, AnyClient};
 use jiff::Timestamp;
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::Config;
@@ -32,13 +32,6 @@ pub struct Tls {
     ca: Option<PathBuf>,
     agreement: Agreement,
     current: Mutex<(Vec<Option<SystemTime>>, Loaded)>,
-}
-
-/// What a handshake may agree on, as [`Config`] has it.
-#[derive(Default)]
-struct Agreement {
-    suites: Vec<CipherSuite>,
-    only_tls13: bool,
 }
 
 /// What the files say.
@@ -62,7 +55,7 @@ impl Tls {
     pub fn build(config: &Config) -> Result<Tls, TlsError> {
         let (cert, key) = (config.tls_cert_file.clone(), config.tls_private_key_file.clone());
         let ca = config.client_ca_file.clone();
-        let agreement = Agreement { suites: config.tls_cipher_suites.clone(), only_tls13: config.only_tls13 };
+        let agreement = config.tls_agreement.clone();
         let first = (stamps(&cert, &key, ca.as_deref()), load(&cert, &key, ca.as_deref(), &agreement)?);
         Ok(Tls { cert, key, ca, agreement, current: Mutex::new(first) })
     }
@@ -110,18 +103,8 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     let read = |path: &Path| -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| fail(path, e.to_string()))
     };
-    let mut provider = rustls::crypto::ring::default_provider();
-    if !agreement.suites.is_empty() {
-        provider
-            .cipher_suites
-            .retain(|suite| suite.tls13().is_some() || agreement.suites.contains(&suite.suite()));
-    }
-    let provider = Arc::new(provider);
-    let only = [&rustls::version::TLS13];
-    let versions = if agreement.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
-    let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(versions)
-        .map_err(|e| fail(cert, e.to_string()))?;
+    let builder = agreement.server().map_err(|e| fail(cert, e.to_string()))?;
+    let provider = builder.crypto_provider().clone();
     let (builder, clients) = match ca {
         None => (builder.with_no_client_auth(), None),
         Some(path) => {
@@ -242,10 +225,10 @@ mod tests {
             .with_protocol_versions(&[&rustls::version::TLS12]);
         let old = builder.unwrap().with_root_certificates(roots).with_no_client_auth();
         let connector = TlsConnector::from(Arc::new(old));
-        let listed = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
-        config.tls_cipher_suites = vec![listed];
+        let listed = rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+        config.tls_agreement.suites = vec![listed];
         for (only_tls13, expect) in [(false, Some(listed)), (true, None)] {
-            config.only_tls13 = only_tls13;
+            config.tls_agreement.only_tls13 = only_tls13;
             let acceptor = Tls::build(&config).unwrap().acceptor();
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
