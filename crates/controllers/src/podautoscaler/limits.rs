@@ -3,6 +3,7 @@
 
 use api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 use jiff::{SignedDuration, Timestamp};
+use kinds::autoscaling::default_policies;
 
 /// A condition's reason and message.
 pub(super) type Reason = (&'static str, &'static str);
@@ -165,13 +166,13 @@ impl History {
 
 /// Those of one direction, else the API's defaults: upstream stores none for who writes in `v1`, and adds them when it reads.
 fn policies(rules: Option<&HPAScalingRules>, up: bool) -> Vec<HPAScalingPolicy> {
-    let policy =
-        |kind: &str, value: i32| HPAScalingPolicy { type_: kind.to_owned(), value, period_seconds: 15 };
-    match rules.and_then(|rules| rules.policies.clone()) {
-        Some(own) => own,
-        None if up => vec![policy("Pods", 4), policy("Percent", 100)],
-        None => vec![policy("Percent", 100)],
-    }
+    let policy = |&(kind, value, period_seconds): &(&str, i32, i32)| HPAScalingPolicy {
+        type_: kind.to_owned(),
+        value,
+        period_seconds,
+    };
+    let own = rules.and_then(|rules| rules.policies.clone());
+    own.unwrap_or_else(|| default_policies(up).iter().map(policy).collect())
 }
 
 /// Without rules: at most twice as many at once, but four are always allowed.

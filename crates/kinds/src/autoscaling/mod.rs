@@ -18,6 +18,11 @@ use crate::workload::{self, SPEC};
 const MAX_PERIOD: i64 = 1800;
 const MAX_WINDOW: i64 = 3600;
 
+/// The policies of a direction that names none: type, value and period in seconds.
+pub fn default_policies(up: bool) -> &'static [(&'static str, i32, i32)] {
+    if up { &[("Pods", 4, 15), ("Percent", 100, 15)] } else { &[("Percent", 100, 15)] }
+}
+
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const AUTOSCALER: Strategy = Strategy { gated: &[("HPAScaleToZero", &TO_ZERO)], ..ONE };
     const ONE: Strategy = Strategy {

@@ -1,8 +1,9 @@
 //! Defaults of the groups beside core (upstream's `pkg/apis/*/v1/defaults.go`).
 
-use tree::{Map, json};
+use tree::{Map, Value, json};
 
 use super::{Rule, has, is_empty, set, set_text, sub, text, there};
+use crate::autoscaling::default_policies;
 
 pub const RULES: &[(&str, Rule)] = &[
     ("apps.v1.Deployment", deployment),
@@ -114,19 +115,17 @@ fn horizontal_pod_autoscaler(map: &mut Map) {
         spec.insert("metrics".into(), json!([metric]));
     }
     let Some(behavior) = there(spec, "behavior") else { return };
-    let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
-    if let Some(up) = sub(behavior, "scaleUp") {
-        set(up, "stabilizationWindowSeconds", 0);
-        set(up, "selectPolicy", "Max");
-        if !has(up, "policies") {
-            let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-            up.insert("policies".into(), json!([pods, percent]));
+    for (direction, up) in [("scaleUp", true), ("scaleDown", false)] {
+        let Some(rules) = sub(behavior, direction) else { continue };
+        if up {
+            set(rules, "stabilizationWindowSeconds", 0);
         }
-    }
-    if let Some(down) = sub(behavior, "scaleDown") {
-        set(down, "selectPolicy", "Max");
-        if !has(down, "policies") {
-            down.insert("policies".into(), json!([percent]));
+        set(rules, "selectPolicy", "Max");
+        if !has(rules, "policies") {
+            let policies = default_policies(up)
+                .iter()
+                .map(|&(kind, value, period)| json!({"type": kind, "value": value, "periodSeconds": period}));
+            rules.insert("policies".into(), Value::Array(policies.collect()));
         }
     }
 }
