@@ -395,6 +395,8 @@ pub fn is_domain_prefixed_path(path: &Path<'_>, text: &str) -> ErrorList {
 pub const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// How long the generated part is.
 pub const SUFFIX_LENGTH: usize = 5;
+/// What [`generate_name`] leaves of a `generateName`.
+pub const BASE_MAX: usize = LABEL_MAX - SUFFIX_LENGTH;
 
 /// `N` random characters of [`SUFFIX_ALPHABET`].
 pub fn random_suffix(length: usize, entropy: &dyn Entropy) -> String {
@@ -409,7 +411,7 @@ pub fn random_suffix(length: usize, entropy: &dyn Entropy) -> String {
 
 /// A name from `metadata.generateName`: the base, cut so that the whole fits in 63 bytes, and a suffix.
 pub fn generate_name(base: &str, entropy: &dyn Entropy) -> String {
-    let base = &base[..base.floor_char_boundary(LABEL_MAX - SUFFIX_LENGTH)];
+    let base = &base[..base.floor_char_boundary(BASE_MAX)];
     format!("{base}{}", random_suffix(SUFFIX_LENGTH, entropy))
 }
 

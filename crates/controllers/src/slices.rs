@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use api::meta::v1::DeleteOptions;
+use apimachinery::names::BASE_MAX;
 use client::{Client, Event, Key, key_of};
 
 use crate::context::{name, namespace};
@@ -170,8 +171,7 @@ pub(crate) fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f
 
 /// Whether a slice has a name such as the API server makes up for those of a Service. It cuts a long beginning short.
 pub(crate) fn is_named_after(slice: &Key, service: &Key) -> bool {
-    const MAX_GENERATED: usize = 58;
-    let named = match service.name.get(..MAX_GENERATED) {
+    let named = match service.name.get(..BASE_MAX) {
         Some(cut) => slice.name.starts_with(cut),
         None => slice.name.strip_prefix(&*service.name).is_some_and(|rest| rest.starts_with('-')),
     };

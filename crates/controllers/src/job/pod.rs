@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::batch::v1::Job;
 use api::core::v1::{self, Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodSpec};
 use api::meta::v1::ObjectMeta;
+use apimachinery::names::BASE_MAX;
 
 use super::facts::{self, FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
 use super::pod_failure_policy::{Verdict, judge};
@@ -14,8 +15,6 @@ use crate::owners;
 
 /// Where a container finds its completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// What the API server leaves of a `generateName`.
-const MAX_GENERATED: usize = 58;
 
 /// A pod from the template. `index` is the completion index that it is for; `replaced` the pod of that index
 /// that failed last, where an index has a limit of its own.
@@ -74,7 +73,7 @@ fn containers(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
 /// `job-3-`, of a long name as much as leaves room for the index.
 fn generate_name(job: &str, index: i32) -> String {
     let suffix = format!("-{index}-");
-    let room = MAX_GENERATED.saturating_sub(suffix.len());
+    let room = BASE_MAX.saturating_sub(suffix.len());
     format!("{}{suffix}", job.get(..room).unwrap_or(job))
 }
 

@@ -12,7 +12,7 @@ pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// Says which entry of a pod's `spec.resourceClaims` a claim was made for.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 /// What a generated name has room for, next to a hyphen and five characters.
-const LONGEST: usize = 57;
+const LONGEST: usize = apimachinery::names::BASE_MAX - 1;
 
 /// None of the pod's containers runs or ever will.
 pub(super) fn is_done(pod: &Pod) -> bool {
