@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
 use clap::{Parser, Subcommand};
+use components::given::WithGiven;
 use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;
 
@@ -57,13 +58,13 @@ enum Command {
     Etcdutl(commands::etcdutl::Flags),
     /// The API server with the store, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION)]
-    KubeApiserver(Box<components::kube_apiserver::Flags>),
+    KubeApiserver(Box<WithGiven<components::kube_apiserver::Flags>>),
     /// The controllers, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     KubeControllerManager(Box<components::kube_controller_manager::Flags>),
     /// The scheduler, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION)]
-    KubeScheduler(components::kube_scheduler::Flags),
+    KubeScheduler(WithGiven<components::kube_scheduler::Flags>),
     /// The kubelet, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION)]
     Kubelet(components::kubelet::Flags),

@@ -1,13 +1,24 @@
-//! A command line as `/flagz` shows it.
+//! A command line as it was given: for `/flagz`, and for flags that come before a file.
 
 use std::{collections::BTreeMap, ffi::OsStr};
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// Flattened into a component's flags, this adds none and keeps what all the others were given.
+/// A component's flags, and what they were read from.
+pub struct WithGiven<F>(pub F, pub Given);
+
+/// What was matched, before the fields of the flags took their values out of it.
+#[derive(Default)]
 pub struct Given(ArgMatches);
 
 impl Given {
+    /// Whether the flag of this field is not on the command line, whatever its default.
+    pub fn lacks(&self, field: &str) -> bool {
+        let mut ids = self.0.ids().map(|id| id.as_str());
+        !ids.any(|id| id == field && self.0.value_source(id) == Some(ValueSource::CommandLine))
+    }
+
     /// The flags of `F` by name, with their defaults. Lists are in brackets, as Go prints them.
     pub fn by_name<F: Args>(&self) -> BTreeMap<String, String> {
         let shown = |flag: &Arg| {
@@ -25,37 +36,33 @@ impl Given {
     }
 }
 
-impl FromArgMatches for Given {
+impl<F: FromArgMatches> FromArgMatches for WithGiven<F> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self(matches.clone()))
+        Ok(Self(F::from_arg_matches(matches)?, Given(matches.clone())))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0 = matches.clone();
-        Ok(())
+        self.1 = Given(matches.clone());
+        self.0.update_from_arg_matches(matches)
     }
 }
 
-impl Args for Given {
+impl<F: Args> Args for WithGiven<F> {
     fn augment_args(command: Command) -> Command {
-        command
+        F::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        command
+        F::augment_args_for_update(command)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use super::*;
 
-    use super::Given;
-
-    #[derive(Parser)]
+    #[derive(Args)]
     struct Flags {
-        #[command(flatten)]
-        given: Given,
         #[arg(long, default_value_t = 1)]
         secure_port: u16,
         #[arg(long)]
@@ -64,11 +71,11 @@ mod tests {
 
     #[test]
     fn values_and_defaults() {
-        let flags = Flags::parse_from(["x", "--names=a", "--names=b"]);
+        let matches =
+            Flags::augment_args(Command::new("x")).get_matches_from(["x", "--names=a", "--names=b"]);
+        let WithGiven(flags, given) = WithGiven::<Flags>::from_arg_matches(&matches).unwrap();
+        assert!(given.lacks("secure_port") && !given.lacks("names"));
         assert_eq!((flags.secure_port, flags.names.len()), (1, 2));
-        assert_eq!(
-            format!("{:?}", flags.given.by_name::<Flags>()),
-            r#"{"names": "[a,b]", "secure-port": "1"}"#
-        );
+        assert_eq!(format!("{:?}", given.by_name::<Flags>()), r#"{"names": "[a,b]", "secure-port": "1"}"#);
     }
 }

@@ -15,7 +15,7 @@ use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
 use futures::future::BoxFuture;
 
-use super::given::Given;
+use super::given::{Given, WithGiven};
 use super::kube_apiserver_access::{self, AccessFlags};
 use super::kube_apiserver_admission::AdmissionFlags;
 use super::kube_apiserver_audit::AuditFlags;
@@ -32,9 +32,6 @@ use crate::wiring::{World, api_server, store};
 
 #[derive(Args)]
 pub struct Flags {
-    // First, since each field takes its value out of what was matched.
-    #[command(flatten)]
-    given: Given,
     #[command(flatten)]
     common: Common,
     /// The directory of the built-in store
@@ -213,7 +210,7 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
     if first == 0 || last < first { Err(wrong()) } else { Ok((first, last)) }
 }
 
-pub fn run(flags: Flags) -> Result<ExitCode> {
+pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.other.note();
         let shown = Shown::read(&flags)?;
@@ -226,8 +223,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             Some(config) => store::connect(config).await?,
             None => store::open(&flags.data_dir, &world)?,
         };
-        let served =
-            opened.during(serve(&flags, options, &opened, (identity, shown), &world, &shutdown)).await;
+        let served = opened
+            .during(serve(&flags, &given, options, &opened, (identity, shown), &world, &shutdown))
+            .await;
         opened.close();
         served
     })
@@ -250,6 +248,7 @@ fn subject(flags: &Flags, advertised: Option<IpAddr>) -> Subject {
 
 async fn serve(
     flags: &Flags,
+    given: &Given,
     options: api_server::Options,
     opened: &store::Opened,
     (identity, shown): (Arc<Identity>, Shown),
@@ -266,6 +265,7 @@ async fn serve(
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
         config.auditor = auditor;
+        config.flags = given.by_name::<Flags>();
         tune(flags, &shown, config)
     })?;
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
@@ -395,7 +395,6 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     config.gates = gates;
-    config.flags = flags.given.by_name::<Flags>();
     config.admission = flags.admission.chain()?;
     config.aggregator = apiserver::aggregator::Config {
         identity: shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _),

@@ -10,17 +10,15 @@ use clap::Args;
 use client::{Key, SharedInformers};
 use scheduler::{Scheduler, View};
 
+use super::given::WithGiven;
 use super::health::{self, Page, Serving};
-use super::kube_scheduler_configuration::{Given, load};
+use super::kube_scheduler_configuration::load;
 use super::{Common, Leadership, client_of, execute, measured};
 
 const NAME: &str = "kube-scheduler";
 
 #[derive(Args)]
 pub struct Flags {
-    // First: the other fields take their arguments out of what it looks at.
-    #[command(flatten)]
-    given: Given,
     #[command(flatten)]
     common: Common,
     /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* come before what it says
@@ -35,11 +33,11 @@ pub struct Flags {
     serving: Serving,
 }
 
-pub fn run(mut flags: Flags) -> Result<ExitCode> {
+pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {
-            let kubeconfig = load(path, &mut config, &mut flags.leadership, &flags.given)?;
+            let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);
         }
         let kubeconfig =
@@ -95,7 +93,8 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         let line = [NAME, "--config=c", "--leader-elect=true", "--leader-elect-resource-name=flag"];
         let matches = Flags::augment_args(clap::Command::new(NAME)).get_matches_from(line);
-        let Flags { given, mut leadership, .. } = Flags::from_arg_matches(&matches).unwrap();
+        let WithGiven(Flags { mut leadership, .. }, given) =
+            WithGiven::<Flags>::from_arg_matches(&matches).unwrap();
         load(&path, &mut scheduler::Config::default(), &mut leadership, &given).unwrap();
         assert!(leadership.leader_elect);
         assert_eq!(leadership.leader_elect_resource_name.as_deref(), Some("flag"));

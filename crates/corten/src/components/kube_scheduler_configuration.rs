@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, Command, FromArgMatches};
 use scheduler::Config;
 use scheduler::config::{Extender, Profile};
 use serde::Deserialize;
 
 use super::configuration::{ClientConnection, decode};
+use super::given::Given;
 use super::{Leadership, duration, read};
 
 #[derive(Default, Deserialize)]
@@ -42,38 +41,6 @@ struct LeaderElection {
     resource_lock: String,
     resource_name: String,
     resource_namespace: String,
-}
-
-/// The flags that are on the command line, by the names of their fields: a default does not come before the file.
-#[derive(Default)]
-pub struct Given(Vec<String>);
-
-impl Given {
-    fn lacks(&self, field: &str) -> bool {
-        !self.0.iter().any(|given| given == field)
-    }
-}
-
-impl FromArgMatches for Given {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Given, clap::Error> {
-        let ids = matches.ids().map(|id| id.as_str().to_owned());
-        Ok(Given(ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect()))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Given::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-impl Args for Given {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
 }
 
 /// Sets in `config` and `leadership` what the file sets and no flag, and says where its kubeconfig is.

@@ -4,7 +4,7 @@
 mod audit_log;
 mod configuration;
 pub mod etcd;
-mod given;
+pub mod given;
 mod guard;
 mod health;
 pub mod kube_apiserver;
