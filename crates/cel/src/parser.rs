@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::ast::{Ast, Entry, Expr, FieldInit, Id, Literal};
+use crate::escaping::is_reserved;
 use crate::issues::{Issues, Location};
 use crate::lexer::{self, Lexeme, Token};
 
@@ -22,30 +23,6 @@ const FIRST_OR_CLOSE: &str = "{'[', '{', '(', ')', '.', '-', '!', 'true', 'false
 const FIRST_IN_LIST: &str = "{'[', ']', '{', '(', '.', ',', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 const FIRST_IN_MAP: &str = "{'[', '{', '}', '(', '.', ',', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 const FIRST_IN_INDEX: &str = "{'[', '{', '(', '.', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
-
-const RESERVED: &[&str] = &[
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "false",
-    "for",
-    "function",
-    "if",
-    "import",
-    "in",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "null",
-    "return",
-    "true",
-    "var",
-    "void",
-    "while",
-];
 
 /// Parsing cannot go on; the fault has been reported.
 struct Stop;
@@ -443,7 +420,7 @@ impl<'s> Parser<'s> {
             let open = self.take();
             return self.object(open.offset, &full);
         }
-        let reserved = RESERVED.contains(&name.text);
+        let reserved = is_reserved(name.text);
         let full = format!("{dot}{}", name.text);
         let open = self.accept("(");
         let args = match open {

@@ -91,33 +91,10 @@ pub const ASKING: Declared = Declared { params: false, authorizer: true, mutatio
 
 /// A name in CEL that is none of its words.
 fn is_identifier(name: &str) -> bool {
-    const RESERVED: &[&str] = &[
-        "as",
-        "break",
-        "const",
-        "continue",
-        "else",
-        "false",
-        "for",
-        "function",
-        "if",
-        "import",
-        "in",
-        "let",
-        "loop",
-        "namespace",
-        "null",
-        "package",
-        "return",
-        "true",
-        "var",
-        "void",
-        "while",
-    ];
     let first = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
     name.bytes().next().is_some_and(first)
         && name.bytes().all(|byte| first(byte) || byte.is_ascii_digit())
-        && !RESERVED.contains(&name)
+        && !cel::escaping::is_reserved(name)
 }
 
 fn no_wildcard_among(rule: &Value, field: &str, what: &str, path: &Path<'_>, errors: &mut ErrorList) {
