@@ -391,7 +391,7 @@ fn fields(value: Value) -> String {
 }
 
 /// What Go calls a JSON value.
-pub(crate) fn kind_of(value: &Value) -> &'static str {
+pub fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

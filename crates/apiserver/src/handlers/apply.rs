@@ -12,7 +12,7 @@ use super::{
     Call,
     body::Expected,
     options::{FieldValidation, WriteOptions},
-    patched::{fits, json_name, settle},
+    patched::{fits, settle},
 };
 use crate::{
     custom,
@@ -110,7 +110,7 @@ impl Configuration {
                 return Err(bad(&format!(
                     "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type \
                      map[string]interface {{}}",
-                    json_name(other)
+                    codec::normal::kind_of(other)
                 )));
             }
         }

@@ -16,7 +16,7 @@ use super::{
     Call, body,
     body::Expected,
     options::{FieldValidation, WriteOptions},
-    patched::{fits, json_name, settle},
+    patched::{fits, settle},
 };
 use crate::{
     custom::{self, Custom},
@@ -105,7 +105,7 @@ fn object_patch(bytes: &[u8], prefix: &str) -> Result<(Value, Vec<String>), Stat
         Value::Object(_) | Value::Null => Ok((value, duplicates)),
         other => Err(bad(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
-            json_name(&other)
+            codec::normal::kind_of(&other)
         ))),
     }
 }

@@ -32,15 +32,3 @@ pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> 
     meta::match_name(&object, &call.info.name)?;
     Ok(object)
 }
-
-/// What Go calls the sort of a value that it cannot read.
-pub(super) fn json_name(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
-}

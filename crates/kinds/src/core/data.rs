@@ -118,12 +118,7 @@ fn docker_config(encoded: Option<&str>, path: &Path<'_>, errors: &mut ErrorList)
     let why = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(other) => {
-            let what = match other {
-                Value::Array(_) => "array",
-                Value::String(_) => "string",
-                Value::Bool(_) => "bool",
-                _ => "number",
-            };
+            let what = apimachinery::codec::normal::kind_of(&other);
             format!("json: cannot unmarshal {what} into Go value of type map[string]interface {{}}")
         }
         Err(why) if why.is_eof() => "unexpected end of JSON input".to_owned(),
