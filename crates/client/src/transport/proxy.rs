@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use apimachinery::percent;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
@@ -31,7 +32,7 @@ impl Proxy {
         let authorization = match authority.as_str().rsplit_once('@') {
             Some((user, _)) => {
                 let (name, password) = user.split_once(':').unwrap_or((user, ""));
-                let pair = STANDARD.encode(unescape(&format!("{name}:{password}")));
+                let pair = STANDARD.encode(percent::decode_bytes(&format!("{name}:{password}"), false));
                 let mut value = HeaderValue::from_str(&format!("Basic {pair}"))?;
                 value.set_sensitive(true);
                 Some(value)
@@ -139,19 +140,6 @@ fn bare(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-fn unescape(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escaped =
-            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escaped.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,6 +181,8 @@ mod tests {
     fn urls_of_proxies() {
         let proxy = Proxy::parse("proxy.example:3128").unwrap();
         assert_eq!((proxy.host.as_str(), proxy.port), ("proxy.example", 3128));
+        let signed = Proxy::parse("http://u:%+5@proxy.example/").unwrap().authorization.unwrap();
+        assert_eq!(signed, format!("Basic {}", STANDARD.encode("u:%+5")));
         let proxy = Proxy::parse("http://u:p%40@proxy.example/").unwrap();
         assert_eq!((proxy.host.as_str(), proxy.port), ("proxy.example", 80));
         assert_eq!(proxy.authorization.unwrap(), "Basic dTpwQA==");

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::core::v1::Pod;
+use apimachinery::percent;
 use bytes::Bytes;
 use client::Client;
 use http::{Method, Request, Response, StatusCode};
@@ -300,29 +301,9 @@ pub fn query(uri: &http::Uri) -> Vec<(String, String)> {
     pairs
         .map(|p| {
             let (k, v) = p.split_once('=').unwrap_or((p, ""));
-            (decode(k), decode(v))
+            (percent::decode(k, true), percent::decode(v, true))
         })
         .collect()
-}
-
-fn decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(b) = bytes.get(at) {
-        let hex =
-            bytes.get(at + 1..at + 3).and_then(|h| u8::from_str_radix(std::str::from_utf8(h).ok()?, 16).ok());
-        match (b, hex) {
-            (b'%', Some(byte)) => {
-                out.push(byte);
-                at += 2;
-            }
-            (b'+', _) => out.push(b' '),
-            _ => out.push(*b),
-        }
-        at += 1;
-    }
-    String::from_utf8_lossy(&out).into_owned()
 }
 
 #[cfg(test)]
@@ -330,8 +311,8 @@ mod tests {
     #[test]
     fn queries_are_decoded() {
         let uri: http::Uri =
-            "/x?command=sh&command=-c&command=echo%20a%2Bb+c&tty&bad=%zz".parse().expect("a uri");
+            "/x?command=sh&command=-c&command=echo%20a%2Bb+c&tty&bad=%zz%+5".parse().expect("a uri");
         let got: Vec<String> = super::query(&uri).into_iter().map(|(k, v)| format!("{k}={v}")).collect();
-        assert_eq!(got, ["command=sh", "command=-c", "command=echo a+b c", "tty=", "bad=%zz"]);
+        assert_eq!(got, ["command=sh", "command=-c", "command=echo a+b c", "tty=", "bad=%zz% 5"]);
     }
 }

@@ -13,7 +13,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
-use super::{Body, decode, full, text};
+use super::{Body, full, text};
 use crate::volumes::held::Held;
 
 const BLOCK: u64 = 64 << 10;
@@ -29,7 +29,7 @@ pub fn answer(root: Option<&Path>, path: &str) -> Response<Body> {
 
 fn serve(root: &Path, path: &str) -> io::Result<Response<Body>> {
     // Only in a query does a plus stand for a blank.
-    let below = decode(&path.strip_prefix("/logs").unwrap_or(path).replace('+', "%2B"));
+    let below = percent::decode(path.strip_prefix("/logs").unwrap_or(path), false);
     let held = hold(root, below.trim_start_matches('/'))?;
     if held.meta.is_file() {
         return Ok(content(File::open(&held.path)?.take(held.meta.len())));
