@@ -1,16 +1,20 @@
 //! `--audit-webhook-config-file`: events go to another program, as `EventList`s of `audit.k8s.io/v1`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::sink::Entry;
-use crate::remote::Endpoint;
+use crate::remote::{Endpoint, Error};
 
 /// How long one delivery may take.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Deliveries under way. Each holds its events, so a webhook that hangs must not get more and more.
+const AT_ONCE: usize = 16;
 
 /// How events are gathered. Upstream's defaults are [`Batches::default`].
 #[derive(Clone, Copy, Debug)]
@@ -27,21 +31,67 @@ impl Default for Batches {
     }
 }
 
-/// Delivers what comes until nobody sends any more. A batch that cannot be delivered is lost, after the tries that
-/// [`Endpoint::deliver`] makes.
-pub async fn deliver(endpoint: Endpoint, mut entries: mpsc::Receiver<Entry>, batches: Batches) {
+/// Delivers what comes until nobody sends any more, several batches at a time and so in no sure order. A batch that cannot
+/// be delivered is lost, after the tries that [`Endpoint::deliver`] makes.
+pub async fn deliver(endpoint: Endpoint, entries: mpsc::Receiver<Entry>, batches: Batches) {
+    let endpoint = Arc::new(endpoint);
+    let post = move |text: Bytes| {
+        let endpoint = endpoint.clone();
+        async move { endpoint.deliver(text, PATIENCE).await }
+    };
+    deliver_by(post, entries, batches).await;
+}
+
+async fn deliver_by<F>(post: impl Fn(Bytes) -> F, mut entries: mpsc::Receiver<Entry>, batches: Batches)
+where
+    F: Future<Output = Result<Bytes, Error>> + Send + 'static,
+{
+    let places = Arc::new(Semaphore::new(AT_ONCE));
+    // Each is cancelled when its delivery has ended.
+    let mut under_way: Vec<CancellationToken> = Vec::new();
     while let Some(first) = entries.recv().await {
+        // Before gathering, so that what comes meanwhile goes along.
+        let Ok(place) = places.clone().acquire_owned().await else { return };
         let batch = gather(first, &mut entries, batches).await;
-        let answer = match list(&batch) {
-            Some(events) => endpoint.deliver(events, PATIENCE).await,
-            None => Ok(Bytes::new()),
-        };
-        if let Err(error) = &answer {
-            tracing::warn!(events = batch.len(), "delivering audit events: {error}");
+        let (flushes, events): (Vec<Entry>, Vec<Entry>) =
+            batch.into_iter().partition(|entry| entry.event.is_empty());
+        under_way.retain(|ended| !ended.is_cancelled());
+        if let Some(text) = list(&events) {
+            let (answer, ended) = (post(text), CancellationToken::new());
+            under_way.push(ended.clone());
+            tokio::spawn(async move {
+                let _held = (place, ended.drop_guard());
+                settle(events, answer).await;
+            });
         }
-        for entry in batch {
-            entry.done(answer.is_ok());
+        if !flushes.is_empty() {
+            tokio::spawn(settle_after(flushes, under_way.clone()));
         }
+    }
+}
+
+/// Tells events what has become of them.
+async fn settle(mut events: Vec<Entry>, answer: impl Future<Output = Result<Bytes, Error>>) {
+    // The list has a copy.
+    for entry in &mut events {
+        entry.event = Bytes::new();
+    }
+    let answer = answer.await;
+    if let Err(error) = &answer {
+        tracing::warn!(events = events.len(), "delivering audit events: {error}");
+    }
+    for entry in events {
+        entry.done(answer.is_ok());
+    }
+}
+
+/// A flush waits for all that was sent before it, in whichever batch.
+async fn settle_after(flushes: Vec<Entry>, earlier: Vec<CancellationToken>) {
+    for ended in earlier {
+        ended.cancelled().await;
+    }
+    for flush in flushes {
+        flush.done(true);
     }
 }
 
@@ -79,6 +129,7 @@ fn list(batch: &[Entry]) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::audit::{Mode, Sink};
 
     fn entry(event: &str) -> Entry {
         Entry::new(event.to_owned().into())
@@ -109,5 +160,54 @@ mod tests {
         for expect in [4, 2] {
             assert_eq!(gather(awaited(), &mut entries, batches).await.len(), expect);
         }
+    }
+
+    /// A webhook that gets one event at a time and never answers to `"hang"`; and the lists that it has got.
+    fn webhook(mode: Mode) -> (Sink, mpsc::UnboundedReceiver<Bytes>) {
+        let (sink, entries) = Sink::new("webhook", mode, 100);
+        let (note, got) = mpsc::unbounded_channel::<Bytes>();
+        let post = move |text: Bytes| {
+            let hangs = text.ends_with(b"\"hang\"]}");
+            let _ = note.send(text);
+            async move {
+                if hangs {
+                    tokio::time::sleep(PATIENCE).await;
+                    return Err(Error::Transport("late".into()));
+                }
+                Ok(Bytes::new())
+            }
+        };
+        tokio::spawn(deliver_by(post, entries, Batches { size: 1, ..Batches::default() }));
+        (sink, got)
+    }
+
+    fn hang() -> Bytes {
+        Bytes::from_static(b"\"hang\"")
+    }
+
+    fn lost(sink: &Sink) -> u64 {
+        sink.lost.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delivery_that_hangs_holds_up_only_a_flush() {
+        let (sink, _got) = webhook(Mode::BlockingStrict);
+        sink.send(hang());
+        for _ in 0..2 * AT_ONCE {
+            assert!(sink.keep(Bytes::from_static(b"{}")).await);
+        }
+        assert_eq!(lost(&sink), 0);
+        sink.flush().await;
+        assert_eq!(lost(&sink), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deliveries_under_way_have_a_limit() {
+        let (sink, got) = webhook(Mode::Batch);
+        (0..2 * AT_ONCE).for_each(|_| sink.send(hang()));
+        tokio::time::sleep(PATIENCE / 2).await;
+        assert_eq!(got.len(), AT_ONCE);
+        sink.flush().await;
+        assert_eq!((got.len(), lost(&sink)), (2 * AT_ONCE, 2 * AT_ONCE as u64));
     }
 }
