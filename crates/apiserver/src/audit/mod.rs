@@ -26,7 +26,7 @@ use self::event::{Begun, Event};
 pub use self::policy::{Level, Policy};
 use self::policy::{Stage, Wanted};
 use self::recorded::recorded;
-pub use self::sink::{Entry, Mode, Sink};
+pub use self::sink::{Entry, Mode, Sink, finish};
 pub use self::webhook::{Batches, deliver};
 use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -11,6 +12,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 const OVERFLOW: usize = 128 << 20;
 /// About what such an event takes beside its text.
 const WAITING: usize = 512;
+/// How long a server that ends waits for its backends: as long as one delivery to a webhook may take.
+const LAST_WAIT: Duration = Duration::from_secs(30);
 
 /// `--audit-log-mode`, `--audit-webhook-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +101,12 @@ impl Sink {
         }
     }
 
+    async fn finish(&self) {
+        if tokio::time::timeout(LAST_WAIT, self.flush()).await.is_err() {
+            tracing::warn!(backend = self.name, "ending before all audit events are out");
+        }
+    }
+
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
     pub(super) fn send(&self, event: Bytes) {
         let entry = Entry { event, kept: None, lost: Some(self.lost.clone()) };
@@ -127,6 +136,11 @@ impl Sink {
     }
 }
 
+/// At the server's end: waits until what was recorded is out, but not for ever. No backend waits for another.
+pub async fn finish(sinks: &[Sink]) {
+    futures::future::join_all(sinks.iter().map(Sink::finish)).await;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,5 +158,18 @@ mod tests {
             }
             assert!(entries.try_recv().is_err());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backend_that_is_stuck_keeps_neither_the_server_nor_another_backend() {
+        let (stuck, _unread) = Sink::new("webhook", Mode::Batch, 1);
+        let (well, mut entries) = Sink::new("log", Mode::Batch, 1);
+        let sinks = [stuck, well];
+        let flushed = async { entries.recv().await.unwrap().done(true) };
+        let (ended, flushed) = tokio::join!(
+            tokio::time::timeout(LAST_WAIT * 2, finish(&sinks)),
+            tokio::time::timeout(LAST_WAIT / 2, flushed)
+        );
+        assert!(ended.is_ok() && flushed.is_ok());
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver};
+use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver, finish};
 use apiserver::remote::Endpoint;
 use clap::Args;
 
@@ -77,11 +77,9 @@ fn mode(text: &str) -> Result<Mode, String> {
 pub struct Deliveries(Vec<Sink>);
 
 impl Deliveries {
-    /// Waits until what was recorded so far is out.
+    /// Waits until what was recorded so far is out, or has had its time.
     pub async fn finish(self) {
-        for sink in self.0 {
-            sink.flush().await;
-        }
+        finish(&self.0).await;
     }
 }
 
