@@ -2,7 +2,10 @@
 //! `test/integration/apiserver/apply`.
 
 use apiserver::{
-    registry::generic::{Scope, Warnings},
+    registry::{
+        generic::{Scope, Warnings},
+        owners_versions::Versions,
+    },
     request::UserInfo,
 };
 use tree::{List, Value, json};
@@ -57,6 +60,7 @@ impl World {
             namespace: "default",
             name,
             warnings: &Warnings::default(),
+            versions: &Versions::default(),
             trail: None,
             deadline: None,
         };

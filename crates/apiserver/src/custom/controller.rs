@@ -18,6 +18,7 @@ use tree::Value;
 use crate::handlers::options::DeleteOptions;
 use crate::registry::deletion::AT_ONCE;
 use crate::registry::generic::{Scope, Warnings};
+use crate::registry::owners_versions::Versions;
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
 /// What holds a definition until its objects are gone.
@@ -230,6 +231,7 @@ impl Cleanup {
                 namespace,
                 name,
                 warnings: &Warnings::default(),
+                versions: &Versions::default(),
                 trail: None,
                 deadline: None,
             };

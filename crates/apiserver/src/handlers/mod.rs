@@ -38,6 +38,7 @@ use crate::{
     registry::{
         deprecation::Deprecation,
         generic::{Scope, Warnings},
+        owners_versions::Versions,
     },
     request::{Query, RequestInfo, UserInfo},
     response,
@@ -56,6 +57,7 @@ pub(crate) struct Call<'a> {
     pub resource: &'a ResourceRef,
     pub subresource: Option<&'a Subresource>,
     pub warnings: Warnings,
+    pub versions: Versions,
     pub trail: Option<audit::Trail>,
     pub deadline: Option<Instant>,
     /// Whoever asks only wants to know whether it went well.
@@ -92,6 +94,7 @@ impl Call<'_> {
             namespace: self.namespace(),
             name,
             warnings: &self.warnings,
+            versions: &self.versions,
             trail: self.trail.as_ref(),
             deadline: self.deadline,
         }
@@ -171,6 +174,7 @@ pub(crate) async fn resource(
         resource,
         subresource,
         warnings,
+        versions: Versions::default(),
         trail,
         deadline,
         unread,

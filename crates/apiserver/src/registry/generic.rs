@@ -49,8 +49,6 @@ pub struct Warnings {
     /// Whether the answer follows from more than the request, the object and its namespace: see
     /// [`super::repeated`].
     depends: AtomicBool,
-    /// Here because every [`Scope`] of the request has it.
-    pub(super) versions: Versions,
 }
 
 impl Warnings {
@@ -97,6 +95,8 @@ pub struct Scope<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub warnings: &'a Warnings,
+    /// The object in the versions of its owners, while a webhook makes those.
+    pub versions: &'a Versions,
     /// Where notes about the request go, if it is audited.
     pub trail: Option<&'a audit::Trail>,
     /// When the request is given up, if ever.

@@ -92,7 +92,7 @@ fn convert(scope: &Scope<'_>, object: &Value, from: &str, to: &str) -> Option<(T
     if !object.is_object() {
         return Some((ty, object.clone()));
     }
-    let mut object = scope.warnings.versions.get(object, to)?;
+    let mut object = scope.versions.get(object, to)?;
     conversion::convert(&mut object, &scope.resource.kind, gvk::split(from).ok()?, target);
     object["apiVersion"] = to.into();
     Some((ty, object))

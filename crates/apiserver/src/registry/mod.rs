@@ -15,7 +15,7 @@ pub(crate) mod deprecation;
 pub mod generic;
 pub mod managed_fields;
 pub mod meta;
-mod owners_versions;
+pub mod owners_versions;
 mod privileged;
 pub mod repeated;
 pub mod resource;

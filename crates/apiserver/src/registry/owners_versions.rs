@@ -19,9 +19,9 @@ use crate::handlers::options::WriteOptions;
 const MOST: usize = 64;
 const MOST_BYTES: usize = 32 << 20;
 
-/// What has been converted for a write. Something is in it only during a run of [`Scope::converting`].
+/// What has been converted for a write. Something is in it only during a run of `Scope::converting`.
 #[derive(Default)]
-pub(super) struct Versions(Mutex<Option<Run>>);
+pub struct Versions(Mutex<Option<Run>>);
 
 #[derive(Default)]
 struct Run {
@@ -98,7 +98,7 @@ impl Scope<'_> {
 
     /// What comes of `work` once it has all the conversions that it asks for.
     async fn converting<T: Send>(&self, work: &(dyn Fn() -> T + Sync)) -> Result<T, Status> {
-        let versions = &self.warnings.versions;
+        let versions = self.versions;
         let mut run = Run::default();
         loop {
             *versions.run() = Some(run);

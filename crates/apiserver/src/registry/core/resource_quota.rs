@@ -37,6 +37,7 @@ pub async fn write_used(
         namespace,
         name,
         warnings: &warnings,
+        versions: scope.versions,
         trail: None,
         deadline: None,
     };
