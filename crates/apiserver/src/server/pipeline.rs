@@ -201,6 +201,7 @@ impl ApiServer {
             return Ok(response::not_found());
         }
         let store = self.storage.store();
+        // Not what audit was told on arrival: that was before the queue, and before the store had caught up.
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
             self.sign_over(request.headers_mut(), arrived);
