@@ -1,9 +1,10 @@
-//! JSON web tokens, as thin as service accounts need them: compact form, ES256, ES384 and RS256, keys from PEM.
+//! JSON web tokens, as thin as service accounts need them: compact form, ES256, ES384, ES512 and RS256, keys from PEM.
 
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use p521::ecdsa::signature::Verifier as _;
 use ring::signature::{self, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -45,6 +46,9 @@ pub enum Algorithm {
     /// ECDSA over P-384 with SHA-384.
     #[serde(rename = "ES384")]
     Es384,
+    /// ECDSA over P-521 with SHA-512.
+    #[serde(rename = "ES512")]
+    Es512,
     /// RSA with SHA-256.
     #[serde(rename = "RS256")]
     Rs256,
@@ -71,7 +75,12 @@ const P384_SPKI: &[u8] = &[
     0x30, 0x76, 0x30, 0x10, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x05, 0x2b, 0x81,
     0x04, 0x00, 0x22, 0x03, 0x62, 0x00,
 ];
-const UNSUPPORTED: &str = "only RSA, P-256 and P-384 keys are supported";
+/// And for a P-521 key.
+const P521_SPKI: &[u8] = &[
+    0x30, 0x81, 0x9b, 0x30, 0x10, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x05, 0x2b,
+    0x81, 0x04, 0x00, 0x23, 0x03, 0x81, 0x86, 0x00,
+];
+const UNSUPPORTED: &str = "only RSA, P-256, P-384 and P-521 keys are supported";
 /// The algorithm identifier of an RSA key, NULL parameters included.
 const RSA_ALGORITHM: &[u8] =
     &[0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01, 0x05, 0x00];
@@ -81,6 +90,7 @@ impl VerifyingKey {
         let spki = match algorithm {
             Algorithm::Es256 => [P256_SPKI, &raw].concat(),
             Algorithm::Es384 => [P384_SPKI, &raw].concat(),
+            Algorithm::Es512 => [P521_SPKI, &raw].concat(),
             Algorithm::Rs256 => der::sequence(&[RSA_ALGORITHM, &der::bits(&raw)]),
         };
         Self { algorithm, id: URL_SAFE_NO_PAD.encode(Sha256::digest(spki)), raw }
@@ -92,6 +102,7 @@ impl VerifyingKey {
             Ok(PublicKey::RSA(_)) => Ok(Self::new(Algorithm::Rs256, raw)),
             Ok(PublicKey::EC(_)) if raw.len() == 65 => Ok(Self::new(Algorithm::Es256, raw)),
             Ok(PublicKey::EC(_)) if raw.len() == 97 => Ok(Self::new(Algorithm::Es384, raw)),
+            Ok(PublicKey::EC(_)) if raw.len() == 133 => Ok(Self::new(Algorithm::Es512, raw)),
             _ => Err(Error::Key(UNSUPPORTED.into())),
         }
     }
@@ -127,6 +138,7 @@ impl VerifyingKey {
         let algorithm: &dyn signature::VerificationAlgorithm = match self.algorithm {
             Algorithm::Es256 => &signature::ECDSA_P256_SHA256_FIXED,
             Algorithm::Es384 => &signature::ECDSA_P384_SHA384_FIXED,
+            Algorithm::Es512 => return is_es512(&self.raw, message, signature),
             Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
         };
         UnparsedPublicKey::new(algorithm, &self.raw).verify(message, signature).is_ok()
@@ -144,6 +156,7 @@ impl VerifyingKey {
         match self.algorithm {
             Algorithm::Es256 => on_curve("P-256", "ES256"),
             Algorithm::Es384 => on_curve("P-384", "ES384"),
+            Algorithm::Es512 => on_curve("P-521", "ES512"),
             Algorithm::Rs256 => {
                 let (n, e) = rsa_parts(&self.raw).unwrap_or_default();
                 json!({"use": "sig", "kty": "RSA", "kid": self.id, "alg": "RS256",
@@ -151,6 +164,13 @@ impl VerifyingKey {
             }
         }
     }
+}
+
+/// Whether the key with this point on P-521 has signed a message. `ring` lacks the curve.
+pub fn is_es512(point: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    let Ok(key) = p521::ecdsa::VerifyingKey::from_sec1_bytes(point) else { return false };
+    let Ok(signature) = p521::ecdsa::Signature::from_slice(signature) else { return false };
+    key.verify(message, &signature).is_ok()
 }
 
 /// Modulus and exponent of an `RSAPublicKey`, without the sign byte.
@@ -164,7 +184,7 @@ fn rsa_parts(raw: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((unsigned(0)?, unsigned(1)?))
 }
 
-/// A key that signs tokens. New clusters have P-256; RSA and P-384 keys of clusters that are taken over go on signing.
+/// A key that signs tokens. New clusters have P-256; the other keys of clusters that are taken over go on signing.
 pub struct SigningKey {
     key: PrivateKey,
     /// What verifies them.
@@ -189,6 +209,7 @@ impl SigningKey {
             private_key::Algorithm::Rsa => Algorithm::Rs256,
             private_key::Algorithm::P256 => Algorithm::Es256,
             private_key::Algorithm::P384 => Algorithm::Es384,
+            private_key::Algorithm::P521 => Algorithm::Es512,
             private_key::Algorithm::Ed25519 => return Err(Error::Key(UNSUPPORTED.into())),
         };
         let public = VerifyingKey::new(algorithm, key.public().to_vec());

@@ -1,6 +1,7 @@
-//! Private keys that sign certificates and tokens: RSA, ECDSA over P-256 and P-384, and Ed25519, from PEM as
+//! Private keys that sign certificates and tokens: RSA, ECDSA over P-256, P-384 and P-521, and Ed25519, from PEM as
 //! OpenSSL and Go write it.
 
+use p521::ecdsa::signature::Signer as _;
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair,
@@ -24,6 +25,8 @@ pub enum Algorithm {
     P256,
     /// ECDSA over P-384 with SHA-384.
     P384,
+    /// ECDSA over P-521 with SHA-512.
+    P521,
     /// Ed25519.
     Ed25519,
 }
@@ -31,6 +34,8 @@ pub enum Algorithm {
 enum Pair {
     Rsa(Box<RsaKeyPair>),
     Ec(Box<EcdsaKeyPair>),
+    /// Which `ring` lacks; with its point.
+    P521(Box<p521::ecdsa::SigningKey>, Vec<u8>),
     Ed(Box<Ed25519KeyPair>),
 }
 
@@ -76,6 +81,9 @@ impl PrivateKey {
                 return Ok(PrivateKey::new(algorithm, Pair::Ec(Box::new(pair))));
             }
         }
+        if let Ok(key) = PrivateKey::on_p521(der) {
+            return Ok(key);
+        }
         if let Ok(pair) = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der) {
             return Ok(PrivateKey::new(Algorithm::Ed25519, Pair::Ed(Box::new(pair))));
         }
@@ -89,12 +97,21 @@ impl PrivateKey {
         let (private, public) =
             sec1_parts(der).ok_or_else(|| Error("EC key is malformed or lacks its public key".into()))?;
         let (algorithm, curve) = match public.len() {
+            133 => return PrivateKey::on_p521(der),
             97 => (Algorithm::P384, &ECDSA_P384_SHA384_FIXED_SIGNING),
             _ => (Algorithm::P256, &ECDSA_P256_SHA256_FIXED_SIGNING),
         };
         EcdsaKeyPair::from_private_key_and_public_key(curve, &private, &public, &SystemRandom::new())
             .map(|pair| PrivateKey::new(algorithm, Pair::Ec(Box::new(pair))))
             .map_err(|rejected| Error(rejected.to_string()))
+    }
+
+    /// Of PKCS #8 or SEC 1.
+    fn on_p521(der: &[u8]) -> Result<PrivateKey, Error> {
+        let secret = p521::SecretKey::from_der(der).map_err(|_| Error("EC key is malformed".into()))?;
+        let key = p521::ecdsa::SigningKey::from(secret);
+        let point = key.verifying_key().to_sec1_point(false).as_bytes().to_vec();
+        Ok(PrivateKey::new(Algorithm::P521, Pair::P521(Box::new(key), point)))
     }
 
     /// What kind of key it is.
@@ -107,6 +124,7 @@ impl PrivateKey {
         match &self.pair {
             Pair::Rsa(pair) => pair.public_key().as_ref(),
             Pair::Ec(pair) => pair.public_key().as_ref(),
+            Pair::P521(_, point) => point.as_slice(),
             Pair::Ed(pair) => pair.public_key().as_ref(),
         }
     }
@@ -116,6 +134,11 @@ impl PrivateKey {
         let failed = |_| Error("signing failed".into());
         match &self.pair {
             Pair::Ec(pair) => Ok(pair.sign(&self.random, message).map_err(failed)?.as_ref().to_vec()),
+            Pair::P521(key, _) => {
+                let signature: p521::ecdsa::Signature =
+                    key.try_sign(message).map_err(|_| Error("signing failed".into()))?;
+                Ok(signature.to_vec())
+            }
             Pair::Ed(pair) => Ok(pair.sign(message).as_ref().to_vec()),
             Pair::Rsa(pair) => {
                 let mut signature = vec![0; pair.public().modulus_len()];

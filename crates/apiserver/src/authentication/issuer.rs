@@ -19,6 +19,7 @@ pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
         let name = match key.algorithm {
             Algorithm::Es256 => "ES256",
             Algorithm::Es384 => "ES384",
+            Algorithm::Es512 => "ES512",
             Algorithm::Rs256 => "RS256",
         };
         if !algorithms.contains(&name) {

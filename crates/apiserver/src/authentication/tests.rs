@@ -284,12 +284,16 @@ fn keys_rotate() {
 fn key_files() {
     const RSA: &str = "7Ypuz-cPvuFWmQJIGS_muyVp24QmXNXgy9qhGWwEMkQ";
     const EC: &str = "crdiCgnIVatY_sxGxnAwvkmtptJ9IY2mZl2QuYcJDNg";
+    const P521: &str = "ZH2ftD6r3tO73btQAeb0YES7ERLPpujiXjUkDXrSdSI";
     for (pem, private, id) in [
         (include_str!("testdata/rsa-pkcs1.pem"), true, RSA),
         (include_str!("testdata/rsa-pkcs8.pem"), true, RSA),
         (include_str!("testdata/rsa-public.pem"), false, RSA),
         (include_str!("testdata/ec-sec1.pem"), true, EC),
         (include_str!("testdata/ec-public.pem"), false, EC),
+        (include_str!("testdata/p521-sec1.pem"), true, P521),
+        (include_str!("testdata/p521-pkcs8.pem"), true, P521),
+        (include_str!("testdata/p521-public.pem"), false, P521),
     ] {
         let public = jwt::VerifyingKey::from_pem(pem.as_bytes()).unwrap();
         assert_eq!(public.iter().map(|k| k.id.as_str()).collect::<Vec<_>>(), [id]);

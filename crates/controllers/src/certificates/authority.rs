@@ -136,7 +136,7 @@ impl Authority {
         ]);
         let signature = self.key.sign(&content).map_err(|error| Error::Key(error.to_string()))?;
         let signature = match self.key.algorithm() {
-            Algorithm::P256 | Algorithm::P384 => {
+            Algorithm::P256 | Algorithm::P384 | Algorithm::P521 => {
                 let (r, s) = signature.split_at(signature.len() / 2);
                 der::sequence(&[&der::unsigned(r), &der::unsigned(s)])
             }
@@ -210,6 +210,7 @@ fn algorithm(of: Algorithm) -> &'static [u8] {
         }
         Algorithm::P256 => &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02],
         Algorithm::P384 => &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03],
+        Algorithm::P521 => &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x04],
         Algorithm::Ed25519 => &[0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70],
     }
 }
@@ -295,6 +296,26 @@ mod tests {
         let twice = certificate.repeat(2);
         let twice = Authority::from_pem(twice.as_bytes(), other.as_bytes()).err().unwrap();
         assert!(twice.to_string().ends_with("expected 1 certificate, found 2"));
+    }
+
+    /// The parser cannot check such a signature.
+    #[test]
+    fn an_authority_on_p521_signs() {
+        let authority =
+            Authority::from_pem(include_bytes!("testdata/p521.crt"), include_bytes!("testdata/p521.key"))
+                .unwrap();
+        let made = sign(&authority, &[], 3600, NOW).unwrap();
+        let (_, made) = X509Certificate::from_der(&made).unwrap();
+        assert_eq!(made.signature_algorithm.algorithm.to_id_string(), "1.2.840.10045.4.3.4");
+        let (_, numbers) =
+            x509_parser::der_parser::der::parse_der_sequence(&made.signature_value.data).unwrap();
+        let mut signature: Vec<u8> = Vec::new();
+        for number in numbers.as_sequence().unwrap() {
+            let number = number.as_slice().unwrap();
+            signature.resize(signature.len() + 66 - number.len(), 0);
+            signature.extend_from_slice(number);
+        }
+        assert!(kinds::jwt::is_es512(authority.key.public(), made.tbs_certificate.as_ref(), &signature));
     }
 
     /// Relying parties compare a subject as a whole.
