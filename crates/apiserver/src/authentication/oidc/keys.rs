@@ -20,8 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// After discovery failed, for how long it is not tried again.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The signing algorithms that there are (upstream's list, but for ES512, whose curve the library lacks).
-pub const ALGORITHMS: [&str; 8] = ["ES256", "ES384", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
+/// The signing algorithms that there are (upstream's list).
+pub const ALGORITHMS: [&str; 9] =
+    ["ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
 
 /// A public key of an issuer.
 #[derive(Debug)]
@@ -71,6 +72,7 @@ impl Key {
                 let length: usize = match json.crv.as_str() {
                     "P-256" => 32,
                     "P-384" => 48,
+                    "P-521" => 66,
                     _ => return None,
                 };
                 let mut point = vec![4];
@@ -104,6 +106,7 @@ impl Key {
                 let parameters: &dyn VerificationAlgorithm = match (curve.as_str(), algorithm) {
                     ("P-256", "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
                     ("P-384", "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+                    ("P-521", "ES512") => return kinds::jwt::is_es512(point, message, signature),
                     _ => return false,
                 };
                 UnparsedPublicKey::new(parameters, point).verify(message, signature).is_ok()
@@ -290,5 +293,22 @@ impl Keys {
             state.keys = Some(keys);
         }
         state.keys.as_ref().ok_or_else(|| "no keys".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The token is OpenSSL's.
+    #[test]
+    fn a_token_by_es512() {
+        let public =
+            kinds::jwt::VerifyingKey::from_pem(include_bytes!("../testdata/p521-public.pem")).unwrap();
+        let keys = parse(format!(r#"{{"keys":[{}]}}"#, public[0].to_jwk()).as_bytes()).unwrap();
+        let mut token = Token::parse(include_str!("../testdata/es512.jwt").trim()).unwrap();
+        assert!(ALGORITHMS.contains(&token.algorithm.as_str()) && token.is_signed_by(&keys));
+        token.signed = "something else";
+        assert!(!token.is_signed_by(&keys));
     }
 }
