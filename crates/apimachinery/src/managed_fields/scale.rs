@@ -3,7 +3,7 @@
 
 use tree::Value;
 
-use super::entries::{Entry, Error, Operation, decode, encode};
+use super::entries::{Entry, Error, decode, encode};
 use super::set::{FieldSet, PathElement};
 
 const SCALE: &str = "autoscaling/v1";
@@ -48,7 +48,9 @@ pub fn to_parent(
     for mut entry in decode(parent)? {
         let Some(place) = place(&entry.api_version) else { continue };
         if owns(&entry, &place) {
-            match left.iter().position(|other| same_writer(other, &entry)) {
+            // Only an applier is found again. An updater is another one in each version: it gets the replicas back
+            // below, if it still has them.
+            match left.iter().position(|other| other.same_manager(&entry)) {
                 Some(at) => drop(left.remove(at)),
                 None => entry.fields.subtract(&FieldSet::of_fields(&[place.as_slice()])),
             }
@@ -70,12 +72,4 @@ pub fn to_parent(
         }
     }
     Ok(encode(entries))
-}
-
-/// Whether an entry of the Scale is what an entry of the workload was shown as.
-fn same_writer(scale: &Entry, parent: &Entry) -> bool {
-    scale.manager == parent.manager
-        && scale.operation == parent.operation
-        && scale.subresource == parent.subresource
-        && (scale.operation == Operation::Apply || scale.time == parent.time)
 }

@@ -723,6 +723,21 @@ fn scales() {
         vec![shared("autoscaling/v1", replicas()), same("autoscaling/v1")].into(),
         vec![shared("apps/v1", both()), same("apps/v1")].into(),
     );
+    // an updater that leaves the replicas alone has one entry as before
+    let updater = |version: &str, fields: Value| entry("test", "Update", version, "", fields);
+    check(
+        vec![updater("apps/v1", both())].into(),
+        vec![updater("autoscaling/v1", replicas())].into(),
+        vec![updater("apps/v1", both())].into(),
+    );
+    // within one second it gives them up and labels the Scale, or writes them in another version
+    let labelled =
+        entry("scale", "Update", "autoscaling/v1", "scale", json!({"f:metadata": {"f:labels": {}}}));
+    check(vec![mine(), scaled("apps/v1")].into(), vec![labelled].into(), vec![mine()].into());
+    let anywhere = |_: &str| Some(scale::REPLICAS.to_vec());
+    let (before, written) = (json!([scaled("a.b/v1")]), json!([scaled("autoscaling/v1")]));
+    let after = scale::to_parent(Some(&before), &anywhere, Some(&written), "a.b/v2").unwrap();
+    assert_eq!(after, Some(json!([scaled("a.b/v2")])));
 }
 
 /// A configuration over the names of one side (`true`: a, b, c; `false`: x, y, z), so that two sides share no
