@@ -2,6 +2,7 @@
 //! carries out background, foreground and orphaning deletion.
 
 mod graph;
+mod questions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,6 +23,7 @@ use crate::metrics::Metric;
 use crate::observed::Pod;
 use crate::{Error, Result};
 use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, Standing, Task, Verdict, judge};
+use questions::Questions;
 
 /// New kinds are looked for this often.
 const DISCOVER: Duration = Duration::from_secs(30);
@@ -48,6 +50,7 @@ pub(crate) fn start(context: &Context) {
         kinds: Mutex::default(),
         followed: Mutex::default(),
         absent: Mutex::default(),
+        questions: Questions::default(),
     });
     // There are more pods than anything else, and other controllers follow them anyway.
     let (pods, this) = (Arc::new(Pod::gvr()), controller.clone());
@@ -91,13 +94,16 @@ struct Controller {
     /// Those of them that have an informer.
     followed: Mutex<BTreeSet<Gvr>>,
     absent: Mutex<Absent>,
+    questions: Questions,
 }
+
+/// An owner's resource, uid, namespace and name: who names an owner as of another kind says nothing of the real one.
+type Place = (Gvr, String, String, String);
 
 /// Owners that were not there when asked for: they never come back, uids are used once.
 #[derive(Default)]
 struct Absent {
-    /// Resource, uid, namespace and name: who names an owner as of another kind says nothing of the real one.
-    known: BTreeSet<(Gvr, String, String, String)>,
+    known: BTreeSet<Place>,
 }
 
 /// Each object once, in the version that the server prefers.
@@ -324,6 +330,7 @@ impl Controller {
             return Ok(Some(Standing::Solid));
         }
         let place = (resource.gvr.clone(), owner.uid.clone(), namespace.clone(), owner.name.clone());
+        let _question = self.questions.open(&place).await?;
         if lock(&self.absent).known.contains(&place) {
             return Ok(Some(Standing::Absent));
         }
@@ -342,7 +349,7 @@ impl Controller {
                 if absent.known.len() >= ABSENT {
                     absent.known.clear();
                 }
-                absent.known.insert(place);
+                absent.known.insert(place.clone());
                 Ok(Some(Standing::Absent))
             }
         }

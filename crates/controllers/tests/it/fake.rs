@@ -78,6 +78,8 @@ struct Inner {
     clashes: usize,
     /// Kinds whose watches tell nothing any more, by plural.
     muted: Vec<String>,
+    /// Paths whose answers take half a minute.
+    slow: Vec<String>,
     /// `example.com` has a version v2 beside v1, and prefers it.
     newer: bool,
     /// Answers of other servers, by path.
@@ -140,6 +142,11 @@ impl Fake {
     /// From now on informers of a kind are behind.
     pub fn mute(&self, plural: &str) {
         self.inner.lock().unwrap().muted.push(plural.into());
+    }
+
+    /// From now on the answers for a path take half a minute.
+    pub fn delay(&self, path: &str) {
+        self.inner.lock().unwrap().slow.push(path.into());
     }
 
     /// Serves `example.com/v2` beside v1, and before it, or does so no longer.
@@ -504,8 +511,12 @@ impl Transport for Fake {
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
         let answer = self.inner.lock().unwrap().handle(&request);
         let passed_on = self.inner.lock().unwrap().served.contains_key(request.uri().path());
+        let slow = self.inner.lock().unwrap().slow.iter().any(|path| path == request.uri().path());
         let inner = self.inner.clone();
         Box::pin(async move {
+            if slow {
+                tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+            }
             if passed_on {
                 {
                     let mut inner = inner.lock().unwrap();

@@ -235,3 +235,23 @@ async fn the_kind_of_an_owner_may_be_in_small_letters() {
     assert!(!world.has("c"));
     world.stop().await;
 }
+
+/// As behind a conversion webhook that does not answer.
+#[tokio::test(start_paused = true)]
+async fn an_owner_about_which_no_answer_comes_holds_up_nobody_else() {
+    let world = World::start().await;
+    world.fake.delay("/apis/example.com/v1/namespaces/n/widgets/w");
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "name": "w", "uid": "w"});
+    let names: Vec<String> = (0..50).map(|number| format!("waiting-{number}")).collect();
+    for name in &names {
+        world.fake.put("configmaps", owned("n", name, std::slice::from_ref(&widget)));
+    }
+    let gone = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
+    world.fake.put("configmaps", owned("n", "other", &[gone]));
+    world.settle().await;
+    assert!(!world.has("other"));
+    assert!(names.iter().all(|name| world.has(name)));
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(!names.iter().any(|name| world.has(name)), "the answer counts for all when it comes");
+    world.stop().await;
+}
