@@ -115,6 +115,21 @@ async fn the_end_of_the_server_ends_watches() {
 }
 
 #[tokio::test]
+async fn the_end_of_the_server_tells_where_to_go_on_from() {
+    let w = World::new().await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let from = w.store.revision();
+    let mut events =
+        w.watch(&format!("{MAPS}?watch=true&allowWatchBookmarks=true&resourceVersion={from}")).await;
+    w.server.stop();
+    let last = events.next().await.unwrap();
+    assert_eq!(last["type"], "BOOKMARK");
+    let version: i64 = last["object"]["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    assert!((from..=w.store.revision()).contains(&version), "{version}");
+    assert_eq!(events.next().await, None);
+}
+
+#[tokio::test]
 async fn metadata_and_tables() {
     let w = World::new().await;
     let accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";

@@ -182,8 +182,8 @@ impl Out {
 
 /// What may happen to a watcher besides events.
 enum Occasion {
-    Shutdown,
-    Deadline,
+    /// Of its time, of the server, or of its definition as it is.
+    End,
     Bookmark,
 }
 
@@ -222,14 +222,14 @@ impl Idle {
             (self.shut_down.as_mut().poll(cx).is_ready(), timer.poll(cx).is_ready())
         };
         if over {
-            return Poll::Ready(Occasion::Shutdown);
+            return Poll::Ready(Occasion::End);
         }
         if !due {
             return Poll::Pending;
         }
         self.registered = None;
         if Instant::now() >= self.deadline {
-            return Poll::Ready(Occasion::Deadline);
+            return Poll::Ready(Occasion::End);
         }
         let next = next(self.deadline, self.bookmarks);
         self.timer.as_mut().reset(next);
@@ -331,10 +331,10 @@ impl WatchBody {
     fn look_up(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.unbroken = 0;
         match ready!(self.idle.poll(cx)) {
-            Occasion::Shutdown => self.stream = None,
             Occasion::Bookmark => self.bookmark(),
-            Occasion::Deadline => {
-                // The last word tells where to go on from.
+            Occasion::End => {
+                // The last word tells where to go on from. Without one, client-go takes a watch that ends in its
+                // first second for broken, and lists anew.
                 if self.idle.bookmarks {
                     self.bookmark();
                 }
@@ -422,6 +422,6 @@ mod tests {
             consume_budget().await;
         }
         let occasion = tokio::time::timeout(BOOKMARK, std::future::poll_fn(|cx| idle.poll(cx))).await;
-        assert!(matches!(occasion, Ok(Occasion::Deadline)));
+        assert!(matches!(occasion, Ok(Occasion::End)));
     }
 }
