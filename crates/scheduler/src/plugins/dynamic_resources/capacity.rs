@@ -88,6 +88,10 @@ impl Capacity {
 
     /// Whether so much can be had at once.
     fn allows(&self, taken: &Quantity) -> bool {
+        // It would count as room for others. Nothing validates this, and upstream grants it.
+        if taken.sign() < 0 {
+            return false;
+        }
         if self.default.as_ref() == Some(taken) {
             return true;
         }
@@ -134,6 +138,12 @@ mod tests {
         let enough = is_enough(&device, wanted.as_ref(), &[&used]);
         let got = enough.then(|| consumed(&device, wanted.as_ref())["m"].canonical());
         assert_eq!(got.as_deref(), expect, "{wanted:?} of {capacity}", capacity = device[0].value);
+    }
+
+    #[test]
+    fn nobody_takes_less_than_nothing() {
+        check(json!({"value": "10"}), "-1000", "0", None);
+        check(json!({"value": "10"}), "0", "10", Some("0"));
     }
 
     #[test]
