@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use api::core::v1::NodeSelector;
 use api::dynamic_resources::v1::{Device, ResourceSlice};
@@ -99,6 +99,8 @@ pub(super) struct Inventory {
     of_node: Map<String, BTreeSet<usize>>,
     /// Pools that several nodes may reach.
     shared: Vec<usize>,
+    /// Each pool as all nodes see it that it has no devices for; nothing if it makes no difference to them.
+    afar: Vec<OnceLock<Option<Arc<Pool>>>>,
     /// What was found for nodes, as long as they do not change.
     near: Mutex<Map<String, Near>>,
 }
@@ -174,6 +176,7 @@ impl Inventory {
             pools.entry(pool).or_default().push(Slice::new(slice, &mut next));
         }
         let mut inventory = Inventory { version, pools: pools.into_iter().collect(), ..Inventory::default() };
+        inventory.afar.resize_with(inventory.pools.len(), OnceLock::new);
         for (at, (_, slices)) in inventory.pools.iter().enumerate() {
             let mut shared = false;
             for slice in slices {
@@ -198,13 +201,22 @@ impl Inventory {
         }
         let own = self.of_node.get(node.name()).into_iter().flatten();
         let at: BTreeSet<usize> = own.chain(&self.shared).copied().collect();
-        let mut pools: Vec<Arc<Pool>> =
-            at.into_iter().filter_map(|at| self.pool(at, node)).map(Arc::new).collect();
+        let mut pools: Vec<Arc<Pool>> = at.into_iter().filter_map(|at| self.seen(at, node)).collect();
         // Devices that must be prepared come last.
         pools.sort_by_key(|pool| pool.waits);
         let pools = Arc::new(pools);
         near.insert(node.name().to_owned(), (node.clone(), pools.clone()));
         pools
+    }
+
+    /// Counters concern every node. Where each node has a pool with some, no node must work out and keep them all.
+    fn seen(&self, at: usize, node: &Node) -> Option<Arc<Pool>> {
+        let (_, slices) = &self.pools[at];
+        if slices.iter().any(|slice| !slice.has_counters() && slice.concerns(node)) {
+            return self.pool(at, node).map(Arc::new);
+        }
+        let faulty = || self.pool(at, node).filter(|pool| pool.state != State::Good).map(Arc::new);
+        self.afar[at].get_or_init(faulty).clone()
     }
 
     /// A pool, if it has something for the node. Old generations count where nothing newer is known to concern the node.

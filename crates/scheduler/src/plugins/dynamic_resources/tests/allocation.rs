@@ -287,3 +287,16 @@ fn results() {
     let zero = "00000000-0000-4000-8000-000000000000";
     check(&[slice("p", &["x shared"])], claim("c", &["r"]), json!({ share: zero }));
 }
+
+#[test]
+fn a_node_keeps_no_counters_of_other_nodes() {
+    let slices =
+        [slice("p of=2 has=s:4", &[]), slice("p of=2", &["x takes=s:1"]), slice("q of=2 has=s:4", &[])];
+    let trial = cluster(&trial::handle(), &[], &[]);
+    let read = |slice: &Value| Arc::new(tree::from_value::<ResourceSlice>(slice.clone()).unwrap());
+    let inventory = Inventory::new(slices.iter().map(read).collect(), 1);
+    let on = |name: &str| inventory.on(&trial.cluster.find(name).unwrap().node);
+    let (a, b) = (on("a"), on("b"));
+    assert_eq!((a.len(), b.len()), (1, 2));
+    assert!(Arc::ptr_eq(&a[0], &b[1]), "the incomplete one is the same for all");
+}
