@@ -45,7 +45,7 @@ pub(super) struct Taken {
     /// As it was last read or written.
     claim: Mutex<Arc<ResourceClaim>>,
     /// What was found for it; absent when it had devices before.
-    allocation: Option<AllocationResult>,
+    pub allocation: Option<AllocationResult>,
     /// For a claim that is made for extended resources: which container is to have which.
     mappings: Vec<Mapping>,
 }

@@ -14,6 +14,7 @@ use super::claims::{is_reserved_for, uid};
 use super::conditions::{self, Progress};
 use super::pools::Inventory;
 use super::request::{Sources, Wanted, has_choice, worth};
+use super::result::configured;
 use super::{allocation, extended, refuse};
 use crate::device_classes::DeviceClasses;
 use crate::framework::Rejection;
@@ -217,8 +218,11 @@ impl Claimed {
         };
         let mut results = found.results.iter().cloned();
         let new = self.wanted.iter().zip(&mut results);
-        taken.extend(new.map(|(wanted, found)| Taken::new(wanted.claim.clone(), Some(found))));
+        taken.extend(
+            new.map(|(wanted, found)| Taken::new(wanted.claim.clone(), Some(configured(wanted, found)))),
+        );
         if let Some((variant, found)) = found.extended.as_ref().zip(results.next()) {
+            let found = configured(&variant.wanted, found);
             taken.push(Taken::extended(variant.wanted.claim.clone(), found, variant.mappings.clone()));
         }
         Ok(taken)

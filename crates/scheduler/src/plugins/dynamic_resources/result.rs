@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use api::dynamic_resources::v1::{
-    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClaimConfiguration,
+    DeviceRequestAllocationResult,
 };
 use api::resource::Quantity as Text;
 use apimachinery::clock::Entropy;
@@ -13,26 +14,37 @@ use apimachinery::clock::Entropy;
 use super::allocator::Picked;
 use super::request::{Request, Wanted};
 
-/// The allocation of each claim. `share` makes the ids of shares.
+/// The most entries of configuration that the API takes in an allocation.
+const MOST_CONFIG: usize = 64;
+
+/// The allocation of each claim, not yet [`configured`]. `share` makes the ids of shares.
 pub(super) fn results(
     claims: &[Arc<Wanted>],
     picked: &[Picked<'_>],
     node: &str,
     share: &dyn Fn() -> String,
 ) -> Vec<AllocationResult> {
-    let result = |(index, wanted): (usize, &Arc<Wanted>)| {
+    let result = |index: usize| {
         let picked: Vec<&Picked<'_>> = picked.iter().filter(|picked| picked.claim == index).collect();
-        let config = config(wanted, &picked);
         AllocationResult {
             allocation_timestamp: None,
             devices: Some(DeviceAllocationResult {
-                config: Some(config).filter(|config| !config.is_empty()),
+                config: None,
                 results: Some(picked.iter().map(|picked| device(picked, share)).collect()),
             }),
             node_selector: nodes(&picked, node),
         }
     };
-    claims.iter().enumerate().map(result).collect()
+    (0..claims.len()).map(result).collect()
+}
+
+/// With the configuration for its drivers. That may be large, so it is made for the chosen node alone.
+pub(super) fn configured(wanted: &Wanted, mut allocation: AllocationResult) -> AllocationResult {
+    if let Some(devices) = &mut allocation.devices {
+        let config = config(wanted, devices.results.as_deref().unwrap_or_default());
+        devices.config = Some(config).filter(|config| !config.is_empty());
+    }
+    allocation
 }
 
 fn device(
@@ -57,8 +69,8 @@ fn device(
 }
 
 /// The configuration of classes, once for each, then the claim's own.
-fn config(wanted: &Wanted, picked: &[&Picked<'_>]) -> Vec<DeviceAllocationConfiguration> {
-    let is_used = |request: &&Request| picked.iter().any(|picked| std::ptr::eq(picked.request, *request));
+fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<DeviceAllocationConfiguration> {
+    let is_used = |request: &&Request| results.iter().any(|result| result.request == request.name);
     let used: Vec<&Request> =
         wanted.requests.iter().filter_map(|alternatives| alternatives.all.iter().find(is_used)).collect();
     let (mut all, mut classes) = (Vec::new(), BTreeSet::new());
@@ -74,12 +86,15 @@ fn config(wanted: &Wanted, picked: &[&Picked<'_>]) -> Vec<DeviceAllocationConfig
             opaque: config.opaque.clone(),
         }));
     }
-    for config in wanted.claim.spec.devices.iter().flat_map(|devices| devices.config.iter().flatten()) {
-        // As upstream: what is for several requests is there once for each.
-        let times = match config.requests.as_ref().is_none_or(Vec::is_empty) {
-            true => 1,
-            false => used.iter().filter(|request| request.is_in(config.requests.as_ref())).count(),
-        };
+    let own = || wanted.claim.spec.devices.iter().flat_map(|devices| devices.config.iter().flatten());
+    let users = |config: &DeviceClaimConfiguration| match config.requests.as_ref().is_none_or(Vec::is_empty) {
+        true => 1,
+        false => used.iter().filter(|request| request.is_in(config.requests.as_ref())).count(),
+    };
+    // As upstream, what is for several requests is there once for each: but only if that can be stored.
+    let repeats = all.len() + own().map(users).sum::<usize>() <= MOST_CONFIG;
+    for config in own() {
+        let times = if repeats { users(config) } else { users(config).min(1) };
         all.extend((0..times).map(|_| DeviceAllocationConfiguration {
             source: "FromClaim".to_owned(),
             requests: config.requests.clone(),

@@ -300,3 +300,15 @@ fn a_node_keeps_no_counters_of_other_nodes() {
     assert_eq!((a.len(), b.len()), (1, 2));
     assert!(Arc::ptr_eq(&a[0], &b[1]), "the incomplete one is the same for all");
 }
+
+#[test]
+fn configuration_is_not_repeated_beyond_what_can_be_stored() {
+    let mut configured = claim("c", &["r", "s", "t"]);
+    let own = json!({"requests": ["r", "s", "t"], "opaque": {"driver": DRIVER, "parameters": {}}});
+    configured["spec"]["devices"]["config"] = (0..32).map(|_| own.clone()).collect();
+    let handle = trial::handle();
+    let mut trial = cluster(&handle, &[slice("p", &["x", "y", "z"])], &[configured]);
+    let pod = trial.pod(pod("p", &["c"]));
+    let found = find(&mut trial, &pod, "b").unwrap().remove(0);
+    assert_eq!(found.devices.unwrap().config.unwrap().len(), 1 + 32);
+}

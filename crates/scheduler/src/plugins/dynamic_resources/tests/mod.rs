@@ -213,8 +213,11 @@ fn find(trial: &mut Trial, pod: &PodInfo, node: &str) -> Result<Vec<AllocationRe
     let (mut state, id) = (CycleState::default(), trial.cluster.find(node).unwrap().id);
     plugin.pre_filter(&mut state, pod, &mut trial.cluster)?;
     plugin.filter(&state, pod, trial.cluster.node(id), &trial.cluster)?;
-    let found = state.get::<Asked>().and_then(|Asked(claimed)| claimed.found(id));
-    Ok(found.map(|found| found.results.clone()).unwrap_or_default())
+    let Some(Asked(claimed)) = state.get::<Asked>() else { return Ok(Vec::new()) };
+    let Some(found) = claimed.found(id) else { return Ok(Vec::new()) };
+    let mut kept = found.results.iter().flat_map(|result| &result.devices);
+    assert!(kept.all(|devices| devices.config.is_none()), "configuration is not kept for each node");
+    Ok(claimed.take(id).unwrap().iter().filter_map(|taken| taken.allocation.clone()).collect())
 }
 
 /// What each claim has: `device+device device …`, with the alternative before it and the share behind it.
