@@ -61,7 +61,7 @@ impl Selection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pods {
     /// Those that every one of these takes; none if there is none.
-    Selected(Vec<Selection>),
+    Selected(Arc<Vec<Selection>>),
     /// Those of a template in a namespace: they have the same affinity terms.
     Like(Same<Template>, String),
 }
@@ -457,7 +457,7 @@ mod tests {
             namespace_selector: Selector::parse("team=x").unwrap(),
             selector: Selector::parse(selector).unwrap(),
         };
-        Pods::Selected(vec![selection])
+        Pods::Selected(vec![selection].into())
     }
 
     fn pod(name: &str, namespace: &str, app: &str, deleted: bool) -> Value {

@@ -3,6 +3,8 @@
 //!
 //! What is counted is kept by the [`crate::census`], so that a decision looks at no other pod.
 
+use std::collections::BTreeSet;
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -134,8 +136,9 @@ fn selection(term: &PodAffinityTerm, namespace: &str) -> Selection {
     }
 }
 
-fn all(terms: &[PodAffinityTerm], namespace: &str) -> Vec<Selection> {
-    terms.iter().map(|term| selection(term, namespace)).collect()
+/// The pods that every one of these terms means.
+fn all(terms: &[PodAffinityTerm], namespace: &str) -> Pods {
+    Pods::Selected(Arc::new(terms.iter().map(|term| selection(term, namespace)).collect()))
 }
 
 /// Whether the group's pods are what every one of these terms means; none if there is no term.
@@ -188,14 +191,16 @@ impl InterPodAffinity {
         let near = affinity(template);
         let namespaces = cluster.census().namespaces().clone();
         plan.takes_itself = meets_all(near, namespace, &pod.group, &namespaces);
-        for term in near {
-            plan.affinity.push(count(cluster, Pods::Selected(all(near, namespace)), term));
+        // One copy for all terms, and one count for all with the same key.
+        let (pods, mut keys) = (all(near, namespace), BTreeSet::new());
+        for term in near.iter().filter(|term| keys.insert(term.topology_key.as_str())) {
+            plan.affinity.push(count(cluster, pods.clone(), term));
         }
         for term in anti_affinity(template) {
-            plan.anti_affinity.push(count(cluster, Pods::Selected(vec![selection(term, namespace)]), term));
+            plan.anti_affinity.push(count(cluster, all(slice::from_ref(term), namespace), term));
         }
         for (weight, term) in preferred(template) {
-            let counted = count(cluster, Pods::Selected(vec![selection(term, namespace)]), term);
+            let counted = count(cluster, all(slice::from_ref(term), namespace), term);
             plan.preferred.push((weight, counted));
         }
         let heard = !self.args.ignore_preferred_terms_of_existing_pods || !plan.preferred.is_empty();
@@ -651,5 +656,20 @@ mod tests {
         check_hint::<Node>(&plugin, &wants, node(Some("a")), node(Some("a")), false);
         check_hint::<Node>(&plugin, &hates, None, Some(plain.clone()), true);
         check_hint::<Node>(&plugin, &hates, node(Some("a")), Some(plain), true);
+    }
+
+    #[test]
+    fn required_terms_are_kept_once() {
+        let plugin = InterPodAffinity::new(&handle(), &Value::Null).unwrap();
+        let mut trial = cluster(Value::Null, &[]);
+        let terms = json!([term("a", "zone"), term("b", "rack"), term("c", "zone")]);
+        let pod = trial.pod(pod("p", "web", &near(terms)));
+        let plan = plugin.plan(&pod, &mut trial.cluster);
+        let pods = |at: usize| match &trial.cluster.census().of(&plan.affinity[at]).question.pods {
+            Pods::Selected(all) => all.clone(),
+            Pods::Like(..) => panic!("not by its terms"),
+        };
+        assert_eq!(plan.affinity.len(), 2);
+        assert!(Arc::ptr_eq(&pods(0), &pods(1)));
     }
 }

@@ -259,12 +259,12 @@ fn count_all(
         let by_taints = honors(constraint.node_taints_policy.as_ref(), false);
         let same = |wanted: bool| wanted.then(|| Same(template.clone()));
         let own = i64::from(selector.matches_map(Some(&pod.group.labels)));
-        let pods = Pods::Selected(vec![Selection {
+        let pods = Pods::Selected(Arc::new(vec![Selection {
             namespaces: [pod.namespace().to_owned()].into(),
             namespace_selector: Selector::nothing(),
             // Upstream counts no pods for a selector that takes all.
             selector: if selector.is_everything() { Selector::nothing() } else { selector },
-        }]);
+        }]));
         let nodes = Nodes {
             with: if all_keys { keys.clone() } else { Vec::new() },
             accepted_by: same(by_affinity),
