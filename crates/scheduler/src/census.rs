@@ -223,8 +223,9 @@ impl Count {
     }
 
     fn set_place(&mut self, node: NodeId, place: Option<Domain>) {
-        let before = std::mem::replace(grow(&mut self.place, node.index()), place);
+        let before = self.place(node);
         if before != place {
+            *grow(&mut self.place, node.index()) = place;
             let pods = i64::from(self.on(node));
             before.into_iter().for_each(|domain| self.change(domain, -pods, -1));
             place.into_iter().for_each(|domain| self.change(domain, pods, 1));
@@ -257,6 +258,11 @@ pub struct Census {
     /// By the addresses of template and group, and whether the pods are being deleted.
     kinds: Map<(usize, usize, bool), Kind>,
     counts: Vec<Option<Count>>,
+    /// The places of the counts for each key, and those without a count.
+    by_key: Map<TopologyKey, Vec<usize>>,
+    free: Vec<usize>,
+    /// How many counts the last sweep has left. The next one waits for twice as many places.
+    kept: usize,
     hosts: Vec<Host>,
     namespaces: Arc<Namespaces>,
     version: u64,
@@ -292,23 +298,26 @@ impl Census {
     }
 
     pub(crate) fn count(&mut self, question: Question, nodes: &[NodeInfo], topology: &Topology) -> Counted {
-        let known = self.counts.iter().flatten().find(|count| count.question == question);
+        let same_key = self.by_key.get(&question.key).into_iter().flatten();
+        let known =
+            same_key.filter_map(|at| self.counts[*at].as_ref()).find(|count| count.question == question);
         if let Some(count) = known {
             return count.ticket.clone();
         }
-        let at = match self.counts.iter().position(Option::is_none).or_else(|| self.sweep()) {
-            Some(free) => free,
-            None => {
-                self.counts.push(None);
-                self.counts.len() - 1
-            }
-        };
+        if self.free.is_empty() && self.counts.len() >= 2 * self.kept {
+            self.sweep();
+        }
+        let at = self.free.pop().unwrap_or_else(|| {
+            self.counts.push(None);
+            self.counts.len() - 1
+        });
+        self.by_key.entry(question.key).or_default().push(at);
         let ticket = Counted(Arc::new(at));
         let mut count = Count {
             question,
             ticket: ticket.clone(),
-            place: Vec::with_capacity(nodes.len()),
-            on_node: vec![0; nodes.len()],
+            place: Vec::new(),
+            on_node: Vec::new(),
             in_domain: Vec::new(),
             nodes_in: Vec::new(),
             levels: BTreeMap::new(),
@@ -333,20 +342,20 @@ impl Census {
         self.counts[at] = Some(count);
     }
 
-    /// Forgets what nobody refers to any more; the place of one of them.
-    fn sweep(&mut self) -> Option<usize> {
-        let mut free = None;
+    /// Forgets what nobody refers to any more.
+    fn sweep(&mut self) {
         for (at, entry) in self.counts.iter_mut().enumerate() {
-            if entry.as_ref().is_some_and(|count| Arc::strong_count(&count.ticket.0) == 1) {
-                *entry = None;
-                free = Some(at);
+            if entry.take_if(|count| Arc::strong_count(&count.ticket.0) == 1).is_some() {
+                self.free.push(at);
             }
         }
-        if free.is_some() {
-            let counts = &self.counts;
-            self.kinds.values_mut().for_each(|kind| kind.counted.retain(|at| counts[*at].is_some()));
-        }
-        free
+        self.kept = self.counts.len() - self.free.len();
+        let counts = &self.counts;
+        self.kinds.values_mut().for_each(|kind| kind.counted.retain(|at| counts[*at].is_some()));
+        self.by_key.retain(|_, places| {
+            places.retain(|at| counts[*at].is_some());
+            !places.is_empty()
+        });
     }
 
     /// A pod has come to a node (1) or has gone (-1).
@@ -537,5 +546,25 @@ mod tests {
         trial.cluster.remove_pod(crate::pod::Uid::of("p"));
         assert!(trial.cluster.census().hosts().is_empty());
         assert_eq!(trial.cluster.census().version(), version + 2);
+    }
+
+    /// Placed pods may have hundreds of terms each, and every one is a question.
+    #[test]
+    fn many_questions() {
+        let mut trial = Trial::new(Vec::new());
+        trial.set_node(&node("n", None));
+        let keys: Vec<_> = (0..2000).map(|key| trial.cluster.topology_key(&format!("k{key}"))).collect();
+        let mut held = Vec::new();
+        for app in 0..25 {
+            let pods = selected(&format!("app=a{app}"));
+            for key in &keys {
+                let question =
+                    Question { pods: pods.clone(), living: true, key: *key, nodes: Nodes::default() };
+                held.push(trial.cluster.count(question));
+            }
+        }
+        let census = trial.cluster.census();
+        assert_eq!((census.counts.len(), census.by_key[&keys[0]].len()), (held.len(), 25));
+        assert!(census.of(&held[0]).place.is_empty(), "no node has the key");
     }
 }
