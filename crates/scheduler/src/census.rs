@@ -358,6 +358,14 @@ impl Census {
         });
     }
 
+    /// The keys that somebody still counts by.
+    pub(crate) fn used_keys(&mut self) -> BTreeSet<TopologyKey> {
+        self.sweep();
+        let mut used: BTreeSet<TopologyKey> = self.by_key.keys().copied().collect();
+        used.extend(self.counts.iter().flatten().flat_map(|count| &count.question.nodes.with));
+        used
+    }
+
     /// A pod has come to a node (1) or has gone (-1).
     pub(crate) fn pod_changed(&mut self, node: NodeId, pod: &PodInfo, more: i64) {
         let address =

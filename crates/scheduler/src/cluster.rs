@@ -83,7 +83,14 @@ impl Cluster {
         &self.topology
     }
 
-    /// The key for a node label, which is kept up to date from now on.
+    /// Forgets the keys that no count has, if there are many. For whoever is about to ask for keys, and holds none yet.
+    pub(crate) fn forget_unused_keys(&mut self) {
+        if self.topology.is_crowded() {
+            self.topology.keep(&self.census.used_keys());
+        }
+    }
+
+    /// The key for a node label, which is kept up to date as long as something is counted by it.
     pub fn topology_key(&mut self, label: &str) -> TopologyKey {
         match self.topology.find(label) {
             Some(key) => key,

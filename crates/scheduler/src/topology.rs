@@ -1,6 +1,6 @@
 //! Which nodes belong together: the values of node labels as small numbers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use crate::node::{Node, NodeId};
@@ -20,22 +20,28 @@ impl Domain {
     }
 }
 
-/// The domains of all nodes, for every key that was asked for.
+/// So many keys are kept whether they are used or not.
+const FEW: usize = 1024;
+
+/// The domains of all nodes, for the keys that were asked for.
 #[derive(Debug, Default)]
 pub struct Topology {
     keys: Vec<Key>,
+    by_label: BTreeMap<Box<str>, TopologyKey>,
+    /// Entries of `keys` that are not in use.
+    free: Vec<TopologyKey>,
+    /// How many keys were left when some were last forgotten.
+    kept: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Key {
-    label: Box<str>,
     domains: HashMap<Box<str>, Domain, BuildHasherDefault<DefaultHasher>>,
     of_node: Vec<Option<Domain>>,
 }
 
 impl Key {
-    fn set(&mut self, id: NodeId, node: Option<&Node>) {
-        let value = node.and_then(|node| node.label(&self.label));
+    fn set(&mut self, id: NodeId, value: Option<&str>) {
         let domain = value.map(|value| match self.domains.get(value) {
             Some(domain) => *domain,
             None => {
@@ -45,6 +51,9 @@ impl Key {
             }
         });
         if self.of_node.len() <= id.index() {
+            if domain.is_none() {
+                return;
+            }
             self.of_node.resize(id.index() + 1, None);
         }
         self.of_node[id.index()] = domain;
@@ -54,8 +63,7 @@ impl Key {
 impl Topology {
     /// The key that is already known for a label.
     pub fn find(&self, label: &str) -> Option<TopologyKey> {
-        let at = self.keys.iter().position(|key| &*key.label == label)?;
-        u32::try_from(at).ok().map(TopologyKey)
+        self.by_label.get(label).copied()
     }
 
     pub(crate) fn add<'a>(
@@ -63,14 +71,37 @@ impl Topology {
         label: &str,
         nodes: impl Iterator<Item = (NodeId, &'a Node)>,
     ) -> TopologyKey {
-        let mut key = Key { label: label.into(), domains: HashMap::default(), of_node: Vec::new() };
-        nodes.for_each(|(id, node)| key.set(id, Some(node)));
-        self.keys.push(key);
-        TopologyKey(u32::try_from(self.keys.len() - 1).unwrap_or(u32::MAX))
+        let key = self.free.pop().unwrap_or_else(|| {
+            self.keys.push(Key::default());
+            TopologyKey(u32::try_from(self.keys.len() - 1).unwrap_or(u32::MAX))
+        });
+        nodes.for_each(|(id, node)| self.keys[key.0 as usize].set(id, node.label(label)));
+        self.by_label.insert(label.into(), key);
+        key
+    }
+
+    /// Whether it is time to look for keys that nobody uses: any pod can make some up.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.by_label.len() > FEW.max(2 * self.kept)
+    }
+
+    /// Forgets all other keys. Their numbers are given out again.
+    pub(crate) fn keep(&mut self, used: &BTreeSet<TopologyKey>) {
+        self.by_label.retain(|_, key| {
+            let is_used = used.contains(&*key);
+            if !is_used {
+                self.keys[key.0 as usize] = Key::default();
+                self.free.push(*key);
+            }
+            is_used
+        });
+        self.kept = self.by_label.len();
     }
 
     pub(crate) fn set_node(&mut self, id: NodeId, node: Option<&Node>) {
-        self.keys.iter_mut().for_each(|key| key.set(id, node));
+        for (label, key) in &self.by_label {
+            self.keys[key.0 as usize].set(id, node.and_then(|node| node.label(label)));
+        }
     }
 
     /// The domain that a node is in; `None` when it does not have the label.

@@ -186,6 +186,7 @@ impl InterPodAffinity {
         if let Some(plan) = self.plans.find(pod, version) {
             return plan;
         }
+        cluster.forget_unused_keys();
         let (template, namespace) = (&*pod.template, pod.namespace());
         let mut plan = Plan::default();
         let near = affinity(template);
@@ -671,5 +672,21 @@ mod tests {
         };
         assert_eq!(plan.affinity.len(), 2);
         assert!(Arc::ptr_eq(&pods(0), &pods(1)));
+    }
+
+    #[test]
+    fn keys_that_nobody_uses_are_forgotten() {
+        let mut trial = cluster(Value::Null, &[("db@a1", Value::Null)]);
+        let web = || pod("p", "web", &near(json!([term("db", "zone")])));
+        assert_eq!(fitting(&mut trial, web()), ["a1", "a2"]);
+        let zone = trial.cluster.topology().find("zone");
+        for number in 0..2000 {
+            trial.cluster.topology_key(&format!("k{number}"));
+        }
+        let apart = far(json!([term("db", "kubernetes.io/hostname")]));
+        assert_eq!(fitting(&mut trial, pod("q", "cache", &apart)), ["a2", "b1", "c"]);
+        let topology = trial.cluster.topology();
+        assert_eq!((topology.find("k0"), topology.find("zone")), (None, zone));
+        assert_eq!(fitting(&mut trial, web()), ["a1", "a2"]);
     }
 }
