@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::core::v1::Pod;
-use client::EventType;
+use client::{EventType, Patch};
 use tokio::time::Instant;
+use tree::json;
 
 use super::Shared;
 use super::decide::{Attempt, Failed, Outcome, Place, on_one_node, refused_by};
@@ -26,7 +27,7 @@ impl Shared {
             }
             Outcome::Refused(failed) => {
                 attempted(outcome_of(&failed));
-                self.explain(&pod, recorder, failed).await;
+                self.explain(&pod, recorder, failed, false).await;
             }
             Outcome::Place(mut place) => match self.bind(&pod, profile, &mut place).await {
                 Ok(()) => {
@@ -42,9 +43,10 @@ impl Shared {
                     profile.at(Point::PostBind).for_each(after);
                 }
                 Err(rejection) => {
+                    let nominated = place.nominated;
                     let failed = self.give_up(&pod, profile, place, &rejection).await;
                     attempted(outcome_of(&failed));
-                    self.explain(&pod, recorder, failed).await;
+                    self.explain(&pod, recorder, failed, nominated).await;
                 }
             },
         }
@@ -53,6 +55,7 @@ impl Shared {
     async fn bind(&self, pod: &Arc<PodInfo>, profile: &Profile, place: &mut Place) -> Result<(), Rejection> {
         let name = &profile.scheduler_name;
         if place.permit.is_some() {
+            self.nominate(pod, place).await;
             let begun = Instant::now();
             let allowed = self.wait_for_permit(pod, place).await;
             self.metrics.waited_for_permit(allowed.as_ref().copied(), begun.elapsed());
@@ -94,11 +97,35 @@ impl Shared {
         })
     }
 
+    /// Says where a pod will go whose binding takes a while: for autoscalers, and for the next leader (KEP-5278).
+    async fn nominate(&self, pod: &PodInfo, place: &mut Place) {
+        if std::mem::replace(&mut place.nominated, true) {
+            return;
+        }
+        let node: &str = &place.node;
+        let patch = Patch::Strategic(
+            json!({"metadata": {"uid": pod.meta.uid}, "status": {"nominatedNodeName": node}}),
+        );
+        if let Err(error) = self.handle.client.patch_status::<Pod>(pod.namespace(), pod.name(), &patch).await
+        {
+            tracing::debug!(pod = %pod.key(), "writing where the pod will go: {error}");
+        }
+    }
+
     /// What must be done before the pod is bound. It may take long, and ends early when the pod loses its node.
-    async fn prepare(&self, pod: &Arc<PodInfo>, profile: &Profile, place: &Place) -> Result<(), Rejection> {
+    async fn prepare(
+        &self,
+        pod: &Arc<PodInfo>,
+        profile: &Profile,
+        place: &mut Place,
+    ) -> Result<(), Rejection> {
         for plugin in profile.at(Point::PreBind) {
             let Some(step) = plugin.pre_bind(&place.state, pod, &place.node) else { continue };
             let lost = self.handle.waiting.add(pod.clone(), BTreeSet::from([plugin.name()]));
+            let step = async {
+                self.nominate(pod, place).await;
+                step.await
+            };
             let done = tokio::select! {
                 biased;
                 done = step => done,

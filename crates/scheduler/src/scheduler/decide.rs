@@ -43,6 +43,8 @@ pub(super) struct Place {
     /// Plugins that must allow the binding, with the longest time that each waits.
     pub waits: Vec<(&'static str, std::time::Duration)>,
     pub permit: Option<oneshot::Receiver<Result<(), Rejection>>>,
+    /// The pod's status may name the node.
+    pub nominated: bool,
 }
 
 /// Why there is no node, as the pod's condition and event say it.
@@ -248,7 +250,7 @@ impl Shared {
         if permit.is_none() {
             core.queue.binding(pod.uid);
         }
-        Ok(Place { node: name, state, waits, permit })
+        Ok(Place { node: name, state, waits, permit, nominated: false })
     }
 }
 

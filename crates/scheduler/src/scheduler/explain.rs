@@ -11,7 +11,14 @@ use super::decide::Failed;
 use crate::pod::PodInfo;
 
 impl Shared {
-    pub(super) async fn explain(self: &Arc<Shared>, pod: &Arc<PodInfo>, recorder: &Recorder, failed: Failed) {
+    /// `was_nominated`: its binding has written a nomination, which the informer may not show yet.
+    pub(super) async fn explain(
+        self: &Arc<Shared>,
+        pod: &Arc<PodInfo>,
+        recorder: &Recorder,
+        failed: Failed,
+        was_nominated: bool,
+    ) {
         let Failed { reason, message, nominated, work } = failed;
         if let Some(work) = work {
             let (shared, uid) = (self.clone(), pod.uid);
@@ -30,7 +37,7 @@ impl Shared {
         recorder.record(pod.reference(), EventType::Warning, "FailedScheduling", message.clone());
         let told = current.unscheduled.as_ref();
         let same = told.is_some_and(|told| *told.reason == *reason && *told.message == *message);
-        let nominated = nominated.filter(|node| *node != current.nominated_node_name);
+        let nominated = nominated.filter(|node| was_nominated || *node != current.nominated_node_name);
         if same && nominated.is_none() {
             return;
         }

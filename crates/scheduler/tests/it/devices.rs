@@ -135,3 +135,18 @@ async fn an_extended_resource_is_given_as_devices() {
     assert_eq!(claim["status"]["reservedFor"][0]["name"], "p");
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "x");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_waits_says_where_it_will_go() {
+    let api = cluster(json!(["attached"]));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    api.put("pods", pod("plain", "1"));
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    assert_eq!(api.pod("p")["status"]["nominatedNodeName"], "b");
+    assert!(api.pod("plain")["status"]["nominatedNodeName"].is_null());
+    api.delete("nodes", "b");
+    pass(1).await;
+    assert!(api.pod("p")["status"]["nominatedNodeName"].is_null());
+}
