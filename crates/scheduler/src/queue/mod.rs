@@ -65,6 +65,8 @@ pub struct QueuedPod {
     /// Those of them that wait for something that they have begun.
     pending: Plugins,
     gated: Option<&'static str>,
+    /// While it is held back: what the events since then were worth.
+    held: Option<Worth>,
     place: Place,
 }
 
@@ -78,7 +80,7 @@ pub struct Refused {
 }
 
 /// What an event means for a pod.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
     Nothing,
     AfterBackoff,
@@ -162,6 +164,7 @@ impl Queue {
                 plugins: Plugins::new(),
                 pending: Plugins::new(),
                 gated: None,
+                held: None,
                 place: Place::Binding,
             };
             self.entries.insert(uid, entry);
@@ -263,6 +266,23 @@ impl Queue {
         self.events.add(change.clone());
     }
 
+    /// Room is being made for a popped pod. Tried again before that is done, it would pick further victims: events count
+    /// only from [`Queue::release`] on.
+    pub fn hold(&mut self, uid: Uid) {
+        if let Some(entry) = self.entries.get_mut(&uid) {
+            entry.held = Some(Worth::Nothing);
+        }
+    }
+
+    /// What was begun for a refused pod is over.
+    pub fn release(&mut self, uid: Uid, now: Duration) {
+        self.cause = Cause::Queue("ForceActivate");
+        let missed = self.entries.get_mut(&uid).and_then(|entry| entry.held.take());
+        if let Some(worth) = missed.filter(|worth| *worth > Worth::Nothing) {
+            self.requeue(uid, worth, now);
+        }
+    }
+
     /// What was begun for a refused pod has failed, so no event will come of it. It is tried again as after an error: at
     /// once, it would fail again as fast as the server answers.
     pub fn retry(&mut self, uid: Uid, now: Duration) {
@@ -295,7 +315,7 @@ impl Queue {
         let stale: Vec<Uid> = self.unschedulable.iter().take_while(stale).map(|(_, _, uid)| *uid).collect();
         for uid in stale {
             if let Some(entry) = self.entries.get_mut(&uid) {
-                entry.flushed = true;
+                (entry.flushed, entry.held) = (true, None);
                 self.requeue(uid, Worth::AfterBackoff, now);
             }
         }
@@ -361,7 +381,11 @@ impl Queue {
         }
     }
 
-    fn requeue(&mut self, uid: Uid, worth: Worth, now: Duration) {
+    fn requeue(&mut self, uid: Uid, mut worth: Worth, now: Duration) {
+        if let Some(missed) = self.entries.get_mut(&uid).and_then(|entry| entry.held.as_mut()) {
+            *missed = worth.max(*missed);
+            worth = Worth::Nothing;
+        }
         let Some(entry) = self.entries.get(&uid) else { return };
         let until = self.backoff_until(entry);
         match worth {

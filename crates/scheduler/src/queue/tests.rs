@@ -192,3 +192,26 @@ fn a_preemption_that_fails_backs_off() {
         assert_eq!(queue.next(), Some(again * SECOND));
     }
 }
+
+#[test]
+fn a_pod_is_held_back_while_room_is_made() {
+    let mut queue = queue();
+    let refuse = |queue: &mut Queue| {
+        queue.hold(uid("p"));
+        queue.failed(uid("p"), by(&["Fit"]), Duration::ZERO);
+    };
+    queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
+    assert_eq!(pop(&mut queue, 0), "p");
+    refuse(&mut queue);
+    queue.event(&node(Action::ADD), Duration::ZERO);
+    assert_eq!(pop(&mut queue, 0), "");
+    queue.release(uid("p"), Duration::ZERO);
+    assert_eq!(pop(&mut queue, 0), "p", "the event is not lost");
+    refuse(&mut queue);
+    queue.release(uid("p"), Duration::ZERO);
+    assert_eq!(pop(&mut queue, 0), "", "nothing has happened yet");
+    queue.event(&node(Action::ADD), Duration::ZERO);
+    assert_eq!(pop(&mut queue, 0), "p");
+    refuse(&mut queue);
+    assert_eq!(pop(&mut queue, 400), "p", "not for ever");
+}

@@ -202,6 +202,9 @@ impl Shared {
         if let Some(node) = &done.nominated {
             core.cluster.nominated_mut().set(pod, node);
         }
+        if done.work.is_some() {
+            core.queue.hold(pod.uid);
+        }
         core.queue.failed(pod.uid, refused, self.now());
         Outcome::Refused(Failed { nominated: done.nominated, work: done.work, ..Failed::unfit(&diagnosis) })
     }

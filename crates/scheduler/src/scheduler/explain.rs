@@ -23,10 +23,13 @@ impl Shared {
         if let Some(work) = work {
             let (shared, uid) = (self.clone(), pod.uid);
             tokio::spawn(async move {
-                if !work.await {
-                    shared.core().queue.retry(uid, shared.now());
-                    shared.wake.notify_one();
+                let done = work.await;
+                let mut core = shared.core();
+                core.queue.release(uid, shared.now());
+                if !done {
+                    core.queue.retry(uid, shared.now());
                 }
+                shared.wake.notify_one();
             });
         }
         // Gone, made anew, or bound all the same: nothing to explain.
