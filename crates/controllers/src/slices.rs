@@ -126,14 +126,16 @@ pub(crate) fn same(a: &Endpoint, b: &Endpoint) -> bool {
 
 /// How many endpoints are new, changed and gone once these changes of `existing` slices are written.
 pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -> [usize; 3] {
-    type All<'a> = BTreeMap<(&'a str, Ports, EndpointKey), &'a Endpoint>;
+    // The ports stand once for all endpoints that have them: there may be thousands of both.
+    type All<'a> = BTreeMap<(&'a str, Ports), BTreeMap<EndpointKey, &'a Endpoint>>;
     fn all<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> All<'a> {
-        let of = |slice: &'a EndpointSlice| {
-            let ports = port_key(slice.ports.as_deref());
-            let endpoints = slice.endpoints.iter().flatten();
-            endpoints.map(move |one| ((&*slice.address_type, ports.clone(), endpoint_key(one)), one))
-        };
-        slices.flat_map(of).collect()
+        let mut all = All::new();
+        for slice in slices {
+            let group =
+                all.entry((slice.address_type.as_str(), port_key(slice.ports.as_deref()))).or_default();
+            group.extend(slice.endpoints.iter().flatten().map(|one| (endpoint_key(one), one)));
+        }
+        all
     }
     let names = changes.iter().flat_map(|changes| {
         let updated = changes.update.iter().map(name::<EndpointSlice>);
@@ -142,12 +144,17 @@ pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -
     let names: BTreeSet<&str> = names.collect();
     let before = all(existing.iter().map(|slice| &**slice).filter(|slice| names.contains(name(*slice))));
     let after = all(changes.iter().flat_map(|changes| changes.create.iter().chain(&changes.update)));
-    let changed = after.iter().filter(|(key, one)| before.get(*key).is_some_and(|old| !same(old, one)));
-    [
-        after.keys().filter(|key| !before.contains_key(*key)).count(),
-        changed.count(),
-        before.keys().filter(|key| !after.contains_key(*key)).count(),
-    ]
+    let (mut kept, mut changed) = (0_usize, 0_usize);
+    for (group, endpoints) in &after {
+        let Some(earlier) = before.get(group) else { continue };
+        for (key, one) in endpoints {
+            let Some(old) = earlier.get(key) else { continue };
+            kept += 1;
+            changed += usize::from(!same(old, one));
+        }
+    }
+    let [was, is] = [&before, &after].map(|all| all.values().map(BTreeMap::len).sum::<usize>());
+    [is - kept, changed, was - kept]
 }
 
 /// How many slices a controller has, how many endpoints are in them, and how many slices of at most `max` would do.
@@ -200,4 +207,32 @@ pub(crate) fn concerned(event: &Event<EndpointSlice>, written: &Written, manager
     let mut all: Vec<Key> = before.into_iter().chain(service_of(slice, manager)).collect();
     all.dedup();
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::{Value, json};
+
+    #[test]
+    fn endpoints_are_counted_by_their_ports() {
+        let slice = |name: &str, port: i32, endpoints: &[(&str, bool)]| -> EndpointSlice {
+            let one =
+                |&(ip, ready): &(&str, bool)| json!({"addresses": [ip], "conditions": {"ready": ready}});
+            let endpoints: Value = endpoints.iter().map(one).collect();
+            tree::from_value(json!({"metadata": {"name": name}, "addressType": "IPv4",
+                "ports": [{"port": port}], "endpoints": endpoints}))
+            .unwrap()
+        };
+        let existing = [
+            Arc::new(slice("a", 80, &[("1", true), ("2", true), ("3", true)])),
+            Arc::new(slice("untouched", 80, &[("9", true)])),
+        ];
+        let changes = Changes {
+            create: vec![slice("b", 81, &[("1", true), ("3", true)]), slice("c", 80, &[("4", true)])],
+            update: vec![slice("a", 80, &[("1", true), ("2", false)])],
+            delete: Vec::new(),
+        };
+        assert_eq!(difference(&existing, &[changes]), [3, 1, 1]);
+    }
 }
