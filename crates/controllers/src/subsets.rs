@@ -10,24 +10,32 @@ type PortKey = (Option<String>, Option<String>, i32, Option<String>);
 /// Address, and the uid of what has it.
 type AddressKey = (String, Option<String>);
 
+/// The number of an address, and whether it is ready.
+type Member = (usize, bool);
+
 /// Pairs of an address and a port; more are left out. Neither list has a limit, and only a thousand addresses are kept in the end.
 const MOST_PAIRS: usize = 1_000_000;
 
-/// For how many pairs one with this address counts. Each may come to hold a copy, and what it refers to has no limit.
-fn weight(address: &EndpointAddress) -> usize {
-    let Some(to) = &address.target_ref else { return 1 };
-    let texts =
-        [&to.api_version, &to.field_path, &to.kind, &to.name, &to.namespace, &to.resource_version, &to.uid];
-    let bytes: usize = texts.into_iter().flatten().map(String::len).sum();
-    1 + bytes.saturating_sub(256) / 32
+/// The form itself can be a product: where each port has one address of its own, all others stand once for every port, and
+/// so they do in slices. So many bytes of addresses may stand a second time or more; further ones are left out.
+const MOST_REPEATED: usize = 32 << 20;
+
+/// About the room that an address takes as an endpoint. What it refers to has no limit.
+fn size(address: &EndpointAddress) -> usize {
+    let reference = address.target_ref.iter().flat_map(|to| {
+        [&to.api_version, &to.field_path, &to.kind, &to.name, &to.namespace, &to.resource_version, &to.uid]
+    });
+    let texts = reference.chain([&address.hostname, &address.node_name]);
+    512 + texts.flatten().map(String::len).sum::<usize>()
 }
 
 /// Addresses and their ports under way to their canonical form.
 #[derive(Default)]
 pub(crate) struct Subsets {
-    addresses: BTreeMap<AddressKey, EndpointAddress>,
-    /// By port, or for those without any; true for what is ready.
-    ports: BTreeMap<Option<PortKey>, BTreeMap<AddressKey, bool>>,
+    /// Each once, with a number by which its ports know it.
+    addresses: BTreeMap<AddressKey, (usize, EndpointAddress)>,
+    /// By port, or for those without any.
+    ports: BTreeMap<Option<PortKey>, Vec<Member>>,
     pairs: usize,
 }
 
@@ -39,57 +47,67 @@ impl Subsets {
             let ports = subset.ports.as_deref().unwrap_or_default();
             for (list, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
                 for address in list.iter().flatten() {
-                    match ports {
-                        _ if all.pairs >= MOST_PAIRS => return all,
-                        [] => all.add(address, None, ready),
-                        ports => ports.iter().for_each(|port| all.add(address, Some(port), ready)),
-                    }
+                    all.add(address, ports, ready);
                 }
             }
         }
         all
     }
 
-    /// Adds an address with one port, or one that has none. Not ready anywhere is not ready.
-    pub(crate) fn add(&mut self, address: &EndpointAddress, port: Option<&EndpointPort>, ready: bool) {
-        if self.pairs >= MOST_PAIRS {
-            return;
-        }
+    /// Adds an address with its ports, if it has any. Not ready anywhere is not ready.
+    pub(crate) fn add(&mut self, address: &EndpointAddress, ports: &[EndpointPort], ready: bool) {
         let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone());
-        let key = (address.ip.clone(), uid);
+        let next = self.addresses.len();
+        // The first of an address stands for all that come after it.
+        let number =
+            self.addresses.entry((address.ip.clone(), uid)).or_insert_with(|| (next, address.clone())).0;
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-        let port = port.map(|p| (text(&p.name), text(&p.protocol), p.port, text(&p.app_protocol)));
-        // The first of an address stands for all that come after it, however short those are.
-        let kept = self.addresses.entry(key.clone()).or_insert_with(|| address.clone());
-        self.pairs += weight(kept);
-        *self.ports.entry(port).or_default().entry(key).or_insert(true) &= ready;
+        let keys =
+            ports.iter().map(|p| Some((text(&p.name), text(&p.protocol), p.port, text(&p.app_protocol))));
+        for key in keys.chain(ports.is_empty().then_some(None)).take(MOST_PAIRS - self.pairs) {
+            self.ports.entry(key).or_default().push((number, ready));
+            self.pairs += 1;
+        }
     }
 
     pub(crate) fn pack(self) -> Vec<EndpointSubset> {
-        let mut by_addresses: BTreeMap<BTreeMap<AddressKey, bool>, Vec<EndpointPort>> = BTreeMap::new();
-        for (port, addresses) in self.ports {
-            let ports = by_addresses.entry(addresses).or_default();
+        // Numbered anew in their own order, so that the order in which they came does not show.
+        let (mut places, mut addresses) = (vec![0; self.addresses.len()], Vec::new());
+        for (number, address) in self.addresses.into_values() {
+            places[number] = addresses.len();
+            addresses.push(address);
+        }
+        let mut by_members: BTreeMap<Vec<Member>, Vec<EndpointPort>> = BTreeMap::new();
+        for (port, mut members) in self.ports {
+            members.iter_mut().for_each(|member| member.0 = places[member.0]);
+            // Not ready comes first, and stays.
+            members.sort_unstable();
+            members.dedup_by_key(|member| member.0);
             let port = port.map(|(name, protocol, port, app_protocol)| EndpointPort {
                 name,
                 protocol,
                 port,
                 app_protocol,
             });
-            ports.extend(port);
+            by_members.entry(members).or_default().extend(port);
         }
-        let list = |addresses: &BTreeMap<AddressKey, bool>, wanted: bool| {
-            let chosen = addresses.iter().filter(|(_, ready)| **ready == wanted);
-            let chosen: Vec<_> = chosen.filter_map(|(key, _)| self.addresses.get(key).cloned()).collect();
-            (!chosen.is_empty()).then_some(chosen)
-        };
-        by_addresses
-            .into_iter()
-            .map(|(addresses, ports)| EndpointSubset {
-                addresses: list(&addresses, true),
-                not_ready_addresses: list(&addresses, false),
-                ports: (!ports.is_empty()).then_some(ports),
-            })
-            .collect()
+        let (mut stands, mut room, mut subsets) = (vec![false; addresses.len()], MOST_REPEATED, Vec::new());
+        for (members, ports) in by_members {
+            let mut subset = EndpointSubset::default();
+            for (place, ready) in members {
+                if std::mem::replace(&mut stands[place], true) {
+                    let Some(left) = room.checked_sub(size(&addresses[place])) else { continue };
+                    room = left;
+                }
+                let list = if ready { &mut subset.addresses } else { &mut subset.not_ready_addresses };
+                list.get_or_insert_default().push(addresses[place].clone());
+            }
+            if subset.addresses.is_some() || subset.not_ready_addresses.is_some() {
+                subset.ports = (!ports.is_empty()).then_some(ports);
+                subsets.push(subset);
+            }
+        }
+        subsets
     }
 }
 
@@ -157,26 +175,43 @@ mod tests {
         let address = |ip: &str| EndpointAddress { ip: ip.into(), ..EndpointAddress::default() };
         let mut all = Subsets { pairs: MOST_PAIRS - 2, ..Subsets::default() };
         for ip in ["1", "2", "3"] {
-            all.add(&address(ip), None, true);
+            all.add(&address(ip), &[], true);
         }
         assert_eq!(all.pack()[0].addresses, Some(vec![address("1"), address("2")]));
     }
 
     #[test]
-    fn a_long_reference_is_not_copied_for_every_port() {
+    fn a_long_reference_keeps_all_its_ports() {
         let address = json!({"ip": "1", "targetRef": {"uid": "u".repeat(1 << 20)}});
         let ports: Value = (1..=100).map(|port: i32| json!({"port": port})).collect();
         let read: Vec<EndpointSubset> =
             tree::from_value(json!([{"addresses": [address], "ports": ports}])).unwrap();
-        assert!((1..50).contains(&Subsets::read(&read).ports.len()));
+        assert!(Subsets::read(&read).pack() == read);
     }
 
+    /// Some addresses have all ports, and each port has one of its own.
     #[test]
-    fn a_long_reference_counts_where_its_address_comes_again_without_it() {
+    fn addresses_are_not_repeated_without_end() {
+        let check = |common: &[EndpointAddress], ports: usize| {
+            let port = |n: usize| EndpointPort { port: n.try_into().unwrap(), ..EndpointPort::default() };
+            let ports: Vec<EndpointPort> = (1..=ports).map(port).collect();
+            let mut all = Subsets::default();
+            common.iter().for_each(|address| all.add(address, &ports, true));
+            for port in &ports {
+                let own = EndpointAddress { ip: format!("own{}", port.port), ..EndpointAddress::default() };
+                all.add(&own, std::slice::from_ref(port), true);
+            }
+            let packed = all.pack();
+            let copies = packed.iter().flat_map(|subset| subset.addresses.iter().flatten());
+            let (own, copies): (Vec<&EndpointAddress>, Vec<&EndpointAddress>) =
+                copies.partition(|address| address.ip.starts_with("own"));
+            assert_eq!(own.len(), ports.len());
+            assert_eq!(copies.len() - common.len(), MOST_REPEATED / size(&common[0]));
+        };
+        let plain = |n: i32| EndpointAddress { ip: n.to_string(), ..EndpointAddress::default() };
+        check(&(0..300).map(plain).collect::<Vec<_>>(), 300);
         let long = json!({"ip": "1", "targetRef": {"name": "n".repeat(1 << 20)}});
-        let ports: Value = (1..=100).map(|port: i32| json!({"port": port})).collect();
-        let subsets = json!([{"addresses": [long]}, {"addresses": [{"ip": "1"}], "ports": ports}]);
-        let read: Vec<EndpointSubset> = tree::from_value(subsets).unwrap();
-        assert!((2..50).contains(&Subsets::read(&read).ports.len()));
+        let long: EndpointAddress = tree::from_value(long).unwrap();
+        check(&[long], 100);
     }
 }

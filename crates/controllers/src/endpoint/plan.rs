@@ -84,18 +84,19 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
             target_ref: Some(service_pods::target(pod)),
         };
         let ready = publish || pods::is_ready(pod);
-        if ports.is_empty() && spec.cluster_ip.as_deref() == Some("None") {
-            subsets.add(&address, None, ready);
-        }
-        for port in ports {
-            let Some(number) = service_pods::find_port(pod, port) else { continue };
-            let port = EndpointPort {
-                name: port.name.clone(),
-                port: number,
-                protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".into())),
-                app_protocol: port.app_protocol.clone(),
-            };
-            subsets.add(&address, Some(&port), ready);
+        let served: Vec<EndpointPort> = ports
+            .iter()
+            .filter_map(|port| {
+                Some(EndpointPort {
+                    port: service_pods::find_port(pod, port)?,
+                    name: port.name.clone(),
+                    protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".into())),
+                    app_protocol: port.app_protocol.clone(),
+                })
+            })
+            .collect();
+        if !served.is_empty() || ports.is_empty() && spec.cluster_ip.as_deref() == Some("None") {
+            subsets.add(&address, &served, ready);
         }
     }
     subsets.pack()
