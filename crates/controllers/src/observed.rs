@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 use api::Read as _;
-use api::core::v1::{ContainerState, PodIP, PodResourceClaimStatus, PodSpec, ResourceRequirements};
+use api::core::v1::{self, ContainerState, PodIP, PodResourceClaimStatus, PodSpec, ResourceRequirements};
 use api::meta::v1::{ObjectMeta, Time};
 use apimachinery::codec::json::skim;
 use serde::Deserialize;
@@ -21,11 +21,32 @@ const RANDOM: &str = "00000";
 #[serde(try_from = "Read")]
 pub(crate) struct Pod {
     pub(crate) metadata: Meta,
-    /// Without the node. The volume with the token may have another pod's name for it.
+    /// Without the node and the volumes.
     pub(crate) spec: Option<Arc<PodSpec>>,
+    volumes: Option<Arc<Vec<Volume>>>,
     /// `spec.nodeName`, empty if it has none.
     pub(crate) node_name: Box<str>,
     pub(crate) status: Option<Status>,
+}
+
+impl Pod {
+    /// `spec.volumes`. The one with the token may have another pod's name for it.
+    pub(crate) fn volumes(&self) -> &[Volume] {
+        self.volumes.as_deref().map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
+/// What controllers read of [`v1::Volume`], which has room for every sort of source at once: kilobytes.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Volume {
+    pub(crate) name: String,
+    pub(crate) persistent_volume_claim: Option<v1::PersistentVolumeClaimVolumeSource>,
+    pub(crate) ephemeral: Option<Box<v1::EphemeralVolumeSource>>,
+    pub(crate) host_path: Option<Box<v1::HostPathVolumeSource>>,
+    pub(crate) nfs: Option<Box<v1::NFSVolumeSource>>,
+    pub(crate) iscsi: Option<Box<v1::ISCSIVolumeSource>>,
+    pub(crate) fc: Option<Box<v1::FCVolumeSource>>,
 }
 
 /// What controllers read of [`api::core::v1::PodStatus`]: a tenth of it, and in as little room.
@@ -209,9 +230,28 @@ impl TryFrom<Read> for Pod {
         let Some(spec) = spec else {
             return Ok(Pod { metadata, status, ..Pod::default() });
         };
-        let (node_name, rest) = split(spec.get())?;
-        Ok(Pod { metadata, spec: Some(shared(&SPECS, rest, PodSpec::read)?), node_name, status })
+        let (node_name, mut rest) = split(spec.get())?;
+        let volumes = match take_volumes(&mut rest) {
+            Some(text) => Some(shared(&VOLUMES, text, read_volumes)?),
+            None => None,
+        };
+        Ok(Pod { metadata, spec: Some(shared(&SPECS, rest, PodSpec::read)?), volumes, node_name, status })
     }
+}
+
+fn read_volumes(text: &str) -> serde_json::Result<Vec<Volume>> {
+    let mut volumes: Vec<Volume> = serde_json::from_str(text)?;
+    volumes.shrink_to_fit();
+    Ok(volumes)
+}
+
+/// Takes the list of volumes out of a specification's text.
+fn take_volumes(spec: &mut String) -> Option<String> {
+    let start = skim::member(spec.as_bytes(), 0, "volumes")?;
+    let end = skim::skip(spec.as_bytes(), start)?;
+    let volumes = spec.get(start..end).filter(|text| text.starts_with('['))?.to_owned();
+    spec.replace_range(start..end, "null");
+    Some(volumes)
 }
 
 /// A specification's text: its node, and the rest as it is for all pods that were made alike.
@@ -255,6 +295,7 @@ impl<T> Default for Pool<T> {
 }
 
 static SPECS: LazyLock<Mutex<Pool<PodSpec>>> = LazyLock::new(Mutex::default);
+static VOLUMES: LazyLock<Mutex<Pool<Vec<Volume>>>> = LazyLock::new(Mutex::default);
 static LABELS: LazyLock<Mutex<Pool<Labels>>> = LazyLock::new(Mutex::default);
 
 /// The one copy of what has this text. `read` makes it if there is none.
@@ -307,6 +348,18 @@ mod tests {
     }
 
     #[test]
+    fn volumes_are_kept_small_and_shared_by_pods_that_differ_otherwise() {
+        let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]);
+        let [one, other] =
+            ["s-0", "s-1"].map(|host| pod(&json!({"hostname": host, "volumes": volumes.clone()})));
+        assert!(std::ptr::eq(one.volumes(), other.volumes()));
+        assert_eq!(one.volumes()[1].persistent_volume_claim.as_ref().unwrap().claim_name, "c");
+        assert_eq!(one.spec.as_ref().unwrap().volumes, None);
+        assert!(size_of_val(one.volumes()) <= 2 * 128);
+        assert!(pod(&json!({"volumes": null})).volumes().is_empty());
+    }
+
+    #[test]
     fn specifications_are_shared() {
         let spec = |node: &str, random: &str, image: &str| {
             let token = format!("kube-api-access-{random}");
@@ -327,11 +380,8 @@ mod tests {
         check(spec("n1", "a", "i"), spec("n1", "b", "i"), false);
         let read = pod(&spec("n1", "abcde", "i"));
         assert_eq!(&*read.node_name, "n1");
-        let spec = read.spec.unwrap();
-        assert_eq!(
-            spec.containers[0].volume_mounts.as_ref().unwrap()[0].name,
-            spec.volumes.as_ref().unwrap()[0].name
-        );
+        let spec = read.spec.as_ref().unwrap();
+        assert_eq!(spec.containers[0].volume_mounts.as_ref().unwrap()[0].name, read.volumes()[0].name);
         assert_eq!(pod(&Value::Null).spec, None);
         assert!(tree::from_value::<Pod>(json!({"spec": {"containers": 3}})).is_err());
     }

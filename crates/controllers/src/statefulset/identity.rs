@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::apps::v1::StatefulSet;
 use api::core::v1::{self, PersistentVolumeClaimVolumeSource, Volume};
 use client::{Key, Kind};
-use kinds::pod::AnyPod;
 
 use crate::context::{name, namespace};
 use crate::history::REVISION_HASH;
@@ -106,19 +105,29 @@ pub(super) fn correct(set: &StatefulSet, pod: &mut v1::Pod) {
     if !is_labelled(pod) {
         label(pod, ordinal);
     }
-    if !has_storage(set, pod, ordinal) {
+    if !has_storage(set, sources(pod), ordinal) {
         mount(set, pod, ordinal);
     }
 }
 
-/// Whether the pod's volumes are the claims of the set's templates.
-pub(super) fn has_storage(set: &StatefulSet, pod: &impl AnyPod, ordinal: i32) -> bool {
-    let volumes = pod.spec().into_iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let volumes: BTreeMap<&str, &Volume> = volumes.map(|volume| (volume.name.as_str(), volume)).collect();
+/// The name of a volume, and its claim if it has one.
+type Source<'a> = (&'a str, Option<&'a PersistentVolumeClaimVolumeSource>);
+
+fn sources(pod: &v1::Pod) -> impl Iterator<Item = Source<'_>> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.map(|volume| (volume.name.as_str(), volume.persistent_volume_claim.as_ref()))
+}
+
+/// Whether a pod's volumes are the claims of the set's templates.
+pub(super) fn has_storage<'a>(
+    set: &StatefulSet,
+    volumes: impl Iterator<Item = Source<'a>>,
+    ordinal: i32,
+) -> bool {
+    let volumes: BTreeMap<_, _> = volumes.collect();
     let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
     templates.all(|template| {
-        let source = volumes.get(name(template));
-        let claim = source.and_then(|volume| volume.persistent_volume_claim.as_ref());
+        let claim = volumes.get(name(template)).copied().flatten();
         claim.is_some_and(|claim| claim.claim_name == claim_name(set, name(template), ordinal))
     })
 }
@@ -168,7 +177,7 @@ mod tests {
         let mut pod = v1::Pod::default();
         pod.spec.get_or_insert_default().volumes = Some((0..MANY).map(volume).collect());
         mount(&set, &mut pod, 0);
-        assert!(has_storage(&set, &pod, 0));
+        assert!(has_storage(&set, sources(&pod), 0));
         assert_eq!(pod.spec.unwrap().volumes.unwrap().len(), 2 * MANY);
     }
 

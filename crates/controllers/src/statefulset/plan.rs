@@ -154,7 +154,8 @@ fn replica(
     if !is_parallel(set) && (leaves || !seen.is_available(pod)) {
         return (acts, false);
     }
-    let mounted = has_storage(set, &**pod, ordinal);
+    let volumes = pod.volumes().iter().map(|one| (one.name.as_str(), one.persistent_volume_claim.as_ref()));
+    let mounted = has_storage(set, volumes, ordinal);
     if mounted {
         // A claim that a running pod has lost cannot be made anew for it.
         claims.missing.clear();

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use api::core::v1::{PersistentVolumeClaim, Volume};
+use api::core::v1::PersistentVolumeClaim;
 use api::meta::v1::ObjectMeta;
 use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
-use kinds::volume_binding::{claim_name, is_made_for};
+use kinds::volume_binding::is_made_for;
 
-use super::{BY_CLAIM, index_by_claim};
+use super::{BY_CLAIM, claim_name, index_by_claim};
 use crate::context::{Context, namespace};
 use crate::metrics::Metric;
-use crate::observed::Pod;
+use crate::observed::{Pod, Volume};
 use crate::owners::controller_ref;
 use crate::{Error, Metrics, Result};
 
@@ -56,7 +56,7 @@ pub(crate) fn start(context: &Context) {
 }
 
 fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| volume.ephemeral.is_some())
+    pod.volumes().iter().filter(|volume| volume.ephemeral.is_some())
 }
 
 /// Whether a pod is to have claims of its own.

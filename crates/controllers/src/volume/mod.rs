@@ -15,10 +15,9 @@ pub(crate) mod vacprotection;
 
 use api::core::v1::PersistentVolumeClaim;
 use client::{Informer, Key};
-use kinds::volume_binding::claim_name;
 
-use crate::context::namespace;
-use crate::observed::Pod;
+use crate::context::{name, namespace};
+use crate::observed::{Pod, Volume};
 use crate::pods;
 
 /// The index that [`index_by_claim`] makes.
@@ -29,10 +28,15 @@ pub(crate) fn index_by_claim(pods: &Informer<Pod>) {
     pods.store().add_index(BY_CLAIM, |pod| claims(pod).map(|key| key.to_string()).collect());
 }
 
+/// The name of the claim behind a pod's volume, be it named or made for the pod.
+fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    let named = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
+    named.or_else(|| volume.ephemeral.as_ref().map(|_| format!("{}-{}", name(pod), volume.name)))
+}
+
 /// The claims that a pod names, those that are made for it among them.
 pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|volume| Some(Key::new(namespace(pod), &claim_name(pod, volume)?)))
+    pod.volumes().iter().filter_map(|volume| Some(Key::new(namespace(pod), &claim_name(pod, volume)?)))
 }
 
 /// The pod has ended, or is being deleted and none of its containers runs any more.

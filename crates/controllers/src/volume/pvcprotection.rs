@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use api::core::v1::PersistentVolumeClaim;
 use client::{Client, Event, ListParams, Store, WorkQueue, key_of};
-use kinds::volume_binding::{CLAIM_FINALIZER, claim_name, is_made_for};
+use kinds::volume_binding::{CLAIM_FINALIZER, is_made_for};
 
 use super::protection::{Guard, guard, write};
-use super::{BY_CLAIM, claims, index_by_claim, is_over};
+use super::{BY_CLAIM, claim_name, claims, index_by_claim, is_over};
 use crate::context::{Context, name, namespace};
 use crate::error::Doing;
 use crate::observed::Pod;
@@ -62,9 +62,8 @@ struct Controller {
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let meta = &pod.metadata;
     let shut_down = meta.deletion_timestamp.is_some() && meta.deletion_grace_period_seconds == Some(0);
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     !pods::node_name(pod).is_empty()
-        && volumes.any(|volume| {
+        && pod.volumes().iter().any(|volume| {
             claim_name(pod, volume).as_deref() == Some(name(claim))
                 && (volume.ephemeral.is_none() || !shut_down && is_made_for(pod, claim).is_ok())
         })

@@ -8,15 +8,14 @@ mod plan;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume};
+use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::storage::v1::CSIDriver;
 use client::{Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
-use kinds::volume_binding::claim_name;
 
-use super::{BY_CLAIM, index_by_claim};
+use super::{BY_CLAIM, claim_name, index_by_claim};
 use crate::context::{Context, namespace};
 use crate::metrics::{Metric, text};
-use crate::observed::Pod;
+use crate::observed::{Pod, Volume};
 use crate::pods;
 use conflicts::{Conflict, Users};
 use plan::Source;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::core::v1::{PersistentVolume, SELinuxOptions, SecurityContext, Volume, VolumeMount};
+use api::core::v1::{PersistentVolume, SELinuxOptions, SecurityContext, VolumeMount};
 
 use super::conflicts::Used;
-use crate::observed::Pod;
+use crate::observed::{Pod, Volume};
 
 /// Labels are set on every file.
 const RECURSIVE: &str = "Recursive";
@@ -96,7 +96,7 @@ pub(super) fn uses(
     let whole_options = whole.and_then(|context| context.se_linux_options.as_ref());
     let wanted = whole.and_then(|context| context.se_linux_change_policy.as_deref()).unwrap_or(MOUNT);
     let containers = containers(pod);
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+    for volume in pod.volumes() {
         let users =
             containers.iter().filter(|(mounts, _)| mounts.iter().any(|mount| mount.name == volume.name));
         let contexts: Vec<_> = users.map(|(_, context)| *context).collect();
