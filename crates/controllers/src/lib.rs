@@ -56,6 +56,7 @@ mod tainteviction;
 mod ttl;
 mod ttlafterfinished;
 mod tuning;
+mod unread;
 mod validatingadmissionpolicystatus;
 mod volume;
 mod written;

@@ -86,11 +86,14 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
         }),
         ..Volume::default()
     };
-    let mut volumes: Vec<Volume> = templates().map(|template| volume(name(template))).collect();
     let spec = pod.spec.get_or_insert_default();
-    let own = spec.volumes.take().unwrap_or_default();
+    // In place: a volume takes kilobytes.
+    let mut volumes = spec.volumes.take().unwrap_or_default();
     let claimed: BTreeSet<&str> = templates().map(name).collect();
-    volumes.extend(own.into_iter().filter(|own| !claimed.contains(own.name.as_str())));
+    volumes.retain(|own| !claimed.contains(own.name.as_str()));
+    let own = volumes.len();
+    volumes.extend(templates().map(|template| volume(name(template))));
+    volumes.rotate_left(own);
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }
 

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
-use api::core::v1::PersistentVolumeClaim;
+use api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 
 use crate::context::{Context, name, namespace, selector, write_status};
 use crate::error::Doing;
 use crate::metrics::{Metric, text};
 use crate::observed::Pod;
+use crate::unread::Unread;
 use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, Seen};
@@ -200,8 +201,9 @@ impl Controller {
         revisions: &[Arc<ControllerRevision>],
         collisions: &mut i32,
     ) -> Result<Arc<ControllerRevision>> {
-        let template = set.spec.as_ref().map(|spec| &spec.template).cloned().unwrap_or_default();
-        let data = history::data(&template);
+        let none = PodTemplateSpec::default();
+        let template = set.spec.as_ref().map_or(&none, |spec| &spec.template);
+        let data = history::data(template);
         let number = history::next_number(revisions);
         let raw = history::raw(&data);
         let same = |revision: &ControllerRevision| revision.data == raw;
@@ -211,7 +213,7 @@ impl Controller {
             (Some(last), None) if history::holds(last, &data) => return Ok(last.clone()),
             _ => {}
         }
-        let mut revision = history::of(set, &template, data.clone(), number);
+        let mut revision = history::of(set, template, data.clone(), number);
         let label = history::hash(&data, *collisions);
         revision.metadata.labels.get_or_insert_default().insert(history::DATA_HASH.into(), label);
         loop {
@@ -241,11 +243,13 @@ impl Controller {
         pods: &[Arc<Pod>],
         collisions: i32,
     ) -> Result<StatefulSetStatus> {
-        let (old, new) = (history::restored(set, current)?, history::restored(set, update)?);
+        // The revision of the update is the one with the set's own template.
+        let old = if name(current) == name(update) { None } else { Some(history::restored(set, current)?) };
+        let old = old.as_ref().unwrap_or(set);
         let now = self.context.clock.now();
         let several = self.context.config.max_unavailable_stateful_set;
         let seen =
-            Seen { set, current: (&old, name(current)), update: (&new, name(update)), pods, now, several };
+            Seen { set, current: (old, name(current)), update: (set, name(update)), pods, now, several };
         let Plan { stages, outdated, mut status } =
             plan::plan(&seen, |claim| self.claims.get(namespace(set), claim));
         status.collision_count = Some(collisions);
@@ -265,9 +269,8 @@ impl Controller {
             }
         }
         if plan::is_news(set, &status) {
-            let written =
-                write_status(&self.client, StatefulSet { status: Some(status.clone()), ..set.clone() });
-            match written.await {
+            let wanted = Unread::of(set)?.with_status(&status)?;
+            match write_status(&self.client, wanted).await {
                 Ok(written) => self.sets_written.note(&written),
                 Err(error) => done = done.and(Err(error)),
             }

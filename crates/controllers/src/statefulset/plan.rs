@@ -122,7 +122,14 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
 fn most_at_once(set: &StatefulSet) -> usize {
     const BYTES: usize = 4 << 20;
     let length = serde_json::to_vec(&set.spec).map_or(BYTES, |json| json.len());
-    (BYTES / length).clamp(1, 500)
+    // These take far more room than their text.
+    let pod = set.spec.iter().flat_map(|spec| &spec.template.spec);
+    let structs = pod.map(|pod| {
+        size_of_val(pod.volumes.as_deref().unwrap_or_default())
+            + size_of_val(pod.init_containers.as_deref().unwrap_or_default())
+            + size_of_val(pod.containers.as_slice())
+    });
+    (BYTES / (length + structs.sum::<usize>())).clamp(1, 500)
 }
 
 /// What to do about one pod that there should be, and whether the next one may be looked at.

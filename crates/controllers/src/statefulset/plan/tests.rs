@@ -120,6 +120,14 @@ fn billions_are_made_some_at_a_time() {
     assert_eq!((made(String::new()), made("x".repeat(1 << 20))), (500, 3));
 }
 
+#[test]
+fn pods_with_very_many_volumes_are_made_one_at_a_time() {
+    let volumes: Value = (0..10_000).map(|n: i32| json!({"name": format!("v{n}")})).collect();
+    let template = json!({"spec": {"containers": [], "volumes": volumes}});
+    let set = set(json!({"podManagementPolicy": "Parallel", "template": template}));
+    assert_eq!(planned(&set, &[]).stages.iter().flatten().flatten().count(), 1);
+}
+
 /// Upstream's `TestStatefulSetControlRollingUpdate…`, `…OnDeleteUpdate`, `…WithPartition`.
 #[test]
 fn updates() {
