@@ -356,6 +356,67 @@ async fn two_volumes_with_one_handle_are_one_disk() {
     world.stop().await;
 }
 
+/// The volume is attached to `node` for the pod `p`, and mounted.
+async fn mounted() -> World {
+    let world = attachable().await;
+    use_on(&world, "p", "node").await;
+    let attachments = world.fake.list("volumeattachments");
+    let name = attachments[0]["metadata"]["name"].as_str().unwrap();
+    world.fake.edit("volumeattachments", "", name, |one| one["status"] = json!({"attached": true}));
+    mount(&world, json!(["kubernetes.io/csi/d^h"])).await;
+    world
+}
+
+async fn mount(world: &World, disks: Value) {
+    world.fake.edit("nodes", "", "node", |node| node["status"]["volumesInUse"] = disks);
+    world.settle().await;
+}
+
+/// The nodes that have attachments.
+fn holders(world: &World) -> Vec<String> {
+    let node = |one: &Value| one["spec"]["nodeName"].as_str().unwrap().to_owned();
+    world.fake.list("volumeattachments").iter().map(node).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_was_removed_by_force_is_let_go_after_its_pod() {
+    let world = mounted().await;
+    world.fake.delete("persistentvolumes", "", "v", json!({}));
+    mount(&world, json!([])).await;
+    assert_eq!(phase(&world, "persistentvolumeclaims", "n", "c"), "Lost");
+    assert_eq!(holders(&world), ["node"]);
+    // Till then it keeps its disk from others.
+    world.fake.put("persistentvolumes", volume("w", json!({"csi": {"driver": "d", "volumeHandle": "h"}})));
+    world.fake.put("persistentvolumeclaims", claim("twin", ""));
+    let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "twin"}});
+    world.fake.put("pods", pod("q", json!("a"), named));
+    world.settle().await;
+    assert_eq!(holders(&world), ["node"]);
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert_eq!(holders(&world), ["a"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_was_removed_before_the_start_is_known_from_its_node() {
+    let world = mounted().await;
+    let fake = world.fake.clone();
+    world.stop().await;
+    fake.delete("persistentvolumes", "", "v", json!({}));
+    // One that nothing tells of is somebody else's.
+    let foreign = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "x"}});
+    fake.put(
+        "volumeattachments",
+        json!({"metadata": {"name": "foreign"}, "spec": foreign, "status": {"attached": true}}),
+    );
+    let world = World::over(fake, &["persistentvolume-attach-detach-controller"]).await;
+    assert_eq!(holders(&world), ["node", "a"]);
+    mount(&world, json!([])).await;
+    assert_eq!(holders(&world), ["a"]);
+    world.stop().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_cannot_be_written_keeps_no_other_from_going() {
     const CLAIMS: &str = "persistentvolumeclaims";

@@ -8,6 +8,7 @@
 
 mod metrics;
 mod plan;
+mod removed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,6 +30,7 @@ use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Metrics, Result, pods};
 use plan::{Needs, Step};
+use removed::Removed;
 
 /// On a node: this controller attaches its volumes.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
@@ -67,6 +69,7 @@ pub(crate) fn start(context: &Context) {
         nodes: nodes.store().clone(),
         claims: all_claims.store().clone(),
         volumes: volumes.store().clone(),
+        removed: Removed::default(),
         attachments: attachments.store().clone(),
         drivers: drivers.store().clone(),
         queue: queue.clone(),
@@ -85,7 +88,12 @@ pub(crate) fn start(context: &Context) {
     let this = controller.clone();
     all_claims.add_handler(move |event| this.claim(event.object()));
     let this = controller.clone();
-    volumes.add_handler(move |event| this.volume(event.object()));
+    volumes.add_handler(move |event| {
+        if let Event::Deleted(volume) = event {
+            this.removed.keep(volume);
+        }
+        this.volume(event.object());
+    });
     let this = controller.clone();
     attachments.add_handler(move |event| {
         let attachment = event.object();
@@ -141,6 +149,7 @@ struct Controller {
     nodes: Store<Node>,
     claims: Store<PersistentVolumeClaim>,
     volumes: Store<PersistentVolume>,
+    removed: Removed,
     attachments: Store<VolumeAttachment>,
     drivers: Store<CSIDriver>,
     queue: WorkQueue<Item>,
@@ -166,6 +175,11 @@ impl Controller {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A volume, be it one that was removed while it was attached.
+    fn find(&self, volume: &str) -> Option<Arc<PersistentVolume>> {
+        self.volumes.get("", volume).or_else(|| self.removed.get(volume))
+    }
+
     fn volume(&self, volume: &PersistentVolume) {
         if let Some(source) = source(volume) {
             self.queue.add(Item::Disk(plan::unique_name(source)));
@@ -174,12 +188,12 @@ impl Controller {
 
     fn attachment(&self, attachment: &VolumeAttachment) {
         let named = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
-        self.volumes.get("", named).iter().for_each(|volume| self.volume(volume));
+        self.find(named).iter().for_each(|volume| self.volume(volume));
     }
 
     fn claim(&self, claim: &PersistentVolumeClaim) {
         let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
-        self.volumes.get("", wanted).iter().for_each(|volume| self.volume(volume));
+        self.find(wanted).iter().for_each(|volume| self.volume(volume));
     }
 
     fn pod(&self, pod: &Pod) {
@@ -196,10 +210,12 @@ impl Controller {
         let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
         let key =
             Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
+        // Its claim is lost then. The pods keep it where it is attached, and get it nowhere else.
+        let is_removed = self.volumes.get("", name(volume)).is_none();
         let claim = self.claims.get_key(&key).filter(|claim| {
             let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
             Some(uid(&**claim)) == of.uid.as_deref()
-                && claim_phase(claim) == "Bound"
+                && (is_removed || claim_phase(claim) == "Bound")
                 && bound == Some(name(volume))
         });
         if claim.is_none() {
@@ -207,7 +223,30 @@ impl Controller {
         }
         let mut wanted = plan::by_node(self.pods.by_index(BY_CLAIM, &key.to_string()));
         wanted.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
+        if is_removed {
+            let attachments = self.attachments.by_index(BY_VOLUME, name(volume));
+            wanted.retain(|node, _| attachments.iter().any(|a| a.spec.node_name == *node));
+        }
         wanted
+    }
+
+    /// The volumes that name a disk. One that was removed counts until its attachments are gone or another has its name.
+    fn volumes_of(&self, disk: &str) -> Vec<Arc<PersistentVolume>> {
+        let mut volumes = self.volumes.by_index(BY_DISK, disk);
+        for volume in self.removed.of_disk(disk) {
+            let named = name(&*volume);
+            if volumes.iter().any(|other| name(&**other) == named) {
+                // Not forgotten: that other may be this one, gone a moment ago.
+                continue;
+            }
+            if self.volumes.get("", named).is_some() || self.attachments.by_index(BY_VOLUME, named).is_empty()
+            {
+                self.removed.forget(named);
+            } else {
+                volumes.push(volume);
+            }
+        }
+        volumes
     }
 
     /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
@@ -226,7 +265,7 @@ impl Controller {
 
     async fn sync(&self, disk: &str) -> Result<()> {
         self.caught_up(disk).await?;
-        let volumes = self.volumes.by_index(BY_DISK, disk);
+        let volumes = self.volumes_of(disk);
         let Some(source) = volumes.first().and_then(|first| source(first)) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
@@ -393,6 +432,8 @@ impl Controller {
     /// Writes which volumes a node may mount: those that are attached and stay.
     async fn report(&self, node: &str) -> Result<()> {
         let Some(found) = self.nodes.get("", node) else { return Ok(()) };
+        let before =
+            found.status.as_ref().and_then(|status| status.volumes_attached.clone()).unwrap_or_default();
         let mut attached: Vec<AttachedVolume> = Vec::new();
         for attachment in self.attachments.by_index(BY_NODE, node) {
             let there = attachment.status.as_ref().is_some_and(|status| status.attached);
@@ -401,15 +442,18 @@ impl Controller {
                 continue;
             }
             let volume = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
-            let volume = self.volumes.get("", volume);
+            let volume = self.find(volume).or_else(|| {
+                let recalled = Arc::new(removed::recall(&attachment, &before)?);
+                self.removed.keep(&recalled);
+                self.volume(&recalled);
+                Some(recalled)
+            });
             attached.extend(volume.as_deref().and_then(source).map(|source| AttachedVolume {
                 name: plan::unique_name(source),
                 device_path: String::new(),
             }));
         }
         attached.sort_by(|a, b| a.name.cmp(&b.name));
-        let before =
-            found.status.as_ref().and_then(|status| status.volumes_attached.clone()).unwrap_or_default();
         if before == attached {
             return Ok(());
         }

@@ -15,11 +15,13 @@ use crate::volume::is_over;
 
 /// A node that says nothing keeps its volumes for this long after the last pod has gone.
 pub(super) const PATIENCE: Duration = Duration::from_secs(6 * 60);
+/// What a [`unique_name`] begins with.
+pub(super) const CSI: &str = "kubernetes.io/csi/";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// How a volume is called in the status of nodes.
 pub(super) fn unique_name(source: &CSIPersistentVolumeSource) -> String {
-    format!("kubernetes.io/csi/{}^{}", source.driver, source.volume_handle)
+    format!("{CSI}{}^{}", source.driver, source.volume_handle)
 }
 
 /// The name of the attachment of a volume to a node.
