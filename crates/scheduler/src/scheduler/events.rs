@@ -166,6 +166,10 @@ impl Shared {
             if core.queue.get(new.uid).is_some() {
                 core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
             }
+            // Its binding has named another node: when it is bound, nothing will tell of the first any more.
+            if old.nominated_node_name != new.nominated_node_name {
+                self.nomination_ended(core, old);
+            }
             if new.is_terminating() && !old.is_terminating() {
                 self.assumed_pod_deleted(core, new);
             }

@@ -150,3 +150,19 @@ async fn a_pod_that_waits_says_where_it_will_go() {
     pass(1).await;
     assert!(api.pod("p")["status"]["nominatedNodeName"].is_null());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_nomination_that_the_binding_replaces_frees_its_node() {
+    let api = cluster(json!(null));
+    api.put("nodes", node("b", "1"));
+    let mut first = claiming("p");
+    first["status"] = json!({"nominatedNodeName": "a"});
+    api.put("pods", first);
+    api.put("pods", pod("large", "100"));
+    let _shutdown = start(&api).drop_guard();
+    pass(20).await;
+    assert_eq!(node_of(&api, "large"), "");
+    make_claim(&api, "p");
+    pass(1).await;
+    assert_eq!([node_of(&api, "p"), node_of(&api, "large")], ["b", "a"]);
+}
