@@ -244,6 +244,7 @@ impl Controller {
         if node.deleting && !node.deleting_dependents {
             return Ok(());
         }
+        let asked = Instant::now();
         let Some(meta) = self.live(uid, &node).await? else {
             // The informer will say so as well; what depends on it need not wait for that.
             let tasks = self.graph().deleted(uid);
@@ -259,9 +260,10 @@ impl Controller {
             self.queue_all(waiting.map(|dependent| Task::Delete(dependent.uid.clone())).collect());
             return Ok(());
         }
+        let usual = asked.elapsed();
         let mut owners = Vec::new();
         for owner in meta.owner_references.iter().flatten() {
-            if let Some(standing) = self.standing(uid, &node, owner).await? {
+            if let Some(standing) = self.standing(uid, &node, owner, usual).await? {
                 owners.push((owner.uid.clone(), standing));
             } else {
                 return Ok(());
@@ -305,8 +307,15 @@ impl Controller {
         }
     }
 
-    /// How an owner stands; `None` if nothing can be said and the object is best left alone.
-    async fn standing(&self, uid: &str, node: &Node, owner: &OwnerReference) -> Result<Option<Standing>> {
+    /// How an owner stands; `None` if nothing can be said and the object is best left alone. `usual` is how long the
+    /// answer about the object took.
+    async fn standing(
+        &self,
+        uid: &str,
+        node: &Node,
+        owner: &OwnerReference,
+        usual: Duration,
+    ) -> Result<Option<Standing>> {
         let found = lock(&self.kinds).get(&(owner.api_version.clone(), owner.kind.clone())).cloned();
         let Some(resource) = found else { return self.unserved(node, owner) };
         let elsewhere = self
@@ -330,7 +339,7 @@ impl Controller {
             return Ok(Some(Standing::Solid));
         }
         let place = (resource.gvr.clone(), owner.uid.clone(), namespace.clone(), owner.name.clone());
-        let _question = self.questions.open(&place).await?;
+        let _question = self.questions.open(&place, usual).await?;
         if lock(&self.absent).known.contains(&place) {
             return Ok(Some(Standing::Absent));
         }

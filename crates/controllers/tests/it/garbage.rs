@@ -255,3 +255,24 @@ async fn an_owner_about_which_no_answer_comes_holds_up_nobody_else() {
     assert!(!names.iter().any(|name| world.has(name)), "the answer counts for all when it comes");
     world.stop().await;
 }
+
+/// Each of them has to ask about the owner.
+#[tokio::test(start_paused = true)]
+async fn on_a_slow_server_the_dependents_of_a_waiting_owner_go_side_by_side() {
+    let world = World::start().await;
+    world.fake.put("configmaps", owned("n", "owner", &[]));
+    let owner = world.owner("configmaps", "n", "owner", true);
+    world.fake.delay("/api/v1/namespaces/n/configmaps/owner");
+    let names: Vec<String> = (0..50).map(|number| format!("dependent-{number}")).collect();
+    for name in &names {
+        world.fake.put("configmaps", owned("n", name, std::slice::from_ref(&owner)));
+        world.fake.delay(&format!("/api/v1/namespaces/n/configmaps/{name}"));
+    }
+    world.settle().await;
+    world.fake.delete("configmaps", "n", "owner", json!({"propagationPolicy": "Foreground"}));
+    // Too short for fifty answers, one after the other.
+    tokio::time::sleep(Duration::from_secs(900)).await;
+    assert!(!names.iter().any(|name| world.has(name)));
+    assert!(!world.has("owner"));
+    world.stop().await;
+}
