@@ -20,6 +20,9 @@ const PAGE: u32 = 500;
 /// A minute more than the longest watch that is asked for. What is open for longer has nobody at its other end, though a
 /// proxy on the way may keep the connection alive.
 const OVERDUE: Duration = Duration::from_secs(660);
+/// A bookmark that comes sooner is no sign that watching works: a server that has stopped ends every watch at once with one,
+/// and within its process it can be asked again and again.
+const BRIEF: Duration = Duration::from_secs(1);
 
 /// What was done to an object that a watch tells of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -187,12 +190,15 @@ impl Reflector {
                     self.open(&params).await
                 }
             };
-            let mut progressed = false;
+            let (mut progressed, since) = (false, tokio::time::Instant::now());
             let read = async {
                 let mut frames = opened?;
                 while let Some(line) = frames.next().await {
-                    let at = apply(keeper, WatchEvent::read(&line?)?)?;
-                    progressed = true;
+                    let line = line?;
+                    let event = WatchEvent::read(&line)?;
+                    let is_bookmark = matches!(event, WatchEvent::Bookmark { .. });
+                    let at = apply(keeper, event)?;
+                    progressed |= !is_bookmark || since.elapsed() >= BRIEF;
                     if !at.is_empty() {
                         resource_version = at;
                     }

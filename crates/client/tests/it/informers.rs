@@ -124,6 +124,21 @@ async fn list_then_watch_then_resume() {
     .await;
 }
 
+/// As a server that has stopped answers those in its process.
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_ends_at_once_with_a_bookmark_is_followed_by_a_pause() {
+    let refusal = Answer::Full(422, r#"{"kind":"Status","code":422,"reason":"Invalid"}"#.into());
+    let last = frame("BOOKMARK", r#"{"metadata":{"resourceVersion":"20"}}"#);
+    let ended = (0..10).map(|_| Answer::Stream { chunks: vec![last.clone()], hang: false });
+    let script = Script::new([refusal, list("5", &[])].into_iter().chain(ended));
+    let informer = Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
+    tokio::spawn(async move { informer.run(CancellationToken::new()).await });
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    assert_eq!(script.asked().len(), 3);
+    tokio::time::sleep(std::time::Duration::from_secs(120)).await;
+    assert!(script.asked()[3].ends_with(&watch("20")));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_too_old_leads_to_a_new_list() {
     let expired = frame("ERROR", r#"{"kind":"Status","code":410,"reason":"Expired","message":"too old"}"#);
