@@ -8,8 +8,10 @@ use api::Read as _;
 use api::core::v1::{self, ContainerState, PodIP, PodResourceClaimStatus, PodSpec, ResourceRequirements};
 use api::meta::v1::{ObjectMeta, Time};
 use apimachinery::codec::json::skim;
+use kinds::pod::references::{Kind, references};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tree::{Value, json};
 
 /// What the volume with a pod's token is called, before its random part.
 const TOKEN: &str = "\"kube-api-access-";
@@ -23,7 +25,7 @@ pub(crate) struct Pod {
     pub(crate) metadata: Meta,
     /// Without the node and the volumes.
     pub(crate) spec: Option<Arc<PodSpec>>,
-    volumes: Option<Arc<Vec<Volume>>>,
+    volumes: Option<Arc<Volumes>>,
     /// `spec.nodeName`, empty if it has none.
     pub(crate) node_name: Box<str>,
     pub(crate) status: Option<Status>,
@@ -32,8 +34,26 @@ pub(crate) struct Pod {
 impl Pod {
     /// `spec.volumes`. The one with the token may have another pod's name for it.
     pub(crate) fn volumes(&self) -> &[Volume] {
-        self.volumes.as_deref().map(Vec::as_slice).unwrap_or_default()
+        self.volumes.as_deref().map(|volumes| volumes.list.as_slice()).unwrap_or_default()
     }
+
+    /// The names of the Secrets that it refers to, some perhaps twice.
+    pub(crate) fn secrets(&self) -> Vec<String> {
+        let mut all = secrets(&json!({"spec": self.spec.as_deref()}));
+        all.extend(self.volumes.iter().flat_map(|volumes| volumes.secrets.iter().cloned()));
+        all
+    }
+}
+
+fn secrets(pod: &Value) -> Vec<String> {
+    references(pod, "").into_iter().filter(|(kind, _)| *kind == Kind::Secret).map(|(_, name)| name).collect()
+}
+
+#[derive(Debug, PartialEq)]
+struct Volumes {
+    list: Vec<Volume>,
+    /// The Secrets that they name, mostly in sources that a [`Volume`] does not keep.
+    secrets: Vec<String>,
 }
 
 /// What controllers read of [`v1::Volume`], which has room for every sort of source at once: kilobytes.
@@ -239,10 +259,11 @@ impl TryFrom<Read> for Pod {
     }
 }
 
-fn read_volumes(text: &str) -> serde_json::Result<Vec<Volume>> {
-    let mut volumes: Vec<Volume> = serde_json::from_str(text)?;
-    volumes.shrink_to_fit();
-    Ok(volumes)
+fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
+    let mut list: Vec<Volume> = serde_json::from_str(text)?;
+    list.shrink_to_fit();
+    let whole: Value = serde_json::from_str(text)?;
+    Ok(Volumes { list, secrets: secrets(&json!({"spec": {"volumes": whole}})) })
 }
 
 /// Takes the list of volumes out of a specification's text.
@@ -295,7 +316,7 @@ impl<T> Default for Pool<T> {
 }
 
 static SPECS: LazyLock<Mutex<Pool<PodSpec>>> = LazyLock::new(Mutex::default);
-static VOLUMES: LazyLock<Mutex<Pool<Vec<Volume>>>> = LazyLock::new(Mutex::default);
+static VOLUMES: LazyLock<Mutex<Pool<Volumes>>> = LazyLock::new(Mutex::default);
 static LABELS: LazyLock<Mutex<Pool<Labels>>> = LazyLock::new(Mutex::default);
 
 /// The one copy of what has this text. `read` makes it if there is none.
@@ -329,7 +350,6 @@ impl From<api::core::v1::Pod> for Pod {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tree::{Value, json};
 
     fn pod(spec: &Value) -> Pod {
         tree::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap()
@@ -357,6 +377,14 @@ mod tests {
         assert_eq!(one.spec.as_ref().unwrap().volumes, None);
         assert!(size_of_val(one.volumes()) <= 2 * 128);
         assert!(pod(&json!({"volumes": null})).volumes().is_empty());
+    }
+
+    #[test]
+    fn secrets_are_known_of_volumes_too() {
+        let read = pod(&json!({"imagePullSecrets": [{"name": "a"}], "volumes": [
+            {"name": "v", "secret": {"secretName": "b"}},
+            {"name": "w", "projected": {"sources": [{"secret": {"name": "c"}}, {"configMap": {"name": "m"}}]}}]}));
+        assert_eq!(read.secrets(), ["a", "b", "c"]);
     }
 
     #[test]

@@ -10,7 +10,6 @@ use api::meta::v1::{DeleteOptions, Preconditions};
 use client::{Client, ListParams, Patch, Store, WorkQueue};
 use jiff::civil::Date;
 use jiff::{SignedDuration, Timestamp};
-use kinds::pod::references::{Kind, references};
 use tree::json;
 
 use super::tokens::{ACCOUNT, ACCOUNT_UID, TYPE, annotation};
@@ -133,9 +132,7 @@ impl Controller {
     fn mounted(&self) -> BTreeSet<(String, String)> {
         let mut found = BTreeSet::new();
         for pod in self.pods.list() {
-            let value = json!({"spec": pod.spec.as_deref()});
-            let all = references(&value, name(&*pod)).into_iter().filter(|(kind, _)| *kind == Kind::Secret);
-            found.extend(all.map(|(_, secret)| (namespace(&*pod).to_owned(), secret)));
+            found.extend(pod.secrets().into_iter().map(|secret| (namespace(&*pod).to_owned(), secret)));
         }
         found
     }

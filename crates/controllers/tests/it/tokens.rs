@@ -101,10 +101,14 @@ async fn tokens_nobody_uses() {
     })
     .await;
     world.fake.put("configmaps", map);
-    let account = json!({"metadata": {"name": "a", "namespace": "n"}, "secrets": [{"name": "old"}]});
+    let account = json!({"metadata": {"name": "a", "namespace": "n"},
+        "secrets": [{"name": "old"}, {"name": "mounted"}]});
     world.fake.put("serviceaccounts", account);
     world.fake.put("secrets", token_of("a", "old"));
     world.fake.put("secrets", token_of("a", "by-hand"));
+    world.fake.put("secrets", token_of("a", "mounted"));
+    let spec = json!({"containers": [], "volumes": [{"name": "v", "secret": {"secretName": "mounted"}}]});
+    world.fake.put("pods", json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}));
     let day = Duration::from_secs(86_400);
     tokio::time::sleep(day * 29).await;
     let invalid = |world: &World| {
@@ -117,6 +121,7 @@ async fn tokens_nobody_uses() {
     tokio::time::sleep(day * 32).await;
     assert_eq!(invalid(&world), None);
     assert!(world.fake.get("secrets", "n", "by-hand").is_some());
+    assert!(world.fake.get("secrets", "n", "mounted").is_some());
     world.stop().await;
 }
 

@@ -12,7 +12,7 @@ use api::meta::v1::ObjectMeta;
 pub trait AnyPod {
     /// Its metadata.
     fn meta(&self) -> &ObjectMeta;
-    /// What it is to be.
+    /// What it is to be. The node and the volumes may be missing: controllers keep those apart.
     fn spec(&self) -> Option<&PodSpec>;
     /// `status.resourceClaimStatuses`: the claims that were made for it alone.
     fn own_claims(&self) -> &[PodResourceClaimStatus];
