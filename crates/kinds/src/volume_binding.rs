@@ -233,8 +233,12 @@ pub fn claim_name(pod: &impl AnyPod, volume: &Volume) -> Option<String> {
     if let Some(source) = &volume.persistent_volume_claim {
         return Some(source.claim_name.clone());
     }
-    let name = pod.meta().name.as_deref().unwrap_or_default();
-    volume.ephemeral.as_ref().map(|_| format!("{name}-{}", volume.name))
+    volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(pod, &volume.name))
+}
+
+/// The name of the claim that is made for the pod's ephemeral volume of this name.
+pub fn ephemeral_claim_name(pod: &impl AnyPod, volume: &str) -> String {
+    format!("{}-{volume}", pod.meta().name.as_deref().unwrap_or_default())
 }
 
 /// Whether a claim was made for a pod: another one may have its name.
