@@ -56,8 +56,8 @@ mod tainteviction;
 mod ttl;
 mod ttlafterfinished;
 mod tuning;
-mod unread;
 mod validatingadmissionpolicystatus;
+mod verbatim;
 mod volume;
 mod written;
 

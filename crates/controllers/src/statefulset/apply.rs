@@ -12,7 +12,7 @@ use super::{Controller, identity};
 use crate::context::{name, namespace, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
-use crate::unread::Unread;
+use crate::verbatim::Verbatim;
 use crate::{Error, Result};
 
 /// So many pods at most are worked on at once.
@@ -64,7 +64,7 @@ impl Controller {
 
     async fn create(&self, set: &StatefulSet, pod: &v1::Pod, claims: Claims) -> Result<()> {
         let made = match self.make(set, pod, &claims).await {
-            Ok(()) => match self.client.create(&Unread::of(pod)?).await {
+            Ok(()) => match self.client.create(&Verbatim::of(pod)?).await {
                 Err(error) if error.is_already_exists() => {
                     // A pod that is not the set's may keep the name for good.
                     return Err(match self.pods.get_key(&key_of(pod)) {

@@ -19,7 +19,7 @@ use crate::context::{Context, name, namespace, selector, write_status};
 use crate::error::Doing;
 use crate::metrics::{Metric, text};
 use crate::observed::Pod;
-use crate::unread::Unread;
+use crate::verbatim::Verbatim;
 use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, Seen};
@@ -269,7 +269,7 @@ impl Controller {
             }
         }
         if plan::is_news(set, &status) {
-            let wanted = Unread::of(set)?.with_status(&status)?;
+            let wanted = Verbatim::of(set)?.with_status(&status)?;
             match write_status(&self.client, wanted).await {
                 Ok(written) => self.sets_written.note(&written),
                 Err(error) => done = done.and(Err(error)),

@@ -16,7 +16,7 @@ use crate::{Error, Result};
 /// An object of the kind `K`, as text but for its metadata.
 #[derive(Clone, Serialize)]
 #[serde(bound = "")]
-pub(crate) struct Unread<K> {
+pub(crate) struct Verbatim<K> {
     metadata: ObjectMeta,
     #[serde(flatten)]
     rest: BTreeMap<String, Box<RawValue>>,
@@ -24,7 +24,7 @@ pub(crate) struct Unread<K> {
     kind: PhantomData<K>,
 }
 
-impl<K: Kind + Serialize> Unread<K> {
+impl<K: Kind + Serialize> Verbatim<K> {
     pub(crate) fn of(object: &K) -> Result<Self> {
         serde_json::to_string(object).and_then(|text| Self::read(&text)).map_err(broken)
     }
@@ -39,18 +39,18 @@ fn broken(error: serde_json::Error) -> Error {
     Error::NotYet(format!("an object cannot be written: {error}"))
 }
 
-impl<K> api::Read for Unread<K> {
+impl<K> api::Read for Verbatim<K> {
     fn read_exactly(json: &str) -> serde_json::Result<Self> {
         let mut rest: BTreeMap<String, Box<RawValue>> = serde_json::from_str(&without_managed_fields(json))?;
         let metadata: ObjectMeta = match rest.remove("metadata") {
             Some(text) => serde_json::from_str(text.get())?,
             None => ObjectMeta::default(),
         };
-        Ok(Unread { metadata, rest, kind: PhantomData })
+        Ok(Verbatim { metadata, rest, kind: PhantomData })
     }
 }
 
-impl<K: Kind> api::Resource for Unread<K> {
+impl<K: Kind> api::Resource for Verbatim<K> {
     const API_VERSION: &'static str = K::API_VERSION;
     const GROUP: &'static str = K::GROUP;
     const KIND: &'static str = K::KIND;
@@ -59,7 +59,7 @@ impl<K: Kind> api::Resource for Unread<K> {
     type Scope = <K as api::Resource>::Scope;
 }
 
-impl<K: Kind> api::Metadata for Unread<K> {
+impl<K: Kind> api::Metadata for Verbatim<K> {
     type Ty = ObjectMeta;
 
     fn metadata(&self) -> &ObjectMeta {
@@ -85,10 +85,10 @@ mod tests {
             "spec": {"replicas": 5, "selector": {}, "template": {}}, "status": {"replicas": 1}}))
         .unwrap();
         let status = StatefulSetStatus { replicas: 2, ..StatefulSetStatus::default() };
-        let unread = Unread::of(&set).unwrap().with_status(&status).unwrap();
-        assert_eq!(name(&unread), "w");
+        let verbatim = Verbatim::of(&set).unwrap().with_status(&status).unwrap();
+        assert_eq!(name(&verbatim), "w");
         let written: serde_json::Value =
-            serde_json::from_str(&serde_json::to_string(&unread).unwrap()).unwrap();
+            serde_json::from_str(&serde_json::to_string(&verbatim).unwrap()).unwrap();
         assert_eq!(written, serde_json::to_value(StatefulSet { status: Some(status), ..set }).unwrap());
     }
 }
