@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::percent;
 use client::streaming::splice;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -15,7 +16,7 @@ use super::service::Reference;
 use super::{Aggregator, Remote, Service};
 use crate::connection::Address;
 use crate::proxy::backend::{clean_request, clean_response, is_upgrade};
-use crate::proxy::location::{escape, escape_path};
+use crate::proxy::location::escape;
 use crate::proxy::service::locate;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
@@ -24,6 +25,8 @@ use crate::storage::scan;
 
 /// Discovery should be quick, for everybody asks for all of it.
 const DISCOVERY: Duration = Duration::from_secs(5);
+/// What may stand in a header's name beside letters and digits, but for `%`.
+const IN_NAMES: &[u8] = b"!#$&'*+-.^_`|~";
 
 impl Aggregator {
     /// Where the Service of an extension server leads now.
@@ -75,20 +78,13 @@ pub(super) fn identify(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), h
         headers.append("x-remote-group", value(group)?);
     }
     for (key, values) in &user.extra {
-        let name = format!("x-remote-extra-{}", escaped(key));
+        let name = format!("x-remote-extra-{}", percent::encode(key.as_bytes(), IN_NAMES));
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
         for text in values {
             headers.append(name.clone(), value(text)?);
         }
     }
     Ok(())
-}
-
-/// What may not stand in a header's name, percent-encoded.
-fn escaped(key: &str) -> String {
-    let legal = |b: u8| b.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&b);
-    let one = |b: u8| if legal(b) { char::from(b).to_string() } else { format!("%{b:02X}") };
-    key.bytes().map(one).collect()
 }
 
 /// Answers for an APIService that leads elsewhere; its faults are plain text, as upstream's.
@@ -131,7 +127,7 @@ fn as_authorized(info: &RequestInfo, query: &Query) -> Result<http::Uri, http::u
     let pairs: Vec<String> =
         query.iter().map(|(key, value)| format!("{}={}", escape(key), escape(value))).collect();
     let mark = if pairs.is_empty() { "" } else { "?" };
-    format!("{}{mark}{}", escape_path(&info.path), pairs.join("&")).parse()
+    format!("{}{mark}{}", percent::encode_path(&info.path), pairs.join("&")).parse()
 }
 
 async fn passed_on(

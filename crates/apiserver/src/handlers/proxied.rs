@@ -3,7 +3,7 @@
 
 use std::io::{Read, Write};
 
-use apimachinery::{field::quote, status::Status};
+use apimachinery::{field::quote, percent, status::Status};
 use bytes::Bytes;
 use flate2::Compression;
 use futures::{StreamExt as _, stream};
@@ -15,7 +15,7 @@ use super::Call;
 use crate::{
     connection,
     proxy::{
-        Route, location, rewrite,
+        Route, rewrite,
         target::{self, Target},
     },
     registry, response,
@@ -43,7 +43,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
 
     let uri = request.uri().clone();
     let (prefix, rest) = path(call);
-    let (prefix, rest) = (&*location::escape_path(prefix), &*location::escape_path(&rest));
+    let (prefix, rest) = (&*percent::encode_path(prefix), &*percent::encode_path(&rest));
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     if rest.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
         // Links of the page would lead elsewhere (kubernetes issue 4958).

@@ -144,11 +144,6 @@ pub fn escape(text: &str) -> String {
     percent::encode(text.as_bytes(), b"-_.~")
 }
 
-/// The same for a whole path.
-pub fn escape_path(path: &str) -> String {
-    percent::encode_path(path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
