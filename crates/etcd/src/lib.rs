@@ -28,6 +28,7 @@ mod log;
 mod member;
 pub mod mirror;
 mod mvcc;
+mod percent;
 pub mod proto;
 mod queue;
 pub mod raft;

@@ -64,15 +64,7 @@ impl Status {
 
 /// What is not printable ASCII, and `%`, as gRPC has them in its headers.
 fn percent_encoded(text: &str) -> Cow<'_, str> {
-    let plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'%';
-    if text.as_bytes().iter().all(plain) {
-        return Cow::Borrowed(text);
-    }
-    let encoded = text.bytes().map(|byte| match plain(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    });
-    Cow::Owned(encoded.collect())
+    crate::percent::encode(text, |byte| matches!(byte, b' '..=b'~') && byte != b'%')
 }
 
 /// The messages that a client sends in one call.

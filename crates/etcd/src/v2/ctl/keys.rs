@@ -95,9 +95,7 @@ impl Fields {
 fn escape(text: &str, keep: &str) -> String {
     let plain =
         |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || keep.as_bytes().contains(&byte);
-    text.bytes()
-        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    crate::percent::encode(text, plain).into_owned()
 }
 
 /// Asks for one key, and gives back the answer with the index of the keyspace.
