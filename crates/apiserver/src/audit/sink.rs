@@ -12,8 +12,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 const OVERFLOW: usize = 128 << 20;
 /// About what such an event takes beside its text.
 const WAITING: usize = 512;
-/// How long a server that ends waits for its backends: as long as one delivery to a webhook may take.
-const LAST_WAIT: Duration = Duration::from_secs(30);
+/// How long a backend is waited for: a webhook at each try, and any by a server that ends.
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// `--audit-log-mode`, `--audit-webhook-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Sink {
     }
 
     async fn finish(&self) {
-        if tokio::time::timeout(LAST_WAIT, self.flush()).await.is_err() {
+        if tokio::time::timeout(PATIENCE, self.flush()).await.is_err() {
             tracing::warn!(backend = self.name, "ending before all audit events are out");
         }
     }
@@ -167,8 +167,8 @@ mod tests {
         let sinks = [stuck, well];
         let flushed = async { entries.recv().await.unwrap().done(true) };
         let (ended, flushed) = tokio::join!(
-            tokio::time::timeout(LAST_WAIT * 2, finish(&sinks)),
-            tokio::time::timeout(LAST_WAIT / 2, flushed)
+            tokio::time::timeout(PATIENCE * 2, finish(&sinks)),
+            tokio::time::timeout(PATIENCE / 2, flushed)
         );
         assert!(ended.is_ok() && flushed.is_ok());
     }

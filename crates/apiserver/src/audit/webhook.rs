@@ -8,11 +8,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::sink::Entry;
+use super::sink::{Entry, PATIENCE};
 use crate::remote::{Endpoint, Error};
 
-/// How long one delivery may take.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Deliveries under way. Each holds its events, so a webhook that hangs must not get more and more.
 const AT_ONCE: usize = 16;
 
