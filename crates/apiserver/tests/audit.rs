@@ -199,14 +199,30 @@ async fn what_is_deprecated_is_noted() {
 async fn an_answer_waits_for_a_blocking_backend() {
     let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Blocking);
     let mut answer = std::pin::pin!(w.get("/api/v1/namespaces/none"));
-    let event = tokio::select! {
+    let entry = tokio::select! {
         biased;
         _ = &mut answer => panic!("it did not wait"),
-        entry = entries.recv() => entry.unwrap().event,
+        entry = entries.recv() => entry.unwrap(),
     };
-    assert_eq!(serde_json::from_slice::<Value>(&event).unwrap()["stage"], "ResponseComplete");
-    entries.recv().await.unwrap().kept.unwrap().send(true).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&entry.event).unwrap()["stage"], "ResponseComplete");
+    assert!(answer.as_mut().now_or_never().is_none());
+    entry.done(true);
     assert_eq!(answer.await.fault().1, "NotFound");
+}
+
+#[tokio::test]
+async fn an_answer_waits_for_its_own_event_and_leaves_nothing_else() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Blocking);
+    // This delivery hangs, and its client hangs up.
+    let _stuck = tokio::select! {
+        biased;
+        _ = w.get("/api/v1/namespaces") => panic!("it did not wait"),
+        entry = entries.recv() => entry.unwrap(),
+    };
+    assert!(entries.try_recv().is_err());
+    let kept = async { entries.recv().await.unwrap().done(true) };
+    let (answer, ()) = tokio::join!(w.get("/api/v1/namespaces"), kept);
+    assert_eq!(answer.code, 200);
 }
 
 /// An apply that changes nothing is not answered from memory if admission has something to note of it.

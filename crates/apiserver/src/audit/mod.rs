@@ -20,6 +20,7 @@ use apimachinery::status::Status;
 use apimachinery::time::format_micro;
 use bytes::Bytes;
 use http::{Request, Response};
+use tokio::sync::oneshot;
 use tree::Value;
 
 use self::event::{Begun, Event};
@@ -142,10 +143,13 @@ impl Inner {
         serde_json::to_vec(&*event).ok().map(Bytes::from)
     }
 
-    fn complete(&self) {
+    /// `tell` has one for each blocking backend, or none.
+    fn complete(&self, mut tell: Vec<oneshot::Sender<bool>>) {
         self.ended.store(true, Ordering::Release);
         if let Some(event) = self.at(Stage::ResponseComplete) {
-            self.auditor.sinks.iter().for_each(|sink| sink.send(event.clone()));
+            for sink in &self.auditor.sinks {
+                sink.send(event.clone(), tell.pop_if(|_| sink.blocks()));
+            }
         }
     }
 }
@@ -154,7 +158,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         if !*self.ended.get_mut() {
             self.event().response_status.get_or_insert_with(event::unanswered);
-            self.complete();
+            self.complete(Vec::new());
         }
     }
 }
@@ -236,6 +240,10 @@ impl Trail {
             false => code >= 400 || self.0.wanted.level == Level::RequestResponse,
         };
         let reads = is_told && !stays_open;
+        // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
+        let waits = !stays_open && is_short && self.0.wanted.has(Stage::ResponseComplete);
+        let awaited = self.0.auditor.sinks.iter().filter(|sink| waits && sink.blocks());
+        let (tell, told): (Vec<_>, Vec<_>) = awaited.map(|_| oneshot::channel::<bool>()).unzip();
         let (trail, headers) = (self.clone(), parts.headers.clone());
         let body = recorded(body, reads, move |bytes| {
             if !stays_open {
@@ -243,17 +251,14 @@ impl Trail {
                 let object = if bytes.is_empty() { None } else { event::answer(&bytes, &headers, omit) };
                 trail.event().answered(code, object);
             }
-            trail.0.complete();
+            trail.0.complete(tell);
         });
-        // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
-        let sinks = || self.0.auditor.sinks.iter().filter(|sink| sink.blocks());
-        if stays_open || !is_short || sinks().next().is_none() || !self.0.wanted.has(Stage::ResponseComplete)
-        {
+        if told.is_empty() {
             return Response::from_parts(parts, body);
         }
         let whole = crate::response::read(body, HELD_BACK).await;
-        for sink in sinks() {
-            sink.flush().await;
+        for kept in told {
+            let _ = kept.await;
         }
         match whole {
             Ok(bytes) => Response::from_parts(parts, crate::server::body(bytes)),

@@ -28,7 +28,7 @@ pub enum Mode {
 
 /// One event on its way.
 pub struct Entry {
-    /// JSON, without a line's end. Empty for somebody who only waits for what was sent before.
+    /// JSON, without a line's end. Empty for a server that ends, and waits for what was sent before.
     pub event: Bytes,
     /// Told whether it is kept, if somebody waits for that.
     pub kept: Option<oneshot::Sender<bool>>,
@@ -81,7 +81,7 @@ impl Sink {
     /// False if the request must not go on without this event.
     pub(super) async fn keep(&self, event: Bytes) -> bool {
         if self.mode == Mode::Batch {
-            self.send(event);
+            self.send(event, None);
             return true;
         }
         let (told, kept) = oneshot::channel();
@@ -93,8 +93,8 @@ impl Sink {
         kept || self.mode == Mode::Blocking
     }
 
-    /// Waits until everything that was sent before is out, or lost.
-    pub async fn flush(&self) {
+    /// Waits until everything that was sent before is out, or lost. For the end only: it holds up what comes later.
+    pub(super) async fn flush(&self) {
         let (told, done) = oneshot::channel();
         if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), lost: None }).await.is_ok() {
             let _ = done.await;
@@ -108,8 +108,8 @@ impl Sink {
     }
 
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
-    pub(super) fn send(&self, event: Bytes) {
-        let entry = Entry { event, kept: None, lost: Some(self.lost.clone()) };
+    pub(super) fn send(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) {
+        let entry = Entry { event, kept, lost: Some(self.lost.clone()) };
         let is_taken = match self.queue.try_send(entry) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Full(entry)) => self.blocks() && self.send_later(entry),
@@ -151,7 +151,7 @@ mod tests {
         let event = Bytes::from(vec![b' '; OVERFLOW / 100 - WAITING]);
         // One in the queue, a hundred beside it. The second time the room is there again.
         for lost in [9, 18] {
-            (0..110).for_each(|_| sink.send(event.clone()));
+            (0..110).for_each(|_| sink.send(event.clone(), None));
             assert_eq!(sink.lost.load(Ordering::Relaxed), lost);
             for _ in 0..101 {
                 entries.recv().await.unwrap().done(true);

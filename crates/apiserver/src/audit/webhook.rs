@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use super::sink::{Entry, PATIENCE};
 use crate::remote::{Endpoint, Error};
@@ -45,25 +44,25 @@ where
     F: Future<Output = Result<Bytes, Error>> + Send + 'static,
 {
     let places = Arc::new(Semaphore::new(AT_ONCE));
-    // Each is cancelled when its delivery has ended.
-    let mut under_way: Vec<CancellationToken> = Vec::new();
     while let Some(first) = entries.recv().await {
         // Before gathering, so that what comes meanwhile goes along.
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let batch = gather(first, &mut entries, batches).await;
         let (flushes, events): (Vec<Entry>, Vec<Entry>) =
             batch.into_iter().partition(|entry| entry.event.is_empty());
-        under_way.retain(|ended| !ended.is_cancelled());
         if let Some(text) = list(&events) {
-            let (answer, ended) = (post(text), CancellationToken::new());
-            under_way.push(ended.clone());
+            let answer = post(text);
             tokio::spawn(async move {
-                let _held = (place, ended.drop_guard());
                 settle(events, answer).await;
+                drop(place);
             });
+        } else {
+            drop(place);
         }
-        if !flushes.is_empty() {
-            tokio::spawn(settle_after(flushes, under_way.clone()));
+        for flush in flushes {
+            // With all places free, nothing is under way.
+            drop(places.acquire_many(AT_ONCE as u32).await);
+            flush.done(true);
         }
     }
 }
@@ -80,16 +79,6 @@ async fn settle(mut events: Vec<Entry>, answer: impl Future<Output = Result<Byte
     }
     for entry in events {
         entry.done(answer.is_ok());
-    }
-}
-
-/// A flush waits for all that was sent before it, in whichever batch.
-async fn settle_after(flushes: Vec<Entry>, earlier: Vec<CancellationToken>) {
-    for ended in earlier {
-        ended.cancelled().await;
-    }
-    for flush in flushes {
-        flush.done(true);
     }
 }
 
@@ -190,7 +179,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_delivery_that_hangs_holds_up_only_a_flush() {
         let (sink, _got) = webhook(Mode::BlockingStrict);
-        sink.send(hang());
+        sink.send(hang(), None);
         for _ in 0..2 * AT_ONCE {
             assert!(sink.keep(Bytes::from_static(b"{}")).await);
         }
@@ -202,7 +191,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deliveries_under_way_have_a_limit() {
         let (sink, got) = webhook(Mode::Batch);
-        (0..2 * AT_ONCE).for_each(|_| sink.send(hang()));
+        (0..2 * AT_ONCE).for_each(|_| sink.send(hang(), None));
         tokio::time::sleep(PATIENCE / 2).await;
         assert_eq!(got.len(), AT_ONCE);
         sink.flush().await;
