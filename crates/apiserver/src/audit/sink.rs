@@ -95,6 +95,8 @@ impl Sink {
 
     /// Waits until everything that was sent before is out, or lost. For the end only: it holds up what comes later.
     pub(super) async fn flush(&self) {
+        // What waits beside the queue must not be overtaken.
+        drop(self.overflow.acquire_many(OVERFLOW as u32).await);
         let (told, done) = oneshot::channel();
         if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), lost: None }).await.is_ok() {
             let _ = done.await;
@@ -158,6 +160,18 @@ mod tests {
             }
             assert!(entries.try_recv().is_err());
         }
+    }
+
+    #[tokio::test]
+    async fn the_end_comes_after_what_waits_beside_the_queue() {
+        let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
+        (0..3).for_each(|_| sink.send(Bytes::from_static(b"{}"), None));
+        let written = async {
+            for is_flush in [false, false, false, true] {
+                assert_eq!(entries.recv().await.unwrap().event.is_empty(), is_flush);
+            }
+        };
+        tokio::join!(sink.flush(), written);
     }
 
     #[tokio::test(start_paused = true)]
