@@ -32,23 +32,35 @@ pub struct Entry {
     pub event: Bytes,
     /// Told whether it is kept, if somebody waits for that.
     pub kept: Option<oneshot::Sender<bool>>,
-    /// Counts it if it is lost while nobody waits.
-    lost: Option<Arc<AtomicU64>>,
+    loss: Loss,
+}
+
+/// Counts an event that goes without having been kept, wherever that is: who waited for it may have hung up.
+struct Loss(Option<Arc<AtomicU64>>);
+
+impl Drop for Loss {
+    fn drop(&mut self) {
+        if let Some(lost) = &self.0 {
+            lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Entry {
     /// One that nobody asks about.
     pub fn new(event: Bytes) -> Entry {
-        Entry { event, kept: None, lost: None }
+        Entry { event, kept: None, loss: Loss(None) }
     }
 
     /// It is out, or lost.
-    pub fn done(self, is_kept: bool) {
+    pub fn done(mut self, is_kept: bool) {
+        if is_kept {
+            self.loss.0 = None;
+        }
+        // Counted before anybody is told.
+        drop(self.loss);
         if let Some(kept) = self.kept {
             let _ = kept.send(is_kept);
-        }
-        if let Some(lost) = self.lost.filter(|_| !is_kept) {
-            lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -73,6 +85,10 @@ impl Sink {
         (Sink { name, mode, queue, overflow, lost: Arc::default() }, entries)
     }
 
+    fn entry(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) -> Entry {
+        Entry { event, kept, loss: Loss(Some(self.lost.clone())) }
+    }
+
     /// Whether requests wait for it.
     pub(super) fn blocks(&self) -> bool {
         self.mode != Mode::Batch
@@ -85,11 +101,8 @@ impl Sink {
             return true;
         }
         let (told, kept) = oneshot::channel();
-        let sent = self.queue.send(Entry { event, kept: Some(told), lost: None }).await;
-        let kept = sent.is_ok() && kept.await.unwrap_or(false);
-        if !kept {
-            self.lost.fetch_add(1, Ordering::Relaxed);
-        }
+        let is_sent = self.queue.send(self.entry(event, Some(told))).await.is_ok();
+        let kept = is_sent && kept.await.unwrap_or(false);
         kept || self.mode == Mode::Blocking
     }
 
@@ -98,7 +111,7 @@ impl Sink {
         // What waits beside the queue must not be overtaken.
         drop(self.overflow.acquire_many(OVERFLOW as u32).await);
         let (told, done) = oneshot::channel();
-        if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), lost: None }).await.is_ok() {
+        if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), loss: Loss(None) }).await.is_ok() {
             let _ = done.await;
         }
     }
@@ -111,30 +124,23 @@ impl Sink {
 
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
     pub(super) fn send(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) {
-        let entry = Entry { event, kept, lost: Some(self.lost.clone()) };
-        let is_taken = match self.queue.try_send(entry) {
-            Ok(()) => true,
-            Err(mpsc::error::TrySendError::Full(entry)) => self.blocks() && self.send_later(entry),
-            Err(mpsc::error::TrySendError::Closed(_)) => false,
-        };
-        if !is_taken {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        if let Err(mpsc::error::TrySendError::Full(entry)) = self.queue.try_send(self.entry(event, kept))
+            && self.blocks()
+        {
+            self.send_later(entry);
         }
     }
 
-    /// Lets it wait for a place in the queue. False if too much does so already.
-    fn send_later(&self, entry: Entry) -> bool {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return false };
+    /// Lets it wait for a place in the queue, unless too much does so already.
+    fn send_later(&self, entry: Entry) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let weight = u32::try_from(entry.event.len() + WAITING).unwrap_or(u32::MAX);
-        let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return false };
-        let (queue, lost) = (self.queue.clone(), self.lost.clone());
+        let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return };
+        let queue = self.queue.clone();
         runtime.spawn(async move {
-            if queue.send(entry).await.is_err() {
-                lost.fetch_add(1, Ordering::Relaxed);
-            }
+            let _ = queue.send(entry).await;
             drop(room);
         });
-        true
     }
 }
 
@@ -172,6 +178,17 @@ mod tests {
             }
         };
         tokio::join!(sink.flush(), written);
+    }
+
+    #[tokio::test]
+    async fn a_loss_is_counted_after_its_client_has_hung_up() {
+        let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
+        // One is in the queue, the other never gets there.
+        for _ in 0..2 {
+            assert!(futures::FutureExt::now_or_never(sink.keep(Bytes::from_static(b"{}"))).is_none());
+        }
+        entries.recv().await.unwrap().done(false);
+        assert_eq!(sink.lost.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test(start_paused = true)]
