@@ -83,7 +83,7 @@ impl Cluster {
         &self.topology
     }
 
-    /// Forgets the keys that no count has, if there are many. For whoever is about to ask for keys, and holds none yet.
+    /// Forgets the keys that no count has, if there are many. Before plugins look at a pod: they hold no other keys then.
     pub(crate) fn forget_unused_keys(&mut self) {
         if self.topology.is_crowded() {
             self.topology.keep(&self.census.used_keys());

@@ -283,6 +283,7 @@ pub(crate) fn pre_filter(
     cluster: &mut Cluster,
     profile: &Profile,
 ) -> Result<Option<Only>, Rejection> {
+    cluster.forget_unused_keys();
     let mut left: Option<Only> = None;
     for (slot, enabled) in
         profile.slots(Point::PreFilter).filter(|(_, enabled)| enabled.plugin.reach() == reach)

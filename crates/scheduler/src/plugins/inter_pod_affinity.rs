@@ -186,7 +186,6 @@ impl InterPodAffinity {
         if let Some(plan) = self.plans.find(pod, version) {
             return plan;
         }
-        cluster.forget_unused_keys();
         let (template, namespace) = (&*pod.template, pod.namespace());
         let mut plan = Plan::default();
         let near = affinity(template);

@@ -235,7 +235,6 @@ impl PodTopologySpread {
         if let Some(plan) = self.plans.find(pod, version) {
             return plan;
         }
-        cluster.forget_unused_keys();
         let all_keys = !pod.template.topology_spread_constraints.is_empty() || !self.system;
         let hard = count_all(self.constraints(pod, HARD), pod, cluster, true);
         let soft = count_all(self.constraints(pod, SOFT), pod, cluster, all_keys);
