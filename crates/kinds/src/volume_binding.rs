@@ -230,15 +230,18 @@ pub fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 
 /// The name of the claim behind a pod's volume, be it named or made for the pod (a generic ephemeral volume).
 pub fn claim_name(pod: &impl AnyPod, volume: &Volume) -> Option<String> {
-    if let Some(source) = &volume.persistent_volume_claim {
-        return Some(source.claim_name.clone());
-    }
-    volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(pod, &volume.name))
+    claim_name_by(pod, &volume.name, volume.persistent_volume_claim.as_ref(), volume.ephemeral.is_some())
 }
 
-/// The name of the claim that is made for the pod's ephemeral volume of this name.
-pub fn ephemeral_claim_name(pod: &impl AnyPod, volume: &str) -> String {
-    format!("{}-{volume}", pod.meta().name.as_deref().unwrap_or_default())
+/// The same by the parts of a volume, for whoever does not keep all of it.
+pub fn claim_name_by(
+    pod: &impl AnyPod,
+    volume: &str,
+    named: Option<&api::core::v1::PersistentVolumeClaimVolumeSource>,
+    is_ephemeral: bool,
+) -> Option<String> {
+    let made = || format!("{}-{volume}", pod.meta().name.as_deref().unwrap_or_default());
+    named.map(|source| source.claim_name.clone()).or_else(|| is_ephemeral.then(made))
 }
 
 /// Whether a claim was made for a pod: another one may have its name.

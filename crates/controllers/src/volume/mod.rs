@@ -15,7 +15,7 @@ pub(crate) mod vacprotection;
 
 use api::core::v1::PersistentVolumeClaim;
 use client::{Informer, Key};
-use kinds::volume_binding::ephemeral_claim_name;
+use kinds::volume_binding::claim_name_by;
 
 use crate::context::namespace;
 use crate::observed::{Pod, Volume};
@@ -31,8 +31,7 @@ pub(crate) fn index_by_claim(pods: &Informer<Pod>) {
 
 /// The name of the claim behind a pod's volume, be it named or made for the pod.
 fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
-    let named = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
-    named.or_else(|| volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(pod, &volume.name)))
+    claim_name_by(pod, &volume.name, volume.persistent_volume_claim.as_ref(), volume.ephemeral.is_some())
 }
 
 /// The claims that a pod names, those that are made for it among them.
