@@ -120,7 +120,12 @@ impl Decider {
             Entry::Vacant(place) => match Ranking::begin(pod, cluster, profile, *start)
                 .map_err(|rejection| refused_at_all(rejection, cluster))?
             {
-                Begun::Ranking(ranking) => place.insert(ranking),
+                Begun::Ranking(ranking) => {
+                    // The next template begins with the nodes that this one is not going to look at.
+                    let wanted = enough(cluster.len(), profile.percentage_of_nodes_to_score);
+                    *start = Walk::new(cluster.slots(), *start).node(wanted).index();
+                    place.insert(ranking)
+                }
                 Begun::Only(mut state, mut only) => {
                     if let Some(left) = pre_filter(Reach::Cluster, &mut state, pod, cluster, profile)
                         .map_err(|rejection| refused_at_all(rejection, cluster))?
@@ -479,6 +484,19 @@ mod tests {
         ] {
             assert_eq!(enough(nodes, percentage), expect, "{nodes} {percentage}");
         }
+    }
+
+    #[test]
+    fn pods_that_all_differ_come_to_all_of_a_large_cluster() {
+        let nodes: Vec<Value> = (0..200).map(|at| node(&format!("n{at}"), json!({}), json!({}))).collect();
+        let mut trial = cluster(&nodes, &[]);
+        for number in 0..200 {
+            let pod = trial.pod(pod(&format!("p{number}"), &asks(&format!("{}m", 100 + number))));
+            let found = trial.schedule(&pod, 0).unwrap();
+            trial.cluster.place(pod, &found, true);
+        }
+        let used = trial.cluster.nodes().filter(|node| !node.pods.is_empty()).count();
+        assert!(used > 150, "{used}");
     }
 
     /// What is remembered of earlier decisions must not change one: a decider that remembers and one that starts anew
