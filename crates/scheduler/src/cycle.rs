@@ -166,11 +166,8 @@ fn find_with(
     if let Some(only) = only {
         return among(state, &only, pod, cluster, profile);
     }
-    // The node that was made free for it comes first.
-    if let Some(node) = cluster.find(&pod.nominated_node_name)
-        && profile.filter_crowded(&state, pod, node, cluster).is_ok()
-    {
-        return Ok(Found::Feasible(Feasible::only(node.id, state, cluster)));
+    if let Some(node) = nominated(&state, pod, cluster, profile) {
+        return Ok(Found::Feasible(Feasible::only(node, state, cluster)));
     }
     let judges =
         |(slot, enabled): (usize, &Enabled)| enabled.plugin.reach() == Reach::Cluster && !state.skips(slot);
@@ -224,6 +221,12 @@ fn find_with(
     Ok(Found::Feasible(Feasible { state, refused, nodes, known }))
 }
 
+/// The node that was made free for the pod, if it can take it: that one comes before all others.
+fn nominated(state: &CycleState, pod: &PodInfo, cluster: &Cluster, profile: &Profile) -> Option<NodeId> {
+    let node = cluster.find(&pod.nominated_node_name)?;
+    profile.filter_crowded(state, pod, node, cluster).is_ok().then_some(node.id)
+}
+
 fn filter_failed(rejection: Rejection) -> Failure {
     let plugin = rejection.plugin;
     Failure::Error(rejection.during(&format!("{plugin:?} filter plugin")))
@@ -247,6 +250,9 @@ fn among(
     cluster: &Cluster,
     profile: &Profile,
 ) -> Result<Found, Failure> {
+    if let Some(node) = nominated(&state, pod, cluster, profile) {
+        return Ok(Found::Feasible(Feasible::only(node, state, cluster)));
+    }
     let mut refused = Diagnosis::new(cluster.len());
     refused.narrowed.extend(&only.plugins);
     let mut nodes = Vec::new();
@@ -469,6 +475,20 @@ mod tests {
             "b",
         );
         check(&mut cluster(&nodes, &[("a", asks("1"))]), asks("100m"), "b");
+    }
+
+    #[test]
+    fn the_nominated_node_comes_first_among_named_ones() {
+        let nodes = [node("a", json!({}), json!({})), node("b", json!({}), json!({}))];
+        let mut trial = cluster(&nodes, &[("a", asks("1"))]);
+        let term = |name: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});
+        let required = json!({"nodeSelectorTerms": [term("a"), term("b")]});
+        let spec = json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}});
+        let mut object = pod("p", &spec);
+        check(&mut trial, spec, "b");
+        object["status"] = json!({"nominatedNodeName": "a"});
+        let waiting = trial.pod(object);
+        assert_eq!(trial.schedule(&waiting, 0).as_deref(), Ok("a"));
     }
 
     #[test]
