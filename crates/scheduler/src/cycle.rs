@@ -115,7 +115,11 @@ impl Decider {
         self.decisions += 1;
         self.forget_oldest();
         let Decider { rankings, start, decisions } = self;
-        let ranking = match rankings.entry(Arc::as_ptr(&pod.template).addr()) {
+        let template = Arc::as_ptr(&pod.template).addr();
+        if rankings.get(&template).is_some_and(|known| known.is_outdated(pod, cluster)) {
+            rankings.remove(&template);
+        }
+        let ranking = match rankings.entry(template) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => match Ranking::begin(pod, cluster, profile, *start)
                 .map_err(|rejection| refused_at_all(rejection, cluster))?
@@ -489,6 +493,24 @@ mod tests {
         object["status"] = json!({"nominatedNodeName": "a"});
         let waiting = trial.pod(object);
         assert_eq!(trial.schedule(&waiting, 0).as_deref(), Ok("a"));
+    }
+
+    /// The node that had the image first is as good as those that have it now, and emptier.
+    #[test]
+    fn an_image_is_worth_more_everywhere_when_more_nodes_have_it() {
+        let with = |name: &str| node(name, json!({}), json!({}));
+        let without = |name: &str| {
+            let mut node = with(name);
+            node["status"]["images"] = json!([]);
+            node
+        };
+        let nodes = [with("a"), without("b"), without("c")];
+        let mut trial = cluster(&nodes, &[("b", json!({})), ("c", json!({}))]);
+        let spec = json!({"containers": [{"name": "c", "image": "app:1"}]});
+        check(&mut trial, spec.clone(), "a");
+        trial.set_node(&with("b"));
+        trial.set_node(&with("c"));
+        check(&mut trial, spec, "a");
     }
 
     #[test]

@@ -144,6 +144,11 @@ impl Ranking {
         Ok(Begun::Ranking(Box::new(ranking)))
     }
 
+    /// Whether scores may be different also for nodes that have not changed.
+    pub(crate) fn is_outdated(&self, pod: &PodInfo, cluster: &Cluster) -> bool {
+        self.scorers.iter().any(|scorer| scorer.plugin.is_outdated(&self.state, pod, cluster))
+    }
+
     fn forget(&mut self, cluster: &Cluster) {
         self.position = cluster.changes().position();
         self.verdicts.clear();

@@ -253,6 +253,12 @@ pub trait Plugin: Send + Sync {
         0
     }
 
+    /// For a plugin of [`Reach::Node`] whose scores go by something beyond the node after all: whether that may have
+    /// changed since PreScore. What is kept for the pod's template is then given up.
+    fn is_outdated(&self, _state: &CycleState, _pod: &PodInfo, _cluster: &Cluster) -> bool {
+        false
+    }
+
     fn normalization(&self) -> Normalization {
         Normalization::None
     }

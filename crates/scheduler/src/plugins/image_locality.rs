@@ -16,8 +16,16 @@ fn with_tag(image: &str) -> String {
     if image.rfind(':') <= image.rfind('/') { format!("{image}:latest") } else { image.to_owned() }
 }
 
+/// The size of an image, by the part of all nodes that have it.
+fn worth(image: &str, cluster: &Cluster) -> i64 {
+    let Some(known) = cluster.image(image) else { return 0 };
+    let spread = known.nodes as f64 / cluster.len().max(1) as f64;
+    (known.size as f64 * spread) as i64
+}
+
+/// The pod's images, each with its [`worth`].
 #[derive(Clone)]
-struct Images(Vec<String>);
+struct Images(Vec<(String, i64)>);
 
 impl Plugin for ImageLocality {
     fn name(&self) -> &'static str {
@@ -28,7 +36,7 @@ impl Plugin for ImageLocality {
         &[Point::Score]
     }
 
-    /// On how many nodes an image is changes slowly, and weighs little: a score stays until its node changes.
+    /// On how many nodes an image is changes seldom.
     fn reach(&self) -> Reach {
         Reach::Node
     }
@@ -38,22 +46,29 @@ impl Plugin for ImageLocality {
         state: &mut CycleState,
         pod: &PodInfo,
         _nodes: &[crate::node::NodeId],
-        _cluster: &mut Cluster,
+        cluster: &mut Cluster,
     ) -> bool {
-        state.set(Images(pod.template.images.iter().map(|image| with_tag(image)).collect()));
+        let images = pod.template.images.iter().map(|image| {
+            let image = with_tag(image);
+            let bytes = worth(&image, cluster);
+            (image, bytes)
+        });
+        state.set(Images(images.collect()));
         true
     }
 
-    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> i64 {
+    fn is_outdated(&self, state: &CycleState, _pod: &PodInfo, cluster: &Cluster) -> bool {
+        let Some(Images(images)) = state.get::<Images>() else { return false };
+        images.iter().any(|(image, bytes)| worth(image, cluster) != *bytes)
+    }
+
+    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         if node.node.images.is_empty() {
             return 0;
         }
         let images = state.get::<Images>().map(|images| images.0.as_slice()).unwrap_or_default();
-        let present = images.iter().filter_map(|image| {
-            let known = cluster.image(image).filter(|_| node.node.images.contains_key(image.as_str()))?;
-            let spread = known.nodes as f64 / cluster.len().max(1) as f64;
-            Some((known.size as f64 * spread) as i64)
-        });
+        let present = images.iter().filter(|(image, _)| node.node.images.contains_key(image.as_str()));
+        let present = present.map(|(_, bytes)| *bytes);
         let most = MOST_PER_CONTAINER * pod.template.containers.max(1) as i64;
         MAX_NODE_SCORE * (present.sum::<i64>().clamp(LEAST, most) - LEAST) / (most - LEAST)
     }
