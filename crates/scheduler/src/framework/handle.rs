@@ -29,7 +29,7 @@ pub struct Handle {
     pub extenders: Extenders,
     /// Kept up to date as long as some plugin wants to hear of DeviceClasses.
     pub device_classes: DeviceClasses,
-    /// Which devices are in use or promised, once DynamicResources is there.
+    /// Which devices are in use or promised, once a plugin has asked.
     pub(crate) claims: Arc<OnceLock<Arc<Claims>>>,
 }
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Deserializer};
 
+use super::dynamic_resources::Stock;
 use crate::node::NodeInfo;
 use crate::resources::Resources;
 
@@ -44,21 +45,24 @@ pub struct Share {
 }
 
 /// What the node has of each resource, without those that it has none of, and extended ones that the pod does not ask
-/// for.
+/// for. Where it has none of an extended one, its devices count instead.
 pub fn shares<'a>(
     resources: &'a [ResourceSpec],
     pod: &'a Resources,
     node: &'a NodeInfo,
     used: &'a Resources,
+    stock: Option<&'a Stock>,
 ) -> impl Iterator<Item = Share> + Clone {
-    resources.iter().filter_map(|ResourceSpec { name, weight }| {
+    resources.iter().filter_map(move |ResourceSpec { name, weight }| {
         let wanted = pod.get(name);
         let basic = matches!(&**name, "cpu" | "memory" | "ephemeral-storage");
-        let allocatable = node.node.allocatable.get(name);
-        if allocatable == 0 || wanted == 0 && !basic {
+        if wanted == 0 && !basic {
             return None;
         }
-        let allocated = used.get(name);
+        let (allocatable, allocated) = match node.node.allocatable.get(name) {
+            0 => stock?.on(name, &node.node)?,
+            allocatable => (allocatable, used.get(name)),
+        };
         Some(Share { weight: *weight, allocatable, allocated, with_pod: allocated.saturating_add(wanted) })
     })
 }

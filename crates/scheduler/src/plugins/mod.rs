@@ -75,8 +75,8 @@ pub const DEFAULT: &[(&str, i64, Build)] = &[
     ("DefaultPreemption", 0, |handle, args| {
         Ok(Arc::new(default_preemption::DefaultPreemption::new(handle, args)?))
     }),
-    ("NodeResourcesBalancedAllocation", 1, |_, args| {
-        with_args::<node_resources_balanced_allocation::NodeResourcesBalancedAllocation>(args)
+    ("NodeResourcesBalancedAllocation", 1, |handle, args| {
+        Ok(Arc::new(node_resources_balanced_allocation::NodeResourcesBalancedAllocation::new(handle, args)?))
     }),
     ("ImageLocality", 1, |_, _| Ok(Arc::new(image_locality::ImageLocality))),
     ("DefaultBinder", 0, |handle, _| {

@@ -1,10 +1,12 @@
 //! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod would make to be used to a like share.
 
 use serde::Deserialize;
+use tree::Value;
 
 use super::allocation::{ResourceSpec, Share, default_resources, defaulted, shares};
+use super::dynamic_resources::Stock;
 use crate::cluster::Cluster;
-use crate::framework::{CycleState, MAX_NODE_SCORE, Plugin, Point, Reach};
+use crate::framework::{CycleState, Handle, MAX_NODE_SCORE, Plugin, Point, Reach};
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
 
@@ -14,11 +16,23 @@ use crate::pod::PodInfo;
 pub struct NodeResourcesBalancedAllocation {
     #[serde(deserialize_with = "defaulted")]
     resources: Vec<ResourceSpec>,
+    #[serde(skip)]
+    stock: Option<Stock>,
 }
 
 impl Default for NodeResourcesBalancedAllocation {
     fn default() -> Self {
-        NodeResourcesBalancedAllocation { resources: default_resources() }
+        NodeResourcesBalancedAllocation { resources: default_resources(), stock: None }
+    }
+}
+
+impl NodeResourcesBalancedAllocation {
+    /// # Errors
+    /// When `args` are not `NodeResourcesBalancedAllocationArgs`.
+    pub fn new(handle: &Handle, args: &Value) -> Result<Self, serde_json::Error> {
+        let plugin = if args.is_null() { Self::default() } else { Self::deserialize(args)? };
+        let stock = Stock::new(handle, plugin.resources.iter().map(|it| &*it.name));
+        Ok(NodeResourcesBalancedAllocation { stock, ..plugin })
     }
 }
 
@@ -72,10 +86,16 @@ impl Plugin for NodeResourcesBalancedAllocation {
         self.resources.iter().any(|resource| pod.template.requests.get(&resource.name) != 0)
     }
 
+    /// Devices come, go and are let go without a change to any node.
+    fn is_outdated(&self, _state: &CycleState, pod: &PodInfo, _cluster: &Cluster) -> bool {
+        self.stock.as_ref().is_some_and(|stock| stock.concerns(pod.requests()))
+    }
+
     /// How much better (up to 100) or worse (down to 50) balanced the node is with the pod.
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let fraction = |part: i64, share: Share| (part as f64 / share.allocatable as f64).min(1.0);
-        let shares = shares(&self.resources, &pod.template.requests, node, &node.requested);
+        let shares =
+            shares(&self.resources, &pod.template.requests, node, &node.requested, self.stock.as_ref());
         let fractions =
             shares.map(|share| (fraction(share.with_pod, share), fraction(share.allocated, share)));
         let [with, without] = balance(fractions);

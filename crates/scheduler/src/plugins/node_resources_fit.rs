@@ -9,6 +9,7 @@ use serde::Deserialize;
 use tree::Value;
 
 use super::allocation::{ResourceSpec, Share, default_resources, defaulted, shares};
+use super::dynamic_resources::Stock;
 use crate::cluster::Cluster;
 use crate::device_classes::DeviceClasses;
 use crate::framework::{
@@ -30,6 +31,8 @@ pub struct NodeResourcesFit {
     /// What a node lacks and a class gives is DynamicResources' business.
     #[serde(skip)]
     device_classes: DeviceClasses,
+    #[serde(skip)]
+    stock: Option<Stock>,
 }
 
 #[derive(Deserialize)]
@@ -119,7 +122,8 @@ impl NodeResourcesFit {
     pub fn new(handle: &Handle, args: &Value) -> Result<NodeResourcesFit, serde_json::Error> {
         let plugin =
             if args.is_null() { NodeResourcesFit::default() } else { NodeResourcesFit::deserialize(args)? };
-        Ok(NodeResourcesFit { device_classes: handle.device_classes.clone(), ..plugin })
+        let stock = Stock::new(handle, plugin.scoring_strategy.resources.iter().map(|it| &*it.name));
+        Ok(NodeResourcesFit { device_classes: handle.device_classes.clone(), stock, ..plugin })
     }
 
     /// Whether the node has none of a resource but may have devices instead.
@@ -241,9 +245,20 @@ impl Plugin for NodeResourcesFit {
         self.short(pod, node)
     }
 
+    /// Devices come, go and are let go without a change to any node.
+    fn is_outdated(&self, _state: &CycleState, pod: &PodInfo, _cluster: &Cluster) -> bool {
+        self.stock.as_ref().is_some_and(|stock| stock.concerns(pod.requests()))
+    }
+
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let resources = &self.scoring_strategy.resources;
-        self.scoring_strategy.score(shares(resources, &pod.template.ranked_new, node, &node.ranked))
+        self.scoring_strategy.score(shares(
+            resources,
+            &pod.template.ranked_new,
+            node,
+            &node.ranked,
+            self.stock.as_ref(),
+        ))
     }
 }
 

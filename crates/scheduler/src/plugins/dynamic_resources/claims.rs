@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use super::allocation;
 use super::extended::ANNOTATION;
 use super::ledger::Ledger;
+use crate::framework::Handle;
 use crate::pod::PodInfo;
 
 /// An index by the uid of the pod that a claim was made for by the scheduler.
@@ -70,6 +71,10 @@ impl Known {
 }
 
 impl Claims {
+    pub(super) fn of(handle: &Handle) -> Arc<Claims> {
+        handle.claims.get_or_init(|| Arc::new(Claims::new(handle.informers.get()))).clone()
+    }
+
     pub(super) fn new(informer: Informer<ResourceClaim>) -> Claims {
         informer.store().add_index(EXTENDED, |claim| {
             let annotations = claim.metadata.annotations.as_ref();

@@ -20,14 +20,14 @@ mod pools;
 mod request;
 mod result;
 mod selectors;
+mod stock;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use api::dynamic_resources::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use api::dynamic_resources::v1::{AllocationResult, DeviceClass, ResourceClaim};
 use client::Informer;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -38,9 +38,10 @@ use self::binding::{Binder, Taken};
 use self::claimed::{Claimed, Found};
 pub(crate) use self::claims::Claims;
 use self::claims::uid;
-use self::pools::Inventory;
 use self::request::Sources;
 use self::selectors::Expressions;
+use self::stock::Offered;
+pub(crate) use self::stock::Stock;
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, Code, CycleState, Handle, Normalization, Plugin, Point, PostFilter,
@@ -74,10 +75,7 @@ impl Default for Args {
 pub struct DynamicResources {
     binder: Arc<Binder>,
     classes: Informer<DeviceClass>,
-    slices: Informer<ResourceSlice>,
-    /// How often slices have changed.
-    changes: Arc<AtomicU64>,
-    inventory: Mutex<Arc<Inventory>>,
+    offered: Offered,
     expressions: Expressions,
     filter_timeout: Duration,
 }
@@ -103,33 +101,14 @@ impl DynamicResources {
     /// When `args` are not `DynamicResourcesArgs`.
     pub fn new(handle: &Handle, args: &Value) -> Result<DynamicResources, serde_json::Error> {
         let args = if args.is_null() { Args::default() } else { Args::deserialize(args)? };
-        let slices = handle.informers.get::<ResourceSlice>();
-        // The first inventory is made when it is needed.
-        let changes = Arc::new(AtomicU64::new(1));
-        let counter = changes.clone();
-        slices.add_handler(move |_| {
-            counter.fetch_add(1, Ordering::SeqCst);
-        });
-        let claims = handle.claims.get_or_init(|| Arc::new(Claims::new(handle.informers.get()))).clone();
+        let claims = Claims::of(handle);
         Ok(DynamicResources {
             binder: Arc::new(Binder { handle: handle.clone(), claims, longest: args.binding_timeout }),
             classes: handle.informers.get(),
-            slices,
-            changes,
-            inventory: Mutex::default(),
+            offered: Offered::new(handle),
             expressions: Expressions::default(),
             filter_timeout: args.filter_timeout,
         })
-    }
-
-    /// What drivers offer now.
-    fn inventory(&self) -> Arc<Inventory> {
-        let version = self.changes.load(Ordering::SeqCst);
-        let mut inventory = self.inventory.lock().unwrap_or_else(PoisonError::into_inner);
-        if inventory.version != version {
-            *inventory = Arc::new(Inventory::new(self.slices.store().list(), version));
-        }
-        inventory.clone()
     }
 
     /// Whether the pod has claims, or asks for resources that classes give.
@@ -240,7 +219,7 @@ impl Plugin for DynamicResources {
         }
         let class = |name: &str| self.classes.store().get("", name);
         let sources = Sources { class: &class, expressions: &self.expressions };
-        let claimed = Claimed::new(pod, &self.binder, self.inventory(), &sources)?;
+        let claimed = Claimed::new(pod, &self.binder, self.offered.now(), &sources)?;
         if claimed.is_empty() {
             return Ok(PreFilter::Skip);
         }

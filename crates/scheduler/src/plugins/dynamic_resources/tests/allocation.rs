@@ -1,6 +1,7 @@
 //! The subjects of upstream's `allocatortesting`, as far as their feature gates are on.
 
 use super::*;
+use crate::plugins::dynamic_resources::pools::Inventory;
 
 const NOWHERE: &str = "2 cannot allocate all claims.";
 

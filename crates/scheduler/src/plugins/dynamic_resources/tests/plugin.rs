@@ -257,3 +257,38 @@ fn extended_resources() {
     let (_, after) = refused(&two(), &[old], asks("example.com/gpu"));
     assert_eq!(after, "deletion of ResourceClaim completed");
 }
+
+#[test]
+fn devices_count_where_nodes_are_ranked_by_an_extended_resource() {
+    use crate::plugins::node_resources_balanced_allocation::NodeResourcesBalancedAllocation;
+    use crate::plugins::node_resources_fit::NodeResourcesFit;
+
+    let handle = trial::handle();
+    let four = ["d0", "d1", "d2", "d3"];
+    let slices = [slice("a node=a", &four), slice("b", &four), slice("net driver=net.example.com", &four)];
+    let other = allocated(&claim("other", &["r 2"]), "b", &["d0", "d1"], &[]);
+    cluster(&handle, &slices, &[other]);
+    let gpu = json!({"name": "example.com/gpu"});
+    let packing = json!({"scoringStrategy": {"type": "MostAllocated", "resources": [gpu.clone()]}});
+    let fit = NodeResourcesFit::new(&handle, &packing).unwrap();
+    let balanced =
+        NodeResourcesBalancedAllocation::new(&handle, &json!({"resources": [{"name": "cpu"}, gpu]})).unwrap();
+    let mut trial = Trial::new(vec![
+        Enabled { plugin: Arc::new(fit), weight: 1 },
+        Enabled { plugin: Arc::new(balanced), weight: 1 },
+    ]);
+    for name in ["a", "b"] {
+        trial.set_node(
+            &json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": "4", "pods": "9"}}}),
+        );
+    }
+    let container = json!({"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}});
+    let pod = trial.pod(json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}}));
+    let scores = trial.scores(&pod, &["a", "b"]);
+    assert_eq!(scores["NodeResourcesFit"], [25, 75]);
+    assert_eq!(scores["NodeResourcesBalancedAllocation"], [68, 68]);
+    assert_eq!(trial.schedule(&pod, 0).as_deref(), Ok("b"));
+    // No node changes when devices are let go. Now both are as good, and the first is taken.
+    Claims::of(&handle).known().ledger.show("other", None);
+    assert_eq!(trial.schedule(&pod, 0).as_deref(), Ok("a"));
+}

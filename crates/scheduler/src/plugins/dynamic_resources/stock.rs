@@ -1,0 +1,100 @@
+//! What drivers offer now, and how much of an extended resource that makes on a node.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use api::dynamic_resources::v1::{DeviceClass, ResourceSlice};
+use client::Informer;
+
+use super::Claims;
+use super::pools::Inventory;
+use super::selectors::Expressions;
+use crate::device_classes::DeviceClasses;
+use crate::framework::Handle;
+use crate::node::Node;
+use crate::resources::Resources;
+
+/// An inventory that follows the slices.
+pub(super) struct Offered {
+    slices: Informer<ResourceSlice>,
+    /// How often slices have changed.
+    changes: Arc<AtomicU64>,
+    inventory: Mutex<Arc<Inventory>>,
+}
+
+impl Offered {
+    pub fn new(handle: &Handle) -> Offered {
+        let slices = handle.informers.get::<ResourceSlice>();
+        // The first inventory is made when it is needed.
+        let changes = Arc::new(AtomicU64::new(1));
+        let counter = changes.clone();
+        slices.add_handler(move |_| {
+            counter.fetch_add(1, Ordering::SeqCst);
+        });
+        Offered { slices, changes, inventory: Mutex::default() }
+    }
+
+    pub fn now(&self) -> Arc<Inventory> {
+        let version = self.changes.load(Ordering::SeqCst);
+        let mut inventory = self.inventory.lock().unwrap_or_else(PoisonError::into_inner);
+        if inventory.version != version {
+            *inventory = Arc::new(Inventory::new(self.slices.store().list(), version));
+        }
+        inventory.clone()
+    }
+}
+
+/// Counts devices for a plugin that ranks nodes by extended resources, which classes may give.
+pub(crate) struct Stock {
+    resources: Vec<Box<str>>,
+    given: DeviceClasses,
+    classes: Informer<DeviceClass>,
+    offered: Offered,
+    expressions: Expressions,
+    claims: Arc<Claims>,
+}
+
+impl Stock {
+    /// None if no class can give any of these resources.
+    pub(crate) fn new<'a>(handle: &Handle, resources: impl Iterator<Item = &'a str>) -> Option<Stock> {
+        let resources: Vec<Box<str>> = resources.filter(|name| name.contains('/')).map(Into::into).collect();
+        if resources.is_empty() {
+            return None;
+        }
+        Some(Stock {
+            resources,
+            given: handle.device_classes.clone(),
+            classes: handle.informers.get(),
+            offered: Offered::new(handle),
+            expressions: Expressions::default(),
+            claims: Claims::of(handle),
+        })
+    }
+
+    /// Whether devices count for a pod that asks for this.
+    pub(crate) fn concerns(&self, wanted: &Resources) -> bool {
+        self.resources.iter().any(|name| wanted.get(name) != 0 && self.given.of(name).is_some())
+    }
+
+    /// How many devices of the resource's class the node reaches, and how many of them are in use. Nothing if it reaches
+    /// none, or a selector fails.
+    pub(crate) fn on(&self, resource: &str, node: &Arc<Node>) -> Option<(i64, i64)> {
+        let class = self.classes.store().get("", &self.given.of(resource)?)?;
+        let selectors = class.spec.selectors.iter().flatten().filter_map(|selector| selector.cel.as_ref());
+        let expressions: Vec<_> = selectors.map(|cel| self.expressions.get(&cel.expression)).collect();
+        let inventory = self.offered.now();
+        let (pools, known) = (inventory.on(node), self.claims.known());
+        let (mut all, mut in_use) = (0, 0);
+        for offer in pools.iter().flat_map(|pool| &pool.offers) {
+            let mut selected = true;
+            for expression in &expressions {
+                selected = selected && expression.selects(offer, inventory.version).ok()?;
+            }
+            if selected {
+                all += 1;
+                in_use += i64::from(known.ledger.is_in_use(&offer.id));
+            }
+        }
+        (all > 0).then_some((all, in_use))
+    }
+}
