@@ -260,9 +260,9 @@ impl TryFrom<Read> for Pod {
 }
 
 fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
-    let mut list: Vec<Volume> = serde_json::from_str(text)?;
-    list.shrink_to_fit();
     let whole: Value = serde_json::from_str(text)?;
+    let mut list: Vec<Volume> = tree::from_value(&whole)?;
+    list.shrink_to_fit();
     Ok(Volumes { list, secrets: secrets(&json!({"spec": {"volumes": whole}})) })
 }
 
