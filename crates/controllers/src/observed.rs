@@ -23,8 +23,7 @@ const RANDOM: &str = "00000";
 #[serde(try_from = "Read")]
 pub(crate) struct Pod {
     pub(crate) metadata: Meta,
-    /// Without the node and the volumes.
-    pub(crate) spec: Option<Arc<PodSpec>>,
+    pub(crate) spec: Option<Arc<Spec>>,
     volumes: Option<Arc<Volumes>>,
     /// `spec.nodeName`, empty if it has none.
     pub(crate) node_name: Box<str>,
@@ -39,9 +38,29 @@ impl Pod {
 
     /// The names of the Secrets that it refers to, some perhaps twice.
     pub(crate) fn secrets(&self) -> Vec<String> {
-        let mut all = secrets(&json!({"spec": self.spec.as_deref()}));
+        let mut all = secrets(&json!({"spec": self.spec.as_ref().map(|spec| &spec.rest)}));
         all.extend(self.volumes.iter().flat_map(|volumes| volumes.secrets.iter().cloned()));
         all
+    }
+}
+
+/// A [`PodSpec`] without what the [`Pod`] keeps apart. Those fields are covered, so that who reads them here is told by the
+/// compiler, and does not find them empty.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Spec {
+    rest: PodSpec,
+    pub(crate) node_name: AskThePod,
+    pub(crate) volumes: AskThePod,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct AskThePod;
+
+impl Deref for Spec {
+    type Target = PodSpec;
+
+    fn deref(&self) -> &PodSpec {
+        &self.rest
     }
 }
 
@@ -219,8 +238,8 @@ impl kinds::pod::AnyPod for Pod {
         &self.metadata
     }
 
-    fn spec(&self) -> Option<&PodSpec> {
-        self.spec.as_deref()
+    fn claim_entries(&self) -> Option<&[v1::PodResourceClaim]> {
+        self.spec.as_ref()?.resource_claims.as_deref()
     }
 
     fn own_claims(&self) -> &[PodResourceClaimStatus] {
@@ -255,8 +274,12 @@ impl TryFrom<Read> for Pod {
             Some(text) => Some(shared(&VOLUMES, text, read_volumes)?),
             None => None,
         };
-        Ok(Pod { metadata, spec: Some(shared(&SPECS, rest, PodSpec::read)?), volumes, node_name, status })
+        Ok(Pod { metadata, spec: Some(shared(&SPECS, rest, read_spec)?), volumes, node_name, status })
     }
+}
+
+fn read_spec(text: &str) -> serde_json::Result<Spec> {
+    Ok(Spec { rest: PodSpec::read(text)?, node_name: AskThePod, volumes: AskThePod })
 }
 
 fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
@@ -315,7 +338,7 @@ impl<T> Default for Pool<T> {
     }
 }
 
-static SPECS: LazyLock<Mutex<Pool<PodSpec>>> = LazyLock::new(Mutex::default);
+static SPECS: LazyLock<Mutex<Pool<Spec>>> = LazyLock::new(Mutex::default);
 static VOLUMES: LazyLock<Mutex<Pool<Volumes>>> = LazyLock::new(Mutex::default);
 static LABELS: LazyLock<Mutex<Pool<Labels>>> = LazyLock::new(Mutex::default);
 
@@ -374,7 +397,7 @@ mod tests {
             ["s-0", "s-1"].map(|host| pod(&json!({"hostname": host, "volumes": volumes.clone()})));
         assert!(std::ptr::eq(one.volumes(), other.volumes()));
         assert_eq!(one.volumes()[1].persistent_volume_claim.as_ref().unwrap().claim_name, "c");
-        assert_eq!(one.spec.as_ref().unwrap().volumes, None);
+        assert_eq!(one.spec.as_ref().unwrap().rest.volumes, None);
         assert!(size_of_val(one.volumes()) <= 2 * 128);
         assert!(pod(&json!({"volumes": null})).volumes().is_empty());
     }

@@ -36,7 +36,7 @@ pub fn name<'a>(pod: &'a impl AnyPod, claim: &'a PodResourceClaim) -> Name<'a> {
 
 /// The entries of `spec.resourceClaims`.
 pub fn entries(pod: &impl AnyPod) -> &[PodResourceClaim] {
-    pod.spec().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
+    pod.claim_entries().unwrap_or_default()
 }
 
 /// The names of all claims that the pod uses and that are known, those that the scheduler made for its extended

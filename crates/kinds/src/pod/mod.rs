@@ -5,15 +5,15 @@ pub mod references;
 pub mod resources;
 pub mod scheduling;
 
-use api::core::v1::{Pod, PodResourceClaimStatus, PodSpec};
+use api::core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus};
 use api::meta::v1::ObjectMeta;
 
 /// A pod, whichever way its parts are kept.
 pub trait AnyPod {
     /// Its metadata.
     fn meta(&self) -> &ObjectMeta;
-    /// What it is to be. The node and the volumes may be missing: controllers keep those apart.
-    fn spec(&self) -> Option<&PodSpec>;
+    /// `spec.resourceClaims`.
+    fn claim_entries(&self) -> Option<&[PodResourceClaim]>;
     /// `status.resourceClaimStatuses`: the claims that were made for it alone.
     fn own_claims(&self) -> &[PodResourceClaimStatus];
     /// The claim that the scheduler made for its extended resources.
@@ -25,8 +25,8 @@ impl AnyPod for Pod {
         &self.metadata
     }
 
-    fn spec(&self) -> Option<&PodSpec> {
-        self.spec.as_ref()
+    fn claim_entries(&self) -> Option<&[PodResourceClaim]> {
+        self.spec.as_ref()?.resource_claims.as_deref()
     }
 
     fn own_claims(&self) -> &[PodResourceClaimStatus] {

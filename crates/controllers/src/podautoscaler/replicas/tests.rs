@@ -101,7 +101,7 @@ fn by_utilization() {
 fn requests_are_needed() {
     let check = |change: Value, container: &str, expect: Result<i64, &str>| {
         let pod = pod(1, 'r');
-        let mut spec = tree::to_value(pod.spec.as_deref()).unwrap();
+        let mut spec = tree::to_value(pod.spec.as_deref().map(|spec| &**spec)).unwrap();
         for (key, entry) in change.as_object().unwrap() {
             spec[key] = entry.clone();
         }
