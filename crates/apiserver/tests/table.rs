@@ -31,6 +31,22 @@ async fn tables() {
 }
 
 #[tokio::test]
+async fn writes_answer_with_metadata_only() {
+    let w = World::new().await;
+    let accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+    let headers = [("accept", accept), ("content-type", "application/json")];
+    let one = format!("{MAPS}/a");
+    for (method, path, label) in [("POST", MAPS, "1"), ("PUT", one.as_str(), "2")] {
+        let body = config_map("a", &[("x", label)]).to_string().into_bytes();
+        let answer = w.send(method, path, &headers, body).await.ok();
+        let whole = w.get(&one).await.ok();
+        let expect = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1",
+            "metadata": whole["metadata"].clone()});
+        assert_eq!(answer, expect, "{method}");
+    }
+}
+
+#[tokio::test]
 async fn metadata_only() {
     let w = World::new().await;
     w.post(MAPS, config_map("a", &[])).await.ok();

@@ -14,7 +14,7 @@ use crate::{
     registry::generic::Outcome,
     response,
     server::Body,
-    storage::codec,
+    storage::{codec, metadata_only},
 };
 
 impl Call<'_> {
@@ -53,6 +53,13 @@ impl Call<'_> {
         if output.transform == Transform::None {
             let frame = self.server.storage.frame(self.resource, kv)?;
             let mut response = response::json_text(code, frame.object(), output);
+            response::compress(&self.headers, &mut response);
+            return Ok(response);
+        }
+        if let (Transform::Metadata(version), Format::Json) = (output.transform, output.format) {
+            let mut json = Vec::new();
+            metadata_only(&self.server.storage.frame(self.resource, kv)?, version, &mut json);
+            let mut response = response::json_text(code, json.into(), output);
             response::compress(&self.headers, &mut response);
             return Ok(response);
         }
