@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::meta::v1::{DeleteOptions, ListMeta};
 use apimachinery::codec;
+use apimachinery::managed_fields::without_managed_fields;
 use apimachinery::status::{Status, reason};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,9 +14,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::dynamic::METADATA;
 use crate::request::{Query, joined, path};
 use crate::watch::Frames;
-use crate::{Body, Dynamic, Error, Gvr, Kind, ListParams, Metrics, Patch, Result, Transport, WatchStream};
+use crate::{
+    Body, Dynamic, Error, Gvr, Kind, ListParams, Metrics, PartialObject, Patch, Result, Transport,
+    WatchStream,
+};
 
 /// Upstream's REST client tries again this often when the server says when to come back.
 const MAX_RETRIES: u32 = 10;
@@ -118,21 +123,26 @@ impl Client {
         self.unread(&Method::POST, &path(&K::gvr(), namespace, "", "")?, JSON, &json(object)?).await
     }
 
-    /// As [`Client::create`], for who wants to know the object's name only: reading an answer costs more than asking.
-    pub async fn create_named<K: Kind + Serialize>(&self, object: &K) -> Result<String> {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Made {
-            metadata: Named,
-        }
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Named {
-            name: String,
-        }
+    /// As [`Client::create`], with a brief answer: the metadata without managed fields. Reading a whole object costs more
+    /// than asking, and as a struct it can take a hundred times the room of its text.
+    pub async fn create_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        let uri = path(&K::gvr(), namespace, "", "")?;
-        self.call::<Made>(Method::POST, uri, JSON, json(object)?).await.map(|made| made.metadata.name)
+        self.brief(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, json(object)?).await
+    }
+
+    /// As [`Client::update`], with a [brief](Client::create_brief) answer.
+    pub async fn update_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
+        self.brief(Method::PUT, path_of(object, "")?, JSON, json(object)?).await
+    }
+
+    /// Replaces an object's status, with a [brief](Client::create_brief) answer. `body` is what the object is to be; it
+    /// may be made of references.
+    pub async fn update_status_brief<K: Kind>(
+        &self,
+        object: &K,
+        body: &impl Serialize,
+    ) -> Result<PartialObject> {
+        self.brief(Method::PUT, path_of(object, "status")?, JSON, json(body)?).await
     }
 
     /// Replaces an object; its resourceVersion, if set, must be the current one.
@@ -147,10 +157,7 @@ impl Client {
 
     /// Replaces an object through one of its subresources.
     pub async fn update_subresource<K: Kind + Serialize>(&self, object: &K, subresource: &str) -> Result<K> {
-        let meta = object.metadata();
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
-        let name = meta.name.as_deref().unwrap_or_default();
-        self.typed(Method::PUT, one(&K::gvr(), namespace, name, subresource)?, JSON, json(object)?).await
+        self.typed(Method::PUT, path_of(object, subresource)?, JSON, json(object)?).await
     }
 
     /// Changes an object.
@@ -271,19 +278,6 @@ impl Client {
         Ok(Frames::new(response.into_body()))
     }
 
-    pub(crate) async fn patch_as<T: DeserializeOwned>(
-        &self,
-        gvr: &Gvr,
-        namespace: &str,
-        name: &str,
-        patch: &Patch,
-        subresource: &str,
-        accept: &'static str,
-    ) -> Result<T> {
-        let (uri, body) = patching(gvr, namespace, name, patch, subresource)?;
-        self.call_accepting(Method::PATCH, uri, patch.content_type(), accept, body).await
-    }
-
     pub(crate) async fn delete_as(
         &self,
         gvr: &Gvr,
@@ -320,6 +314,18 @@ impl Client {
     ) -> Result<K> {
         let answer = self.fetch(&method, &uri, content_type, JSON, &body).await?;
         read(&method, &uri, &answer, K::read)
+    }
+
+    /// As [`Client::call`], for the metadata without managed fields.
+    pub(crate) async fn brief(
+        &self,
+        method: Method,
+        uri: String,
+        content_type: &'static str,
+        body: Bytes,
+    ) -> Result<PartialObject> {
+        let answer = self.fetch(&method, &uri, content_type, METADATA, &body).await?;
+        read(&method, &uri, &answer, |text| <PartialObject as api::Read>::read(&without_managed_fields(text)))
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -442,7 +448,7 @@ pub(crate) fn read_items<K: api::Read>(list: List<Box<RawValue>>) -> Result<List
 }
 
 /// Where a patch goes, and its text.
-fn patching(
+pub(crate) fn patching(
     gvr: &Gvr,
     namespace: &str,
     name: &str,
@@ -452,6 +458,13 @@ fn patching(
     let mut query = Query::default();
     patch.query(&mut query);
     Ok((query.on(one(gvr, namespace, name, subresource)?), json(patch.body())?))
+}
+
+/// The path of an object, or of one of its subresources.
+fn path_of<K: Kind>(object: &K, subresource: &str) -> Result<String> {
+    let meta = object.metadata();
+    let namespace = meta.namespace.as_deref().unwrap_or_default();
+    one(&K::gvr(), namespace, meta.name.as_deref().unwrap_or_default(), subresource)
 }
 
 /// The path of one object; an empty name is a fault of the caller, since it would address the collection.

@@ -1,6 +1,5 @@
 //! Requests over resources that are known only at run time.
 
-use api::Read as _;
 use api::meta::v1::DeleteOptions;
 use apimachinery::codec;
 use bytes::Bytes;
@@ -9,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tree::Value;
 
-use crate::client::{JSON, json, one, read_items};
+use crate::client::{JSON, json, one, patching, read_items};
 use crate::request::path;
 use crate::{Client, Error, Gvr, List, ListParams, PartialObject, Patch, Result, WatchStream};
 
@@ -43,12 +42,9 @@ impl Dynamic {
         whole(self.client.call(Method::GET, uri, "", Bytes::new())).await
     }
 
-    /// Reads one object's metadata.
+    /// Reads one object's metadata, without managed fields.
     pub async fn get_metadata(&self, namespace: &str, name: &str) -> Result<PartialObject> {
-        let uri = one(&self.gvr, namespace, name, "")?;
-        let answer: Box<RawValue> =
-            self.client.call_accepting(Method::GET, uri, "", METADATA, Bytes::new()).await?;
-        PartialObject::read(answer.get()).map_err(Error::decode)
+        self.client.brief(Method::GET, one(&self.gvr, namespace, name, "")?, "", Bytes::new()).await
     }
 
     /// Reads a subresource of one object.
@@ -105,14 +101,14 @@ impl Dynamic {
         patch: &Patch,
         subresource: &str,
     ) -> Result<Value> {
-        whole(self.client.patch_as(&self.gvr, namespace, name, patch, subresource, JSON)).await
+        let (uri, body) = patching(&self.gvr, namespace, name, patch, subresource)?;
+        whole(self.client.call(Method::PATCH, uri, patch.content_type(), body)).await
     }
 
-    /// Changes an object and reads its metadata back.
+    /// Changes an object and reads its metadata back, without managed fields.
     pub async fn patch_metadata(&self, namespace: &str, name: &str, patch: &Patch) -> Result<PartialObject> {
-        let answer: Box<RawValue> =
-            self.client.patch_as(&self.gvr, namespace, name, patch, "", METADATA).await?;
-        PartialObject::read(answer.get()).map_err(Error::decode)
+        let (uri, body) = patching(&self.gvr, namespace, name, patch, "")?;
+        self.client.brief(Method::PATCH, uri, patch.content_type(), body).await
     }
 
     /// Deletes an object.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::meta::v1::{LabelSelector, ObjectMeta, Time};
 use apimachinery::clock::{Clock, Entropy};
 use apimachinery::labels::Selector;
-use client::{Client, Key, Kind, Recorder, SharedInformers, WorkQueue};
+use client::{Client, Key, Kind, PartialObject, Recorder, SharedInformers, WorkQueue};
 use futures::FutureExt as _;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -165,22 +165,41 @@ pub(crate) fn uid<K: Kind>(object: &K) -> &str {
     object.metadata().uid.as_deref().unwrap_or_default()
 }
 
+/// An object with another status, made of references: a template can be too large to copy.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WithStatus<'a, Spec, Status> {
+    api_version: &'static str,
+    kind: &'static str,
+    metadata: &'a ObjectMeta,
+    spec: Option<&'a Spec>,
+    status: &'a Status,
+}
+
 /// Writes the status of an object that only one controller writes: an outdated base does not make it wrong.
-/// Answers what was written, or the same object if it is gone.
-pub(crate) async fn write_status<K: Kind + Serialize>(client: &Client, mut wanted: K) -> Result<K> {
-    let what = format!("{} {}", K::KIND, name(&wanted));
+/// `spec` is the object's own. Answers the metadata of what was written, or nothing if it is gone.
+pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
+    client: &Client,
+    object: &K,
+    spec: Option<&Spec>,
+    status: &Status,
+) -> Result<Option<PartialObject>> {
+    let what = format!("{} {}", K::KIND, name(object));
     let doing = || format!("writing the status of {what}");
-    match client.update_status(&wanted).await {
+    let wanted =
+        WithStatus { api_version: K::API_VERSION, kind: K::KIND, metadata: object.metadata(), spec, status };
+    match client.update_status_brief(object, &wanted).await {
         Err(error) if error.is_conflict() => {
-            let fresh = client.get::<K>(namespace(&wanted), name(&wanted)).await.doing(doing)?;
-            if uid(&fresh) != uid(&wanted) {
+            let all = client.dynamic(&K::gvr());
+            let fresh = all.get_metadata(namespace(object), name(object)).await.doing(doing)?.metadata;
+            if fresh.uid != object.metadata().uid {
                 return Err(Error::NotYet(format!("{what} is another object by now")));
             }
-            *wanted.metadata_mut() = fresh.metadata().clone();
-            client.update_status(&wanted).await.doing(doing)
+            let wanted = WithStatus { metadata: &fresh, ..wanted };
+            client.update_status_brief(object, &wanted).await.map(Some).doing(doing)
         }
-        Err(error) if error.is_not_found() => Ok(wanted),
-        answer => answer.doing(doing),
+        Err(error) if error.is_not_found() => Ok(None),
+        answer => answer.map(Some).doing(doing),
     }
 }
 

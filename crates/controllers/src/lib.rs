@@ -57,7 +57,6 @@ mod ttl;
 mod ttlafterfinished;
 mod tuning;
 mod validatingadmissionpolicystatus;
-mod verbatim;
 mod volume;
 mod written;
 

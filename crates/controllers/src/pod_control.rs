@@ -59,14 +59,14 @@ impl PodControl {
         while done < number {
             let end = number.min(done + batch);
             let pods: Vec<v1::Pod> = (done..end).map(&pod).collect();
-            let answers = join_all(pods.iter().map(|pod| self.client.create_named(pod))).await;
+            let answers = join_all(pods.iter().map(|pod| self.client.create_brief(pod))).await;
             done = end;
             batch *= 2;
             let mut failed = None;
             for answer in answers {
                 match answer {
                     Ok(made) => {
-                        let message = format!("Created pod: {made}");
+                        let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                         self.recorder.event(owner, EventType::Normal, "SuccessfulCreate", message);
                     }
                     // Every creation will fail until the namespace is gone: nothing to do, nothing to expect.

@@ -62,7 +62,7 @@ impl Changes {
     ) -> Result<()> {
         let count = |operation| metrics.add(changes, &[("operation", operation)], 1);
         for slice in self.create {
-            match client.create(&slice).await {
+            match client.create_brief(&slice).await {
                 Ok(made) => {
                     written.note(&made);
                     count("create");
@@ -74,7 +74,7 @@ impl Changes {
         }
         for slice in self.update {
             let doing = || format!("failed to update {} EndpointSlice for {of}", name(&slice));
-            written.note(&client.update(&slice).await.doing(doing)?);
+            written.note(&client.update_brief(&slice).await.doing(doing)?);
             count("update");
         }
         for slice in self.delete {

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::meta::v1::ObjectMeta;
-use client::{Key, Kind, Store, key_of};
+use client::{Key, Kind, Object, Store, key_of};
 use tokio::time::Instant;
 
 /// A write that never shows is forgotten: the object may have been deleted before it was noted.
@@ -20,8 +19,8 @@ pub(crate) struct Written {
 
 impl Written {
     /// An object was written and came back.
-    pub(crate) fn note<K: Kind>(&self, object: &K) {
-        self.lock().insert(key_of(object), (version(object.metadata()), Instant::now()));
+    pub(crate) fn note(&self, object: &impl Object) {
+        self.lock().insert(key_of(object), (version(object), Instant::now()));
     }
 
     /// An object is gone.
@@ -32,16 +31,17 @@ impl Written {
     /// Whether this is the state that was written last, so that it says nothing new.
     pub(crate) fn is_own<K: Kind>(&self, object: &K) -> bool {
         let versions = self.lock();
-        versions.get(&key_of(object)).is_some_and(|(written, _)| *written == version(object.metadata()))
+        versions.get(&key_of(object)).is_some_and(|(written, _)| *written == version(object))
     }
 
     /// Whether the store is behind what was written, for any object that `concerns`.
     pub(crate) fn behind<K: Kind>(&self, store: &Store<K>, concerns: impl Fn(&Key) -> bool) -> bool {
         let mut versions = self.lock();
         versions.retain(|_, (_, at)| at.elapsed() < EXPIRES);
-        versions.iter().filter(|(key, _)| concerns(key)).any(|(key, (written, _))| {
-            store.get_key(key).is_none_or(|object| version(object.metadata()) < *written)
-        })
+        versions
+            .iter()
+            .filter(|(key, _)| concerns(key))
+            .any(|(key, (written, _))| store.get_key(key).is_none_or(|object| version(&*object) < *written))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (u64, Instant)>> {
@@ -49,6 +49,6 @@ impl Written {
     }
 }
 
-fn version(meta: &ObjectMeta) -> u64 {
-    meta.resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or_default()
+fn version(object: &impl Object) -> u64 {
+    object.resource_version().parse().unwrap_or_default()
 }

@@ -297,3 +297,22 @@ async fn a_deep_object_is_read_whole() {
     let read = things.get("n", "a").await.unwrap();
     assert_eq!(things.update("n", "a", &read, "").await.unwrap().to_string(), object);
 }
+
+#[tokio::test]
+async fn a_brief_answer_is_the_metadata_without_managed_fields() {
+    // From a server that sends all the same, and what no ConfigMap has.
+    let whole =
+        r#"{"metadata":{"name":"a","resourceVersion":"7","managedFields":[{"manager":"m"}]},"data":3}"#;
+    let script = Script::new([ok(whole), ok(whole), ok(whole)]);
+    let (client, map): (_, ConfigMap) = (script.client(), serde_json::from_str(&item("a", "6")).unwrap());
+    let answers = [
+        client.create_brief(&map).await,
+        client.update_brief(&map).await,
+        client.update_status_brief(&map, &"body").await,
+    ];
+    for answer in answers {
+        let meta = answer.unwrap().metadata;
+        assert_eq!((meta.resource_version.as_deref(), meta.managed_fields), (Some("7"), None));
+    }
+    assert_eq!(script.asked()[2], r#"PUT /api/v1/namespaces/n/configmaps/a/status "body""#);
+}

@@ -195,8 +195,7 @@ impl Controller {
             self.queue.add_after(key, Duration::from_secs(wait));
         }
         if ds.status.as_ref() != Some(&status) {
-            let written = DaemonSet { status: Some(status), ..DaemonSet::clone(&ds) };
-            let written = write_status(&self.control.client, written).await;
+            let written = write_status(&self.control.client, &*ds, ds.spec.as_ref(), &status).await;
             return done.and(written.map(|_| ()));
         }
         done

@@ -92,8 +92,8 @@ impl Controller {
         let current = self.endpoints.get_key(&key);
         let Some(wanted) = plan::plan(&service, &pods, current.as_deref(), trigger) else { return Ok(()) };
         let (answer, verb) = match current {
-            Some(_) => (self.client.update(&wanted).await, "update"),
-            None => (self.client.create(&wanted).await, "create"),
+            Some(_) => (self.client.update_brief(&wanted).await, "update"),
+            None => (self.client.create_brief(&wanted).await, "create"),
         };
         match answer {
             Ok(written) => {

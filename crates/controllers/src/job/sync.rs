@@ -126,7 +126,7 @@ impl Controller {
         let wanted = pods.len();
         self.expectations.expect_creations(key, wanted);
         let create = |Missing { index, replaced }| async move {
-            self.client.create(&super::pod::pod(job, index, replaced.as_deref())).await
+            self.client.create_brief(&super::pod::pod(job, index, replaced.as_deref())).await
         };
         let answers = slow_start(pods, create).await;
         (answers.len()..wanted).for_each(|_| self.expectations.creation_seen(key));
@@ -135,7 +135,7 @@ impl Controller {
             match answer {
                 Ok(made) => {
                     done.created += 1;
-                    let message = format!("Created pod: {}", name(&made));
+                    let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                     self.recorder.event(job, EventType::Normal, "SuccessfulCreate", message);
                 }
                 // Every creation will fail until the namespace is gone: nothing to do, nothing to expect.

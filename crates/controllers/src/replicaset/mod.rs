@@ -6,7 +6,7 @@ mod replicated;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::v1::{ReplicaSet, ReplicaSetStatus};
+use api::apps::v1::ReplicaSet;
 use api::core::v1::ReplicationController;
 use apimachinery::labels::Selector;
 use client::{Event, Key, Store, WorkQueue, key_of};
@@ -131,11 +131,14 @@ impl<K: Replicated> Controller<K> {
         let now = self.context.clock.now();
         let text = failure.as_ref().map(Error::cause);
         let status = K::of_its(plan::status(&set, &active, terminating, text.as_deref(), now));
-        let updated = self.write_status(&owner, status.clone()).await?;
+        if set.status.as_ref() != Some(&status) {
+            let own = K::own_status(status.clone());
+            write_status(&self.control.client, &*owner, owner.spec(), &own).await?;
+        }
         if let Some(failure) = failure {
             return Err(failure);
         }
-        let min_ready = plan::min_ready(&updated.as_set());
+        let min_ready = plan::min_ready(&set);
         if min_ready > 0 && status.ready_replicas != status.available_replicas {
             let next = active.iter().filter_map(|pod| pods::available_in(pod, min_ready, now)).min();
             let all = Duration::from_secs(u64::try_from(min_ready).unwrap_or_default());
@@ -155,13 +158,6 @@ impl<K: Replicated> Controller<K> {
             .filter(|other| owners::controller_of(other.metadata()).is_some_and(|o| o.uid == owner.uid))
             .flat_map(|other| self.pods.by_index(owners::INDEX, &owners::owned_by(&**other)))
             .collect()
-    }
-
-    async fn write_status(&self, set: &K, status: ReplicaSetStatus) -> Result<K> {
-        if set.as_set().status.as_ref() == Some(&status) {
-            return Ok(set.clone());
-        }
-        write_status(&self.control.client, set.with_status(status)).await
     }
 }
 

@@ -4,33 +4,49 @@
 use std::borrow::Cow;
 
 use api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
-use api::core::v1::{ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus};
+use api::core::v1::{
+    ReplicationController, ReplicationControllerCondition, ReplicationControllerSpec,
+    ReplicationControllerStatus,
+};
 use api::meta::v1::LabelSelector;
 use client::Kind;
+use serde::Serialize;
 
 /// A kind that asks for a number of pods.
-pub(crate) trait Replicated: Kind + serde::Serialize {
+pub(crate) trait Replicated: Kind + Serialize {
+    type Spec: Serialize + Sync;
+    type Status: Serialize + Send + Sync;
+
     /// Who its events are from.
     const CONTROLLER: &'static str;
 
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
-    /// The same with another status.
-    fn with_status(&self, status: ReplicaSetStatus) -> Self;
+    fn spec(&self) -> Option<&Self::Spec>;
+
+    /// A status as this kind writes it.
+    fn own_status(status: ReplicaSetStatus) -> Self::Status;
 
     /// What of a status this kind has.
     fn of_its(status: ReplicaSetStatus) -> ReplicaSetStatus;
 }
 
 impl Replicated for ReplicaSet {
+    type Spec = ReplicaSetSpec;
+    type Status = ReplicaSetStatus;
+
     const CONTROLLER: &'static str = "replicaset-controller";
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
     }
 
-    fn with_status(&self, status: ReplicaSetStatus) -> Self {
-        ReplicaSet { status: Some(status), ..self.clone() }
+    fn spec(&self) -> Option<&ReplicaSetSpec> {
+        self.spec.as_ref()
+    }
+
+    fn own_status(status: ReplicaSetStatus) -> ReplicaSetStatus {
+        status
     }
 
     fn of_its(status: ReplicaSetStatus) -> ReplicaSetStatus {
@@ -39,6 +55,9 @@ impl Replicated for ReplicaSet {
 }
 
 impl Replicated for ReplicationController {
+    type Spec = ReplicationControllerSpec;
+    type Status = ReplicationControllerStatus;
+
     const CONTROLLER: &'static str = "replication-controller";
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
@@ -64,16 +83,19 @@ impl Replicated for ReplicationController {
         })
     }
 
-    fn with_status(&self, status: ReplicaSetStatus) -> Self {
-        let status = ReplicationControllerStatus {
+    fn spec(&self) -> Option<&ReplicationControllerSpec> {
+        self.spec.as_ref()
+    }
+
+    fn own_status(status: ReplicaSetStatus) -> ReplicationControllerStatus {
+        ReplicationControllerStatus {
             replicas: status.replicas,
             fully_labeled_replicas: status.fully_labeled_replicas,
             ready_replicas: status.ready_replicas,
             available_replicas: status.available_replicas,
             observed_generation: status.observed_generation,
             conditions: status.conditions.map(|all| all.into_iter().map(old_condition).collect()),
-        };
-        ReplicationController { status: Some(status), ..self.clone() }
+        }
     }
 
     fn of_its(status: ReplicaSetStatus) -> ReplicaSetStatus {
@@ -121,7 +143,7 @@ mod tests {
         assert_eq!((spec.replicas, spec.min_ready_seconds), (Some(2), Some(4)));
         assert_eq!(spec.selector.match_labels.as_ref().unwrap()["x"], "y");
         let mut status = set.status.clone().unwrap();
-        assert_eq!(rc.with_status(status.clone()), rc);
+        assert_eq!(Some(ReplicationController::own_status(status.clone())), rc.status);
         status.terminating_replicas = Some(1);
         assert_eq!(ReplicationController::of_its(status).terminating_replicas, None);
     }

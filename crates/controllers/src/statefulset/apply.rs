@@ -12,7 +12,6 @@ use super::{Controller, identity};
 use crate::context::{name, namespace, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
-use crate::verbatim::Verbatim;
 use crate::{Error, Result};
 
 /// So many pods at most are worked on at once.
@@ -64,7 +63,7 @@ impl Controller {
 
     async fn create(&self, set: &StatefulSet, pod: &v1::Pod, claims: Claims) -> Result<()> {
         let made = match self.make(set, pod, &claims).await {
-            Ok(()) => match self.client.create(&Verbatim::of(pod)?).await {
+            Ok(()) => match self.client.create_brief(pod).await {
                 Err(error) if error.is_already_exists() => {
                     // A pod that is not the set's may keep the name for good.
                     return Err(match self.pods.get_key(&key_of(pod)) {
@@ -90,7 +89,7 @@ impl Controller {
             return Err(Error::Behind(format!("pod {}", name(pod))));
         }
         identity::correct(set, &mut wanted);
-        let written = self.client.update(&wanted).await.doing(|| "updating it".into())?;
+        let written = self.client.update_brief(&wanted).await.doing(|| "updating it".into())?;
         self.pods_written.note(&written);
         Ok(())
     }

@@ -19,7 +19,6 @@ use crate::context::{Context, name, namespace, selector, write_status};
 use crate::error::Doing;
 use crate::metrics::{Metric, text};
 use crate::observed::Pod;
-use crate::verbatim::Verbatim;
 use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, Seen};
@@ -269,9 +268,9 @@ impl Controller {
             }
         }
         if plan::is_news(set, &status) {
-            let wanted = Verbatim::of(set)?.with_status(&status)?;
-            match write_status(&self.client, wanted).await {
-                Ok(written) => self.sets_written.note(&written),
+            match write_status(&self.client, set, set.spec.as_ref(), &status).await {
+                Ok(Some(written)) => self.sets_written.note(&written),
+                Ok(None) => {}
                 Err(error) => done = done.and(Err(error)),
             }
         }
