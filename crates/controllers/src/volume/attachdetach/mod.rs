@@ -14,9 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::core::v1::{
-    AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim,
-};
+use api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue};
@@ -24,12 +22,12 @@ use kinds::volume_binding::annotation;
 use tokio::time::Instant;
 use tree::json;
 
-use super::{BY_CLAIM, claim_phase, claims, index_by_claim, is_over};
+use super::{BY_CLAIM, claims, index_by_claim, is_over};
 use crate::context::{Context, name, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Metrics, Result, pods};
-use plan::{Needs, Step};
+use plan::{Needs, Observed, Step};
 use removed::Removed;
 
 /// On a node: this controller attaches its volumes.
@@ -205,48 +203,20 @@ impl Controller {
         self.attachments.by_index(BY_NODE, name).iter().for_each(|attachment| self.attachment(attachment));
     }
 
-    /// The pods that need a volume, by their nodes, as far as those are this controller's.
-    fn wanted(&self, volume: &PersistentVolume) -> BTreeMap<String, Vec<Arc<Pod>>> {
+    /// What the stores have of a volume.
+    fn observe(&self, volume: Arc<PersistentVolume>) -> Observed {
         let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
         let key =
             Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
-        // Its claim is lost then. The pods keep it where it is attached, and get it nowhere else.
-        let is_removed = self.volumes.get("", name(volume)).is_none();
-        let claim = self.claims.get_key(&key).filter(|claim| {
-            let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-            Some(uid(&**claim)) == of.uid.as_deref()
-                && (is_removed || claim_phase(claim) == "Bound")
-                && bound == Some(name(volume))
-        });
-        if claim.is_none() {
-            return BTreeMap::new();
+        let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &key.to_string()));
+        pods.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
+        Observed {
+            is_stored: self.volumes.get("", name(&*volume)).is_some(),
+            claim: self.claims.get_key(&key),
+            pods,
+            attachments: self.attachments.by_index(BY_VOLUME, name(&*volume)),
+            volume,
         }
-        let mut wanted = plan::by_node(self.pods.by_index(BY_CLAIM, &key.to_string()));
-        wanted.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
-        if is_removed {
-            let attachments = self.attachments.by_index(BY_VOLUME, name(volume));
-            wanted.retain(|node, _| attachments.iter().any(|a| a.spec.node_name == *node));
-        }
-        wanted
-    }
-
-    /// The volumes that name a disk. One that was removed counts until its attachments are gone or another has its name.
-    fn volumes_of(&self, disk: &str) -> Vec<Arc<PersistentVolume>> {
-        let mut volumes = self.volumes.by_index(BY_DISK, disk);
-        for volume in self.removed.of_disk(disk) {
-            let named = name(&*volume);
-            if volumes.iter().any(|other| name(&**other) == named) {
-                // Not forgotten: that other may be this one, gone a moment ago.
-                continue;
-            }
-            if self.volumes.get("", named).is_some() || self.attachments.by_index(BY_VOLUME, named).is_empty()
-            {
-                self.removed.forget(named);
-            } else {
-                volumes.push(volume);
-            }
-        }
-        volumes
     }
 
     /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
@@ -265,16 +235,21 @@ impl Controller {
 
     async fn sync(&self, disk: &str) -> Result<()> {
         self.caught_up(disk).await?;
-        let volumes = self.volumes_of(disk);
-        let Some(source) = volumes.first().and_then(|first| source(first)) else { return Ok(()) };
+        let observe = |volume| self.observe(volume);
+        let (volumes, spent) = plan::volumes(
+            self.volumes.by_index(BY_DISK, disk).into_iter().map(observe).collect(),
+            self.removed.of_disk(disk).into_iter().map(observe).collect(),
+        );
+        spent.iter().for_each(|volume| self.removed.forget(volume));
+        let Some(source) = volumes.first().and_then(|first| source(&first.volume)) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
             Some(false) => Needs::default(),
-            _ => plan::needs(volumes.iter().map(|volume| (volume.clone(), self.wanted(volume)))),
+            _ => plan::needs(volumes.iter().map(|one| (one.volume.clone(), one.wanted()))),
         };
         let wanted = &needs.pods;
         let attachments: Vec<Arc<VolumeAttachment>> =
-            volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, name(&**volume))).collect();
+            volumes.iter().flat_map(|one| one.attachments.iter().cloned()).collect();
         let idle = self.idle(&attachments, wanted);
         let on = |a: &Arc<VolumeAttachment>| {
             Some((a.spec.node_name.clone(), self.nodes.get("", &a.spec.node_name)?))
@@ -434,26 +409,13 @@ impl Controller {
         let Some(found) = self.nodes.get("", node) else { return Ok(()) };
         let before =
             found.status.as_ref().and_then(|status| status.volumes_attached.clone()).unwrap_or_default();
-        let mut attached: Vec<AttachedVolume> = Vec::new();
-        for attachment in self.attachments.by_index(BY_NODE, node) {
-            let there = attachment.status.as_ref().is_some_and(|status| status.attached);
-            let going = self.state().going.contains(name(&*attachment));
-            if !there || going || attachment.metadata.deletion_timestamp.is_some() {
-                continue;
-            }
-            let volume = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
-            let volume = self.find(volume).or_else(|| {
-                let recalled = Arc::new(removed::recall(&attachment, &before)?);
-                self.removed.keep(&recalled);
-                self.volume(&recalled);
-                Some(recalled)
-            });
-            attached.extend(volume.as_deref().and_then(source).map(|source| AttachedVolume {
-                name: plan::unique_name(source),
-                device_path: String::new(),
-            }));
+        let mut staying = self.attachments.by_index(BY_NODE, node);
+        staying.retain(|attachment| !self.state().going.contains(name(&**attachment)));
+        let plan::Report { attached, recalled } = plan::report(&staying, &before, |volume| self.find(volume));
+        for volume in recalled {
+            self.removed.keep(&volume);
+            self.volume(&volume);
         }
-        attached.sort_by(|a, b| a.name.cmp(&b.name));
         if before == attached {
             return Ok(());
         }

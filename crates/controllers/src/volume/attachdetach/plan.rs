@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume};
+use api::core::v1::{
+    AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim,
+};
 use api::storage::v1::VolumeAttachment;
 use sha2::{Digest, Sha256};
 
-use crate::context::{name, namespace};
+use crate::context::{name, namespace, uid};
 use crate::observed::Pod;
 use crate::pods;
-use crate::volume::is_over;
+use crate::volume::{claim_phase, is_over};
 
 /// A node that says nothing keeps its volumes for this long after the last pod has gone.
 pub(super) const PATIENCE: Duration = Duration::from_secs(6 * 60);
 /// What a [`unique_name`] begins with.
-pub(super) const CSI: &str = "kubernetes.io/csi/";
+const CSI: &str = "kubernetes.io/csi/";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// How a volume is called in the status of nodes.
@@ -39,6 +41,46 @@ fn is_shared(volume: &PersistentVolume) -> bool {
 
 /// Pods by their nodes.
 type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
+
+/// A volume, and what the stores have of it.
+pub(super) struct Observed {
+    pub(super) volume: Arc<PersistentVolume>,
+    /// Whether there is a volume of its name.
+    pub(super) is_stored: bool,
+    /// The claim that it names.
+    pub(super) claim: Option<Arc<PersistentVolumeClaim>>,
+    /// The pods of that claim, on the nodes that are this controller's.
+    pub(super) pods: ByNode,
+    pub(super) attachments: Vec<Arc<VolumeAttachment>>,
+}
+
+impl Observed {
+    /// The pods that need it. If it was removed its claim is lost: they keep it where it is attached, and get it nowhere else.
+    pub(super) fn wanted(&self) -> ByNode {
+        let of = self.volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+        let is_bound = self.claim.as_deref().is_some_and(|claim| {
+            let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
+            Some(uid(claim)) == of
+                && (!self.is_stored || claim_phase(claim) == "Bound")
+                && bound == Some(name(&*self.volume))
+        });
+        let is_on = |node: &str| self.attachments.iter().any(|a| a.spec.node_name == node);
+        let mut wanted = self.pods.clone();
+        wanted.retain(|node, _| is_bound && (self.is_stored || is_on(node)));
+        wanted
+    }
+}
+
+/// The volumes that count for a disk, and the names of the removed ones that may be forgotten. One that was removed counts
+/// until its attachments are gone or another has its name.
+pub(super) fn volumes(mut stored: Vec<Observed>, mut removed: Vec<Observed>) -> (Vec<Observed>, Vec<String>) {
+    // Not forgotten: that other may be this one, gone a moment ago.
+    removed.retain(|one| stored.iter().all(|other| name(&*other.volume) != name(&*one.volume)));
+    let (spent, counting): (Vec<Observed>, Vec<Observed>) =
+        removed.into_iter().partition(|one| one.is_stored || one.attachments.is_empty());
+    stored.extend(counting);
+    (stored, spent.iter().map(|one| name(&*one.volume).to_owned()).collect())
+}
 
 /// Who needs a disk, by node.
 #[derive(Default)]
@@ -145,6 +187,57 @@ pub(super) fn forced(node: &Node, source: &CSIPersistentVolumeSource) -> Option<
     node.status.as_ref()?.volumes_in_use.iter().flatten().find(|used| **used == volume)?;
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     Some(if taints.any(|taint| taint.key == OUT_OF_SERVICE) { "out-of-service" } else { "timeout" })
+}
+
+/// What a node's attachments come to.
+#[derive(Default)]
+pub(super) struct Report {
+    /// What it may mount.
+    pub(super) attached: Vec<AttachedVolume>,
+    /// Removed volumes that only its status tells of: they are to be kept before that is written.
+    pub(super) recalled: Vec<Arc<PersistentVolume>>,
+}
+
+/// `listed` is what the node's status says so far; `find` gives a volume by its name.
+pub(super) fn report(
+    attachments: &[Arc<VolumeAttachment>],
+    listed: &[AttachedVolume],
+    find: impl Fn(&str) -> Option<Arc<PersistentVolume>>,
+) -> Report {
+    let mut report = Report::default();
+    for attachment in attachments {
+        let there = attachment.status.as_ref().is_some_and(|status| status.attached);
+        if !there || attachment.metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        let mut volume = find(attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default());
+        if volume.is_none() {
+            volume = recall(attachment, listed).map(Arc::new);
+            report.recalled.extend(volume.clone());
+        }
+        let disk = volume.as_deref().and_then(super::source).map(unique_name);
+        report.attached.extend(disk.map(|name| AttachedVolume { name, device_path: String::new() }));
+    }
+    report.attached.sort_by(|a, b| a.name.cmp(&b.name));
+    report
+}
+
+/// What the status of its node tells of the volume of an attachment, if that went before the controller started.
+fn recall(attachment: &VolumeAttachment, listed: &[AttachedVolume]) -> Option<PersistentVolume> {
+    let mut volume = PersistentVolume::default();
+    volume.metadata.name = Some(attachment.spec.source.persistent_volume_name.clone()?);
+    let mut sources = listed.iter().filter_map(|listed| {
+        let (driver, handle) = listed.name.strip_prefix(CSI)?.split_once('^')?;
+        Some(CSIPersistentVolumeSource {
+            driver: driver.to_owned(),
+            volume_handle: handle.to_owned(),
+            ..CSIPersistentVolumeSource::default()
+        })
+    });
+    let found =
+        sources.find(|source| attachment_name(source, &attachment.spec.node_name) == name(attachment))?;
+    volume.spec.get_or_insert_default().csi = Some(found);
+    Some(volume)
 }
 
 /// What a pod is told whose volume other nodes have. `others` are the pods there, which it only gets to know when they
@@ -270,6 +363,39 @@ mod tests {
         check("ReadWriteOnce", &[], &["gone"], 5, &[Step::Wait(minutes(1))]);
         check("ReadWriteOnce", &[], &["gone"], 6, &[detach("gone")]);
         check("ReadWriteOnce", &[], &["out"], 0, &[detach("out")]);
+    }
+
+    #[test]
+    fn a_removed_volume_counts_where_it_is_attached() {
+        // Its claim is lost, and has pods on the nodes `a` and `b`.
+        let observed = |name: &str, is_stored: bool, attached: &[&str]| {
+            let volume = json!({"metadata": {"name": name}, "spec": {"claimRef": {"uid": "u"}}});
+            let claim =
+                json!({"metadata": {"uid": "u"}, "spec": {"volumeName": name}, "status": {"phase": "Lost"}});
+            let attachment = |node: &&str| -> Arc<VolumeAttachment> {
+                let spec = json!({"attacher": "d", "nodeName": *node, "source": {}});
+                Arc::new(tree::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
+            };
+            Observed {
+                volume: Arc::new(tree::from_value(volume).unwrap()),
+                is_stored,
+                claim: Some(Arc::new(tree::from_value(claim).unwrap())),
+                pods: needed(name, "ReadWriteOnce", &["a", "b"]).1,
+                attachments: attached.iter().map(attachment).collect(),
+            }
+        };
+        let removed = vec![
+            observed("again", true, &["a"]),
+            observed("held", false, &["a"]),
+            observed("free", false, &[]),
+            observed("taken", true, &["a"]),
+        ];
+        let (counting, spent) = volumes(vec![observed("again", true, &["a"])], removed);
+        let names: Vec<&str> = counting.iter().map(|one| name(&*one.volume)).collect();
+        assert_eq!(names, ["again", "held"]);
+        assert_eq!(spent, ["free", "taken"]);
+        assert!(counting[0].wanted().is_empty());
+        assert_eq!(counting[1].wanted().into_keys().collect::<Vec<_>>(), ["a"]);
     }
 
     #[test]

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::core::v1::{AttachedVolume, CSIPersistentVolumeSource, PersistentVolume};
-use api::storage::v1::VolumeAttachment;
+use api::core::v1::PersistentVolume;
 
 use super::{plan, source};
 use crate::context::name;
@@ -39,22 +38,4 @@ impl Removed {
         };
         self.all().values().filter(|volume| is_of(volume)).cloned().collect()
     }
-}
-
-/// What the status of its node tells of the volume of an attachment, if that went before the controller started.
-pub(super) fn recall(attachment: &VolumeAttachment, listed: &[AttachedVolume]) -> Option<PersistentVolume> {
-    let mut volume = PersistentVolume::default();
-    volume.metadata.name = Some(attachment.spec.source.persistent_volume_name.clone()?);
-    let mut sources = listed.iter().filter_map(|listed| {
-        let (driver, handle) = listed.name.strip_prefix(plan::CSI)?.split_once('^')?;
-        Some(CSIPersistentVolumeSource {
-            driver: driver.to_owned(),
-            volume_handle: handle.to_owned(),
-            ..CSIPersistentVolumeSource::default()
-        })
-    });
-    let found = sources
-        .find(|source| plan::attachment_name(source, &attachment.spec.node_name) == name(attachment))?;
-    volume.spec.get_or_insert_default().csi = Some(found);
-    Some(volume)
 }
