@@ -37,6 +37,8 @@ pub(crate) struct Subsets {
     /// By port, or for those without any.
     ports: BTreeMap<Option<PortKey>, Vec<Member>>,
     pairs: usize,
+    /// How often an address was left without some of its ports.
+    left_out: usize,
 }
 
 impl Subsets {
@@ -64,13 +66,18 @@ impl Subsets {
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let keys =
             ports.iter().map(|p| Some((text(&p.name), text(&p.protocol), p.port, text(&p.app_protocol))));
-        for key in keys.chain(ports.is_empty().then_some(None)).take(MOST_PAIRS - self.pairs) {
+        for key in keys.chain(ports.is_empty().then_some(None)) {
+            if self.pairs == MOST_PAIRS {
+                self.left_out += 1;
+                break;
+            }
             self.ports.entry(key).or_default().push((number, ready));
             self.pairs += 1;
         }
     }
 
-    pub(crate) fn pack(self) -> Vec<EndpointSubset> {
+    /// The subsets, and how often an address was left out of one.
+    pub(crate) fn pack(mut self) -> (Vec<EndpointSubset>, usize) {
         // Numbered anew in their own order, so that the order in which they came does not show.
         let (mut places, mut addresses) = (vec![0; self.addresses.len()], Vec::new());
         for (number, address) in self.addresses.into_values() {
@@ -96,7 +103,10 @@ impl Subsets {
             let mut subset = EndpointSubset::default();
             for (place, ready) in members {
                 if std::mem::replace(&mut stands[place], true) {
-                    let Some(left) = room.checked_sub(size(&addresses[place])) else { continue };
+                    let Some(left) = room.checked_sub(size(&addresses[place])) else {
+                        self.left_out += 1;
+                        continue;
+                    };
                     room = left;
                 }
                 let list = if ready { &mut subset.addresses } else { &mut subset.not_ready_addresses };
@@ -107,7 +117,7 @@ impl Subsets {
                 subsets.push(subset);
             }
         }
-        subsets
+        (subsets, self.left_out)
     }
 }
 
@@ -134,7 +144,7 @@ mod tests {
                 json!({"addresses": list(&s[0]), "notReadyAddresses": list(&s[1]), "ports": ports(&s[2])})
             });
             let read: Vec<EndpointSubset> = tree::from_value(read.collect::<Value>()).unwrap();
-            let packed = Subsets::read(&read).pack();
+            let (packed, _) = Subsets::read(&read).pack();
             let show = |list: &Option<Vec<EndpointAddress>>| -> Vec<String> {
                 let one = |a: &EndpointAddress| match a.target_ref.as_ref().and_then(|t| t.uid.clone()) {
                     Some(uid) => format!("{}/{uid}", a.ip),
@@ -150,7 +160,7 @@ mod tests {
                 })
                 .collect();
             assert_eq!(got, expect, "{subsets}");
-            assert_eq!(Subsets::read(&packed).pack(), packed);
+            assert_eq!(Subsets::read(&packed).pack(), (packed, 0));
         };
         check(json!([]), json!([]));
         check(json!([[["1"], [], []]]), json!([[["1"], [], []]]));
@@ -177,7 +187,9 @@ mod tests {
         for ip in ["1", "2", "3"] {
             all.add(&address(ip), &[], true);
         }
-        assert_eq!(all.pack()[0].addresses, Some(vec![address("1"), address("2")]));
+        let (packed, left_out) = all.pack();
+        assert_eq!(packed[0].addresses, Some(vec![address("1"), address("2")]));
+        assert_eq!(left_out, 1);
     }
 
     #[test]
@@ -186,7 +198,7 @@ mod tests {
         let ports: Value = (1..=100).map(|port: i32| json!({"port": port})).collect();
         let read: Vec<EndpointSubset> =
             tree::from_value(json!([{"addresses": [address], "ports": ports}])).unwrap();
-        assert!(Subsets::read(&read).pack() == read);
+        assert!(Subsets::read(&read).pack() == (read, 0));
     }
 
     /// Some addresses have all ports, and each port has one of its own.
@@ -201,11 +213,12 @@ mod tests {
                 let own = EndpointAddress { ip: format!("own{}", port.port), ..EndpointAddress::default() };
                 all.add(&own, std::slice::from_ref(port), true);
             }
-            let packed = all.pack();
+            let (packed, left_out) = all.pack();
             let copies = packed.iter().flat_map(|subset| subset.addresses.iter().flatten());
             let (own, copies): (Vec<&EndpointAddress>, Vec<&EndpointAddress>) =
                 copies.partition(|address| address.ip.starts_with("own"));
             assert_eq!(own.len(), ports.len());
+            assert_eq!(copies.len() + left_out, common.len() * ports.len());
             assert_eq!(copies.len() - common.len(), MOST_REPEATED / size(&common[0]));
         };
         let plain = |n: i32| EndpointAddress { ip: n.to_string(), ..EndpointAddress::default() };

@@ -25,8 +25,8 @@ pub(super) fn plan(
     current: Option<&Endpoints>,
     trigger: Option<Timestamp>,
 ) -> Option<Endpoints> {
-    let mut subsets = subsets(service, pods);
-    let truncated = truncate(&mut subsets);
+    let (mut subsets, left_out) = subsets(service, pods).pack();
+    let truncated = truncate(&mut subsets) || left_out > 0;
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
     if !service_pods::has_cluster_ip(service) {
@@ -46,7 +46,8 @@ pub(super) fn plan(
     let same = current.is_some_and(|current| {
         let before = current.subsets.as_deref().unwrap_or_default();
         // Others may have written the same in another order.
-        current.metadata == wanted.metadata && (before == subsets || Subsets::read(before).pack() == subsets)
+        current.metadata == wanted.metadata
+            && (before == subsets || Subsets::read(before).pack().0 == subsets)
     });
     if same {
         return None;
@@ -70,8 +71,8 @@ fn address(service: &Service, pod: &Pod) -> Option<String> {
     service_pods::addresses(pod, v6).into_iter().next()
 }
 
-fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
-    let Some(spec) = &service.spec else { return Vec::new() };
+fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Subsets {
+    let Some(spec) = &service.spec else { return Subsets::default() };
     let publish = service_pods::publishes_not_ready(service);
     let ports = spec.ports.as_deref().unwrap_or_default();
     let mut subsets = Subsets::default();
@@ -99,7 +100,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
             subsets.add(&address, &served, ready);
         }
     }
-    subsets.pack()
+    subsets
 }
 
 /// Cuts to the capacity: each subset keeps its share, and what is not ready goes first.
@@ -207,6 +208,17 @@ mod tests {
         assert_eq!(made.metadata.annotations.as_ref().unwrap()[OVER_CAPACITY], "truncated");
         let fewer = plan(&service(), &pods[..9], Some(&made), None).unwrap();
         assert_eq!(fewer.metadata.annotations, None);
+    }
+
+    #[test]
+    fn too_many_pairs_are_over_the_capacity_too() {
+        let mut service = service();
+        let ports = service.spec.as_mut().unwrap().ports.as_mut().unwrap();
+        *ports = vec![ports[1].clone(); 2000];
+        let pods: Vec<_> = (0..501).map(|n| pod(n, true, true)).collect();
+        let made = plan(&service, &pods, None, None).unwrap();
+        assert_eq!(made.subsets.unwrap()[0].addresses.as_ref().unwrap().len(), 500);
+        assert_eq!(made.metadata.annotations.unwrap()[OVER_CAPACITY], "truncated");
     }
 
     /// `TestTruncateEndpoints`, on ready and other addresses of each subset.

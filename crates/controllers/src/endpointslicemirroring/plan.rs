@@ -45,10 +45,11 @@ type Wanted = BTreeMap<EndpointKey, Endpoint>;
 
 /// `existing` are this controller's slices of the object; of a subset at most `max` addresses are mirrored.
 pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: usize) -> Plan {
-    let mut plan = Plan::default();
+    let (subsets, skipped) = Subsets::read(endpoints.subsets.as_deref().unwrap_or_default()).pack();
+    let mut plan = Plan { skipped, ..Plan::default() };
     let mut wanted: BTreeMap<(&str, Ports), (Vec<EndpointPort>, Wanted)> = BTreeMap::new();
     let most = most_slices(&endpoints.metadata);
-    for subset in Subsets::read(endpoints.subsets.as_deref().unwrap_or_default()).pack() {
+    for subset in subsets {
         let ports: Vec<EndpointPort> = subset
             .ports
             .iter()
@@ -287,6 +288,18 @@ mod tests {
         assert!(is_mirrored(&first));
         other.metadata.labels = Some([(SKIP.to_owned(), "true".to_owned())].into());
         assert!(!is_mirrored(&other));
+    }
+
+    /// Each port has an address of its own, and one with a long reference that all have.
+    #[test]
+    fn repetitions_that_are_left_out_count_as_skipped() {
+        let subset = |n: i32| json!([[format!("10.0.0.{n}"), "10.0.1.1"], [], [n]]);
+        let mut endpoints = endpoints((1..=40).map(subset).collect::<Value>());
+        let first = endpoints.subsets.as_mut().unwrap()[0].addresses.as_mut().unwrap();
+        first[1].target_ref.get_or_insert_default().name = Some("n".repeat(1 << 20));
+        let plan = plan(&endpoints, &[], 3);
+        let mirrored = plan.changes.create.iter().flat_map(|slice| slice.endpoints.iter().flatten()).count();
+        assert!(plan.skipped > 0 && mirrored + plan.skipped == 80);
     }
 
     #[test]
