@@ -40,6 +40,24 @@ async fn objects_from_the_start() {
     assert!(has("rolebindings") && has("deployments") && has("pods/log"));
 }
 
+#[tokio::test]
+async fn summed_up_rules_are_the_controllers_whatever_the_roles_name() {
+    let mut world = cluster(true).await;
+    let selector = json!({"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
+    let odd = json!({"metadata": {"name": "a b?c"}, "aggregationRule": {"clusterRoleSelectors": [selector]}});
+    world.post(&format!("{RBAC}/clusterroles"), odd).await.ok();
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    for name in ["view", "a%20b%3Fc"] {
+        let role = world.get(&format!("{RBAC}/clusterroles/{name}")).await.ok();
+        assert!(role["rules"][0].is_object(), "{role}");
+        let entries = role["metadata"]["managedFields"].as_array().unwrap();
+        let owner = entries.iter().find(|entry| entry["fieldsV1"].get("f:rules").is_some()).unwrap();
+        assert_eq!(owner["manager"], "clusterrole-aggregation-controller");
+        assert_eq!(owner["operation"], "Apply");
+    }
+}
+
 /// A second start finds everything as it was, and writes nothing but that it is there: its address and its Lease.
 #[tokio::test]
 async fn a_second_start_writes_that_it_is_there() {

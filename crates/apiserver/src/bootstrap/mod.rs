@@ -25,7 +25,7 @@ use futures::FutureExt as _;
 use futures::future::{join_all, select_all};
 use http::Method;
 use tokio::time::{Instant, sleep_until};
-use tree::{List, Value};
+use tree::{List, Value, json};
 
 use self::reconcile::Change;
 use crate::registry::core::service::{addresses, repair};
@@ -308,10 +308,23 @@ async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource(policy::GROUP, "v1", "clusterroles") else { return Ok(()) };
     let roles = server.storage.read_all(resource, "");
     for role in reconcile::aggregate(&roles) {
-        match write(server, resource, Method::PUT, &role).await {
-            // Somebody else was quicker: their write is an event, and we come by again.
+        let meta = &role["metadata"];
+        // A role's name may have blanks and question marks in it.
+        let name = apimachinery::percent::encode_path(meta["name"].as_str().unwrap_or_default());
+        let version = resource.api_version();
+        // As the controller does it, which finds nothing left to do: tools tell by its name whose the rules are.
+        let path = format!(
+            "/apis/{version}/clusterroles/{name}?fieldManager=clusterrole-aggregation-controller&force=true"
+        );
+        // With the uid, a role that has just gone is not made again.
+        let rules = json!({"apiVersion": version, "kind": "ClusterRole", "rules": role["rules"],
+            "metadata": {"name": meta["name"], "uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}});
+        let apply = "application/apply-patch+yaml";
+        match server.call_with(UserInfo::loopback(), Method::PATCH, &path, apply, Some(&rules)).await {
+            Ok(_) => {}
+            // Somebody else was quicker: what is left is the controller's work.
             Err(status) if status.is_conflict() || status.is_not_found() => {}
-            other => other?,
+            Err(status) => return Err(status),
         }
     }
     Ok(())

@@ -356,9 +356,21 @@ impl ApiServer {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Status> {
-        let bytes = body.map(|b| serde_json::to_vec(b).unwrap_or_default()).unwrap_or_default();
         let content_type =
             if method == http::Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        self.call_with(user, method, path, content_type, body).await
+    }
+
+    /// [`Self::call`] with a body of this type.
+    pub(crate) async fn call_with(
+        self: &Arc<Self>,
+        user: UserInfo,
+        method: http::Method,
+        path: &str,
+        content_type: &'static str,
+        body: Option<&Value>,
+    ) -> Result<Value, Status> {
+        let bytes = body.map(|b| serde_json::to_vec(b).unwrap_or_default()).unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(path)
