@@ -180,7 +180,13 @@ async fn ready_only_when_all_is_there() {
     let end = "[+]shutdown ok\nwarn: some health checks cannot be excluded: no matches for \"none\"\n\
                readyz check passed\n";
     assert!(verbose.starts_with(begin) && verbose.ends_with(end), "{verbose}");
-    for hook in ["rbac/bootstrap-roles", "storage-readiness", "crd-informer-synced"] {
+    for hook in [
+        "rbac/bootstrap-roles",
+        "storage-readiness",
+        "crd-informer-synced",
+        "priority-and-fairness-filter",
+        "storage-object-count-tracker-hook",
+    ] {
         assert!(verbose.contains(&format!("[+]poststarthook/{hook} ok\n")), "{verbose}");
     }
     let alive = world.get("/livez?verbose").await.text;

@@ -40,9 +40,11 @@ const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in its order, each with the duty that ends it; `None`: it ends with the start.
-const HOOKS: [(&str, Option<Duty>); 26] = [
+const HOOKS: [(&str, Option<Duty>); 28] = [
     ("start-apiserver-admission-initializer", Some(Duty::Catalog)),
     ("generic-apiserver-start-informers", Some(Duty::Catalog)),
+    ("priority-and-fairness-filter", Some(Duty::Catalog)),
+    ("storage-object-count-tracker-hook", Some(Duty::Catalog)),
     ("start-apiextensions-informers", Some(Duty::Catalog)),
     ("start-apiextensions-controllers", None),
     ("crd-informer-synced", Some(Duty::Catalog)),
