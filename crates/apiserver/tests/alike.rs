@@ -328,6 +328,13 @@ async fn a_port_is_missed_before_the_endpoints_are() {
 }
 
 #[tokio::test]
+async fn a_proxy_to_no_service_misses_the_service() {
+    let w = World::new().await;
+    let said = w.get(&format!("{CORE}/services/none:web/proxy/")).await.fault().2;
+    assert_eq!(said, "services \"none\" not found");
+}
+
+#[tokio::test]
 async fn rules_are_complete_though_a_role_is_missing() {
     let w = World::new().await;
     let binding = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "lost"},

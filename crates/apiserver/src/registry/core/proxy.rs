@@ -45,7 +45,10 @@ pub async fn backend(
                 Err(_) => Value::Null,
             };
             let port = target.port_name(&service)?;
-            let endpoints = stored("endpoints", own_namespace, target.name)?;
+            // Who has asked for a Service is told of a Service, as upstream.
+            let endpoints = stored("endpoints", own_namespace, target.name).map_err(|status| {
+                if status.is_not_found() { Status::not_found("", "services", target.name) } else { status }
+            })?;
             let mut random = [0; 8];
             server.entropy.fill(&mut random);
             let pod_has = |namespace: &str, name: &str, ip: &str| {
