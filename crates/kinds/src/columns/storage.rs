@@ -100,15 +100,4 @@ pub(super) static KINDS: Kinds = &[
             },
         ),
     ),
-    (
-        "CSIStorageCapacity",
-        Columns::new(
-            &[
-                NAME,
-                Column::text("StorageClassName", "The class that it is the capacity of."),
-                Column::text("Capacity", "How much is left."),
-            ],
-            |o, _| vec![name(o), text(&o["storageClassName"]), given_or(&o["capacity"], "<unset>")],
-        ),
-    ),
 ];

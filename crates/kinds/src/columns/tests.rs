@@ -85,6 +85,12 @@ fn every_row_has_a_cell_per_column() {
     assert_eq!(columns("example.com", "Thing").definitions[1].name, "Created At");
 }
 
+/// Upstream has a printer for them, which its server does not use.
+#[test]
+fn storage_capacities_have_no_columns_of_their_own() {
+    assert_eq!(columns("storage.k8s.io", "CSIStorageCapacity").definitions, meta::GENERIC.definitions);
+}
+
 #[test]
 fn pods() {
     let pod = |spec: Value, status: Value, ready: &str, reason: &str, restarts: &str| {
