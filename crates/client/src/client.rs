@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::dynamic::METADATA;
 use crate::request::{Query, joined, path};
 use crate::watch::Frames;
 use crate::{
@@ -124,15 +123,16 @@ impl Client {
     }
 
     /// As [`Client::create`], with a brief answer: the metadata without managed fields. Reading a whole object costs more
-    /// than asking, and as a struct it can take a hundred times the room of its text.
+    /// than asking, and as a struct it can take a hundred times the room of its text. The server is asked for all of it
+    /// nevertheless, for its audit log has only what it answers.
     pub async fn create_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        self.brief(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, json(object)?).await
+        self.brief(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, JSON, json(object)?).await
     }
 
     /// As [`Client::update`], with a [brief](Client::create_brief) answer.
     pub async fn update_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
-        self.brief(Method::PUT, path_of(object, "")?, JSON, json(object)?).await
+        self.brief(Method::PUT, path_of(object, "")?, JSON, JSON, json(object)?).await
     }
 
     /// Replaces an object's status, with a [brief](Client::create_brief) answer. `body` is what the object is to be; it
@@ -142,7 +142,7 @@ impl Client {
         object: &K,
         body: &impl Serialize,
     ) -> Result<PartialObject> {
-        self.brief(Method::PUT, path_of(object, "status")?, JSON, json(body)?).await
+        self.brief(Method::PUT, path_of(object, "status")?, JSON, JSON, json(body)?).await
     }
 
     /// Replaces an object; its resourceVersion, if set, must be the current one.
@@ -316,15 +316,16 @@ impl Client {
         read(&method, &uri, &answer, K::read)
     }
 
-    /// As [`Client::call`], for the metadata without managed fields.
+    /// As [`Client::call_accepting`], for the metadata without managed fields.
     pub(crate) async fn brief(
         &self,
         method: Method,
         uri: String,
         content_type: &'static str,
+        accept: &'static str,
         body: Bytes,
     ) -> Result<PartialObject> {
-        let answer = self.fetch(&method, &uri, content_type, METADATA, &body).await?;
+        let answer = self.fetch(&method, &uri, content_type, accept, &body).await?;
         read(&method, &uri, &answer, |text| <PartialObject as api::Read>::read(&without_managed_fields(text)))
     }
 

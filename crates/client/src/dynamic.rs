@@ -44,7 +44,7 @@ impl Dynamic {
 
     /// Reads one object's metadata, without managed fields.
     pub async fn get_metadata(&self, namespace: &str, name: &str) -> Result<PartialObject> {
-        self.client.brief(Method::GET, one(&self.gvr, namespace, name, "")?, "", Bytes::new()).await
+        self.client.brief(Method::GET, one(&self.gvr, namespace, name, "")?, "", METADATA, Bytes::new()).await
     }
 
     /// Reads a subresource of one object.
@@ -108,7 +108,7 @@ impl Dynamic {
     /// Changes an object and reads its metadata back, without managed fields.
     pub async fn patch_metadata(&self, namespace: &str, name: &str, patch: &Patch) -> Result<PartialObject> {
         let (uri, body) = patching(&self.gvr, namespace, name, patch, "")?;
-        self.client.brief(Method::PATCH, uri, patch.content_type(), body).await
+        self.client.brief(Method::PATCH, uri, patch.content_type(), METADATA, body).await
     }
 
     /// Deletes an object.

@@ -300,7 +300,7 @@ async fn a_deep_object_is_read_whole() {
 
 #[tokio::test]
 async fn a_brief_answer_is_the_metadata_without_managed_fields() {
-    // From a server that sends all the same, and what no ConfigMap has.
+    // With what no ConfigMap has: that is not read.
     let whole =
         r#"{"metadata":{"name":"a","resourceVersion":"7","managedFields":[{"manager":"m"}]},"data":3}"#;
     let script = Script::new([ok(whole), ok(whole), ok(whole)]);
