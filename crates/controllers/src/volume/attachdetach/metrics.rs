@@ -53,7 +53,7 @@ impl Controller {
     fn each_wanted(&self, mut tell: impl FnMut(&str, &str, usize)) {
         for volume in self.volumes.list() {
             let Some(source) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { continue };
-            for (node, pods) in self.observe(volume.clone()).wanted() {
+            for (node, pods) in self.wanted(&self.observe(volume.clone())) {
                 tell(&plugin(&source.driver), &node, pods.len());
             }
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
-use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue};
+use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of};
 use kinds::volume_binding::annotation;
 use tokio::time::Instant;
 use tree::json;
@@ -208,15 +208,21 @@ impl Controller {
         let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
         let key =
             Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
-        let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &key.to_string()));
-        pods.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
         Observed {
             is_stored: self.volumes.get("", name(&*volume)).is_some(),
             claim: self.claims.get_key(&key),
-            pods,
             attachments: self.attachments.by_index(BY_VOLUME, name(&*volume)),
             volume,
         }
+    }
+
+    /// The pods that need a volume, on the nodes that are this controller's. Not observed with the rest: thousands may share
+    /// one that is never attached, and each of them brings a sync about.
+    fn wanted(&self, one: &Observed) -> BTreeMap<String, Vec<Arc<Pod>>> {
+        let Some(claim) = one.claim.as_deref() else { return BTreeMap::new() };
+        let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &key_of(claim).to_string()));
+        pods.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
+        one.wanted(pods)
     }
 
     /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
@@ -245,7 +251,7 @@ impl Controller {
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
             Some(false) => Needs::default(),
-            _ => plan::needs(volumes.iter().map(|one| (one.volume.clone(), one.wanted()))),
+            _ => plan::needs(volumes.iter().map(|one| (one.volume.clone(), self.wanted(one)))),
         };
         let wanted = &needs.pods;
         let attachments: Vec<Arc<VolumeAttachment>> =

@@ -49,14 +49,13 @@ pub(super) struct Observed {
     pub(super) is_stored: bool,
     /// The claim that it names.
     pub(super) claim: Option<Arc<PersistentVolumeClaim>>,
-    /// The pods of that claim, on the nodes that are this controller's.
-    pub(super) pods: ByNode,
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
 
 impl Observed {
-    /// The pods that need it. If it was removed its claim is lost: they keep it where it is attached, and get it nowhere else.
-    pub(super) fn wanted(&self) -> ByNode {
+    /// Which of its claim's pods need it. If it was removed the claim is lost: they keep it where it is attached, and get it
+    /// nowhere else.
+    pub(super) fn wanted(&self, mut pods: ByNode) -> ByNode {
         let of = self.volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
         let is_bound = self.claim.as_deref().is_some_and(|claim| {
             let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
@@ -65,9 +64,8 @@ impl Observed {
                 && bound == Some(name(&*self.volume))
         });
         let is_on = |node: &str| self.attachments.iter().any(|a| a.spec.node_name == node);
-        let mut wanted = self.pods.clone();
-        wanted.retain(|node, _| is_bound && (self.is_stored || is_on(node)));
-        wanted
+        pods.retain(|node, _| is_bound && (self.is_stored || is_on(node)));
+        pods
     }
 }
 
@@ -367,7 +365,7 @@ mod tests {
 
     #[test]
     fn a_removed_volume_counts_where_it_is_attached() {
-        // Its claim is lost, and has pods on the nodes `a` and `b`.
+        // Its claim is lost.
         let observed = |name: &str, is_stored: bool, attached: &[&str]| {
             let volume = json!({"metadata": {"name": name}, "spec": {"claimRef": {"uid": "u"}}});
             let claim =
@@ -380,7 +378,6 @@ mod tests {
                 volume: Arc::new(tree::from_value(volume).unwrap()),
                 is_stored,
                 claim: Some(Arc::new(tree::from_value(claim).unwrap())),
-                pods: needed(name, "ReadWriteOnce", &["a", "b"]).1,
                 attachments: attached.iter().map(attachment).collect(),
             }
         };
@@ -394,8 +391,9 @@ mod tests {
         let names: Vec<&str> = counting.iter().map(|one| name(&*one.volume)).collect();
         assert_eq!(names, ["again", "held"]);
         assert_eq!(spent, ["free", "taken"]);
-        assert!(counting[0].wanted().is_empty());
-        assert_eq!(counting[1].wanted().into_keys().collect::<Vec<_>>(), ["a"]);
+        let pods = || needed("v", "ReadWriteOnce", &["a", "b"]).1;
+        assert!(counting[0].wanted(pods()).is_empty());
+        assert_eq!(counting[1].wanted(pods()).into_keys().collect::<Vec<_>>(), ["a"]);
     }
 
     #[test]
