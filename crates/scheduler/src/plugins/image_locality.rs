@@ -10,6 +10,8 @@ pub struct ImageLocality;
 const MIB: i64 = 1024 * 1024;
 const LEAST: i64 = 23 * MIB;
 const MOST_PER_CONTAINER: i64 = 1000 * MIB;
+/// Of so many images, all combinations that a node may have are gone through.
+const FEW: usize = 4;
 
 /// References as the node's status writes them: without a tag or digest, `latest` is meant.
 fn with_tag(image: &str) -> String {
@@ -21,6 +23,12 @@ fn worth(image: &str, cluster: &Cluster) -> i64 {
     let Some(known) = cluster.image(image) else { return 0 };
     let spread = known.nodes as f64 / cluster.len().max(1) as f64;
     (known.size as f64 * spread) as i64
+}
+
+/// The score of a node whose images of the pod are worth so much together.
+fn points(bytes: i64, pod: &PodInfo) -> i64 {
+    let most = MOST_PER_CONTAINER * pod.template.containers.max(1) as i64;
+    MAX_NODE_SCORE * (bytes.clamp(LEAST, most) - LEAST) / (most - LEAST)
 }
 
 /// The pod's images, each with its [`worth`].
@@ -57,9 +65,22 @@ impl Plugin for ImageLocality {
         true
     }
 
-    fn is_outdated(&self, state: &CycleState, _pod: &PodInfo, cluster: &Cluster) -> bool {
+    /// Each node that comes, goes or pulls an image changes its worth, but in a large cluster seldom a score.
+    fn is_outdated(&self, state: &CycleState, pod: &PodInfo, cluster: &Cluster) -> bool {
         let Some(Images(images)) = state.get::<Images>() else { return false };
-        images.iter().any(|(image, bytes)| worth(image, cluster) != *bytes)
+        if images.len() > FEW {
+            return images.iter().any(|(image, bytes)| worth(image, cluster) != *bytes);
+        }
+        // What each combination was worth, and is now.
+        let mut sums = [(0i64, 0i64); 1 << FEW];
+        for (at, (image, then)) in images.iter().enumerate() {
+            let now = worth(image, cluster);
+            for without in 0..1usize << at {
+                let sum = sums[without];
+                sums[without + (1 << at)] = (sum.0.saturating_add(*then), sum.1.saturating_add(now));
+            }
+        }
+        sums.iter().any(|&(then, now)| then != now && points(then, pod) != points(now, pod))
     }
 
     fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
@@ -68,9 +89,7 @@ impl Plugin for ImageLocality {
         }
         let images = state.get::<Images>().map(|images| images.0.as_slice()).unwrap_or_default();
         let present = images.iter().filter(|(image, _)| node.node.images.contains_key(image.as_str()));
-        let present = present.map(|(_, bytes)| *bytes);
-        let most = MOST_PER_CONTAINER * pod.template.containers.max(1) as i64;
-        MAX_NODE_SCORE * (present.sum::<i64>().clamp(LEAST, most) - LEAST) / (most - LEAST)
+        points(present.map(|(_, bytes)| *bytes).sum(), pod)
     }
 }
 
@@ -80,6 +99,7 @@ mod tests {
 
     use super::*;
     use crate::plugins::test::check_scores;
+    use crate::trial::Trial;
 
     #[test]
     fn scores() {
@@ -109,6 +129,28 @@ mod tests {
         check(&[&[300, 600, 900], &[4000, 30]], mounted, &[12, 0]);
         let init = json!({"containers": of(&[30]), "initContainers": of(&[300])});
         check(&[&[40, 300, 2000], &[20, 30, 40]], init, &[6, 0]);
+    }
+
+    #[test]
+    fn outdated_only_when_a_score_changes() {
+        let node = |number: usize, has: bool| {
+            let image = |name: &str| json!({"names": [name], "sizeBytes": 100 * MIB});
+            let images = if has { json!([image("a:1"), image("b:1")]) } else { json!([]) };
+            json!({"metadata": {"name": format!("n{number}")}, "status": {"images": images}})
+        };
+        let mut trial = Trial::new(Vec::new());
+        for number in 0..128 {
+            trial.set_node(&node(number, false));
+        }
+        let containers = json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}]);
+        let pod = trial.pod(json!({"metadata": {"name": "p"}, "spec": {"containers": containers}}));
+        let mut state = CycleState::default();
+        ImageLocality.pre_score(&mut state, &pod, &[], &mut trial.cluster);
+        // The first point is at 42.77 MiB, which both together are worth when 28 nodes have them.
+        for having in 1..=28 {
+            trial.set_node(&node(having, true));
+            assert_eq!(ImageLocality.is_outdated(&state, &pod, &trial.cluster), having == 28, "{having}");
+        }
     }
 
     #[test]
