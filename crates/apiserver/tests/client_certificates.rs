@@ -154,7 +154,7 @@ fn how_long_one_has_left_is_told() {
     let mut text = String::new();
     verifier.write_metrics(&mut text);
     assert!(
-        text.contains("_bucket{le=\"604800\"} 0\n") && text.contains("_bucket{le=\"31104000\"} 1\n"),
+        text.contains("_bucket{le=\"604800\"} 0\n") && text.contains("_bucket{le=\"3.1104e+07\"} 1\n"),
         "{text}"
     );
 }

@@ -19,6 +19,16 @@ pub fn labels(labels: &[(&str, &str)]) -> String {
     labels.into_iter().map(one).collect::<Vec<_>>().join(",")
 }
 
+/// A bucket's upper bound as Go writes it: `1`, `1e+06`. To Prometheus 2 it is a text, by which rules select.
+pub fn bound(value: f64) -> String {
+    let scientific = format!("{value:e}");
+    let Some((digits, exponent)) = scientific.split_once('e') else { return "+Inf".into() };
+    match exponent.parse::<i32>() {
+        Ok(exponent) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
+        _ => value.to_string(),
+    }
+}
+
 impl<'a> Samples<'a> {
     pub fn counter(page: &'a mut String, name: &'a str, help: &str) -> Self {
         Self::begin(page, name, help, "counter")
@@ -57,10 +67,9 @@ impl<'a> Samples<'a> {
     /// many values lie within it and above the one before.
     pub fn spread(&mut self, of: &str, buckets: impl IntoIterator<Item = (f64, u64)>, sum: f64) {
         let (comma, mut count) = (if of.is_empty() { "" } else { "," }, 0);
-        for (bound, more) in buckets {
+        for (upper, more) in buckets {
             count += more;
-            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".into() };
-            self.line("_bucket", &format!("{of}{comma}le=\"{bound}\""), &count);
+            self.line("_bucket", &format!("{of}{comma}le=\"{}\"", bound(upper)), &count);
         }
         self.line("_sum", of, &sum);
         self.line("_count", of, &count);
@@ -75,6 +84,12 @@ impl<'a> Samples<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bounds_are_written_as_in_go() {
+        let written = [0.0, 5e-7, 1e-5, 1e-4, 1.0, 1e5, 1e6, 31_104_000.0, f64::INFINITY].map(bound);
+        assert_eq!(written.join(" "), "0 5e-07 1e-05 0.0001 1 100000 1e+06 3.1104e+07 +Inf");
+    }
 
     #[test]
     fn the_text_form() {

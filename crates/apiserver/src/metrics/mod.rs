@@ -18,7 +18,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
-use client::exposition::Samples;
+use client::exposition::{Samples, bound};
 use http::{Request, Response};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -334,8 +334,8 @@ pub fn handle(
     Some(response::bytes(200, TEXT, out))
 }
 
-/// The older text form, which every reader understands: counters are named with their suffix, and nothing marks
-/// the end.
+/// The older text form, which every reader understands: counters are named with their suffix, bounds are written
+/// as in Go, and nothing marks the end.
 pub fn classic(open_metrics: &str) -> String {
     let mut out = String::with_capacity(open_metrics.len());
     let counters: Vec<&str> =
@@ -347,11 +347,18 @@ pub fn classic(open_metrics: &str) -> String {
                 let _ = writeln!(out, "# {what} {name}_total {rest}");
             }
             _ => {
-                let _ = writeln!(out, "{line}");
+                let _ = writeln!(out, "{}", bucket(line).as_deref().unwrap_or(line));
             }
         }
     }
     out
+}
+
+/// The line of a bucket, with `1` where the registry has written `1.0`; `None` for other lines.
+fn bucket(line: &str) -> Option<String> {
+    let (name, rest) = line.split_once("_bucket{le=\"")?;
+    let (upper, rest) = rest.split_once('"')?;
+    Some(format!("{name}_bucket{{le=\"{}\"{rest}", bound(upper.parse().ok()?)))
 }
 
 /// What runs here.
@@ -415,5 +422,7 @@ mod tests {
         let open = "# HELP a_b Text.\n# TYPE a_b counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n# EOF\n";
         let expect = "# HELP a_b_total Text.\n# TYPE a_b_total counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n";
         assert_eq!(classic(open), expect);
+        let open = "h_bucket{le=\"1.0\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
+        assert_eq!(classic(open), "h_bucket{le=\"1\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n");
     }
 }
