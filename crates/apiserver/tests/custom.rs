@@ -873,6 +873,9 @@ async fn metrics_go_with_their_definition() {
         world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
         drop(world.watch(&format!("{WIDGETS}?watch=true")).await);
         assert_eq!(counted("resource=widgets verb=POST").await, 1.0);
+        // Once, though two versions are served.
+        let stored = crate::metrics::sum(&world, "apiserver_storage_objects", "resource=widgets.example.com");
+        assert_eq!(stored.await, 1.0);
         let definition = format!("{DEFINITIONS}/widgets.example.com");
         world.delete(&definition).await.ok();
         until(&world, &definition, |code| code == 404).await;

@@ -13,7 +13,7 @@ mod tally;
 mod waits;
 pub mod webhooks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
@@ -389,13 +389,14 @@ fn features(server: &ApiServer, out: &mut String) {
 
 /// How many objects of each kind there are.
 fn stored(server: &ApiServer, out: &mut String) {
-    let (mut seen, mut counts): (Vec<&str>, Vec<_>) = Default::default();
-    for resource in api::resources() {
+    let custom = server.catalog.all();
+    let built_in = api::resources().iter().filter(|resource| server.served.has(resource));
+    let (mut seen, mut counts) = (BTreeSet::<&str>::new(), Vec::new());
+    for resource in built_in.chain(custom.iter().map(|resource| &**resource)) {
         let Some(at) = &resource.storage else { continue };
-        if !server.served.has(resource) || seen.contains(&&*at.prefix) {
+        if !seen.insert(&at.prefix) {
             continue;
         }
-        seen.push(&at.prefix);
         let Ok(prefix) = crate::storage::prefix(resource, "") else { continue };
         let range = etcd::Range { count_only: true, ..etcd::Range::prefix(prefix) };
         counts.extend(server.storage.store().range(&range).map(|found| (resource, found.count)));
