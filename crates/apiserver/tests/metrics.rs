@@ -163,3 +163,15 @@ async fn a_streaming_list_is_timed_until_its_bookmark() {
         1
     );
 }
+
+#[tokio::test]
+async fn a_long_list_is_measured_to_its_end() {
+    let w = World::new().await;
+    for name in ["a", "b", "c"] {
+        w.post(MAPS, json!({"metadata": {"name": name}, "data": {"k": "v".repeat(500_000)}})).await.ok();
+    }
+    let size = w.get(MAPS).await.text.len() as u64;
+    let labels = "resource=configmaps verb=LIST";
+    assert_eq!(count(&w, "apiserver_response_sizes_sum", labels).await, size);
+    assert_eq!(count(&w, "apiserver_request_duration_seconds_count", labels).await, 1);
+}

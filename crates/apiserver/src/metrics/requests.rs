@@ -8,7 +8,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use apimachinery::schema::ResourceRef;
+use bytes::Bytes;
 use http::{HeaderMap, Response, header};
+use http_body::Frame;
 use http_body_util::BodyExt as _;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
@@ -143,17 +145,40 @@ pub fn finish(
         };
         return response.map(|body| body.map_frame(keep).boxed_unsync());
     }
-    if let Some((durations, sizes)) = &counters.served {
-        let took = measured.began.elapsed();
-        durations.observe(took.as_secs_f64());
-        if let Some(sli) = &counters.sli {
-            sli.observe(took.saturating_sub(waited).as_secs_f64());
-        }
-        if let Some(size) = http_body::Body::size_hint(response.body()).exact() {
-            sizes.observe(size as f64);
-        }
+    let size = http_body::Body::size_hint(response.body()).exact();
+    let mut answer = Answer { counters, began: measured.began, waited, bytes: size.unwrap_or(0) };
+    if size.is_some() {
+        return response;
     }
-    response
+    // A long list is made while it is sent.
+    response.map(|body| body.map_frame(move |frame| answer.send(frame)).boxed_unsync())
+}
+
+/// Its time and size are counted when it is dropped.
+struct Answer {
+    counters: Arc<Counters>,
+    began: Instant,
+    waited: Duration,
+    bytes: u64,
+}
+
+impl Answer {
+    fn send(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
+        self.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+        frame
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        let Some((durations, sizes)) = &self.counters.served else { return };
+        let took = self.began.elapsed();
+        durations.observe(took.as_secs_f64());
+        if let Some(sli) = &self.counters.sli {
+            sli.observe(took.saturating_sub(self.waited).as_secs_f64());
+        }
+        sizes.observe(self.bytes as f64);
+    }
 }
 
 impl Requests {
