@@ -3,6 +3,7 @@
 use tree::json;
 
 use crate::access::{cluster, get};
+use crate::custom::{WIDGETS, serving, widget, widgets};
 use crate::world::{World, config_map};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -174,4 +175,13 @@ async fn a_long_list_is_measured_to_its_end() {
     let labels = "resource=configmaps verb=LIST";
     assert_eq!(count(&w, "apiserver_response_sizes_sum", labels).await, size);
     assert_eq!(count(&w, "apiserver_request_duration_seconds_count", labels).await, 1);
+}
+
+#[tokio::test]
+async fn the_rules_of_a_definition_are_timed() {
+    let w = serving(widgets()).await;
+    w.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
+    w.patch("merge", &format!("{WIDGETS}/a"), json!({"spec": {"size": 2}})).await.ok();
+    let text = w.get("/metrics").await.text;
+    assert!(text.contains("\napiserver_cel_evaluation_duration_seconds_count 2\n"), "{text}");
 }

@@ -10,13 +10,15 @@ use apiextensions::{
 };
 use apimachinery::field::{ErrorList, Path};
 use kinds::object_meta::validate_embedded;
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::time::Instant;
 use tree::Value;
 
 use super::{Compiled, Custom};
 
 impl Custom {
-    /// Every fault of a new object, its metadata aside.
-    pub fn validate(&self, object: &Value, errors: &mut ErrorList) {
+    /// Every fault of a new object, its metadata aside. `times` is told how long the rules took.
+    pub fn validate(&self, object: &Value, times: &Histogram, errors: &mut ErrorList) {
         let compiled = self.compiled();
         let schema = &compiled.structural;
         errors.extend(validate::validate(object, schema, None, &Path::NIL));
@@ -25,7 +27,7 @@ impl Custom {
         }
         self.inside(object, errors);
         lists::check(object, schema, &Path::NIL, errors);
-        let _ = self.rules(object, None, errors);
+        let _ = self.rules(object, None, times, errors);
     }
 
     /// Every fault of a change of the object, or of its status. Returns what the client is to be warned of.
@@ -34,6 +36,7 @@ impl Custom {
         new: &Value,
         old: &Value,
         subresource: &str,
+        times: &Histogram,
         errors: &mut ErrorList,
     ) -> Vec<String> {
         let compiled = self.compiled();
@@ -58,7 +61,7 @@ impl Custom {
         if before.is_empty() {
             lists::check(new, schema, &Path::NIL, errors);
         }
-        self.rules(new, Some(old), errors)
+        self.rules(new, Some(old), times, errors)
     }
 
     /// Resources inside the object.
@@ -72,7 +75,13 @@ impl Custom {
 
     /// `x-kubernetes-validations`, unless the object is so wrong that they could not be trusted. Returns what was wrong
     /// before and has not changed.
-    fn rules(&self, object: &Value, old: Option<&Value>, errors: &mut ErrorList) -> Vec<String> {
+    fn rules(
+        &self,
+        object: &Value,
+        old: Option<&Value>,
+        times: &Histogram,
+        errors: &mut ErrorList,
+    ) -> Vec<String> {
         let Compiled { structural, rules, .. } = self.compiled();
         if rules.is_empty() {
             return Vec::new();
@@ -81,8 +90,9 @@ impl Custom {
             errors.push(unchecked());
             return Vec::new();
         }
-        let mut budget = Rules::BUDGET;
+        let (mut budget, began) = (Rules::BUDGET, Instant::now());
         let findings = rules.validate(structural, object, old, &Path::NIL, &mut budget);
+        times.observe(began.elapsed().as_secs_f64());
         errors.extend(findings.errors);
         findings.warnings
     }

@@ -49,6 +49,9 @@ const WITHOUT_TOTAL: [&str; 2] = ["authentication_attempts", "authenticated_user
 const WATCH_LISTS: [f64; 17] =
     [0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
 
+/// Those of a definition's rules.
+const RULES: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
 /// How a health check went last, and how often well and badly.
 type Checked = (bool, u64, u64);
 
@@ -67,6 +70,8 @@ pub struct Metrics {
     users: Family<Labels, Counter>,
     authorizations: [Counter; 2],
     store: StoreTimes,
+    /// Seconds that the rules of a definition took for an object.
+    pub rules: Histogram,
     pub policies: crate::admission::policy::metrics::Metrics,
     pub webhooks: webhooks::Webhooks,
     pub conversions: conversions::Conversions,
@@ -137,6 +142,12 @@ impl Default for Metrics {
         );
         let store = StoreTimes::default();
         store.register(&mut registry);
+        let rules = Histogram::new(RULES);
+        registry.register(
+            "apiserver_cel_evaluation_duration_seconds",
+            "How long the rules of a definition took for an object",
+            rules.clone(),
+        );
         let policies = crate::admission::policy::metrics::Metrics::default();
         policies.register(&mut registry);
         let webhooks = webhooks::Webhooks::register(&mut registry);
@@ -154,6 +165,7 @@ impl Default for Metrics {
             users,
             authorizations,
             store,
+            rules,
             policies,
             webhooks,
             conversions,

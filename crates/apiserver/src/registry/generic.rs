@@ -456,7 +456,7 @@ impl Scope<'_> {
             prepare(&mut object)?;
         }
         let mut errors = (hooks.faults)(self, &object, None);
-        let mut faults = strategy::validate_create(self.resource, &self.server.gates, &object);
+        let mut faults = strategy::validate_create(self.resource, self.server, &object);
         let found = Known { passed: faults.passed.take(), ..Known::default() };
         errors.extend(faults);
         self.check_privileged(&object, &mut errors);
@@ -655,9 +655,9 @@ impl Scope<'_> {
             self.prepare_update(&mut new, &old);
         }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
-        let (kind, gates) = ((self.resource, self.subresource), &self.server.gates);
+        let kind = (self.resource, self.subresource);
         let Known { passed, warned, .. } = self.server.storage.known(self.resource, kv);
-        let mut faults = strategy::validate_update(kind, gates, &new, &old, passed, self.warnings);
+        let mut faults = strategy::validate_update(kind, self.server, &new, &old, passed, self.warnings);
         let passed = faults.passed.take();
         errors.extend(faults);
         self.check_privileged(&new, &mut errors);

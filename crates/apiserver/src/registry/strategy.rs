@@ -8,7 +8,7 @@ use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
 use super::{conversion, generic::Warnings, meta, validate_meta};
-use crate::server::features::Gates;
+use crate::server::{ApiServer, features::Gates};
 use crate::{custom, storage::Warned};
 
 /// The rules of a resource's kind.
@@ -157,12 +157,12 @@ fn changed(new: &Value, old: &Value) -> bool {
 }
 
 /// Every fault of a new object.
-pub fn validate_create(resource: &Resource, gates: &Gates, object: &Value) -> ErrorList {
-    let strategy = with(resource, gates);
+pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) -> ErrorList {
+    let strategy = with(resource, &server.gates);
     let mut errors = ErrorList::new();
     validate_meta::validate(resource, object, strategy.name, &mut errors);
     if let Some(custom) = custom::of(resource) {
-        custom.validate(object, &mut errors);
+        custom.validate(object, &server.metrics.rules, &mut errors);
     }
     (strategy.validate)(&for_rules(resource, object), &mut errors);
     errors
@@ -171,20 +171,20 @@ pub fn validate_create(resource: &Resource, gates: &Gates, object: &Value) -> Er
 /// Every fault of a change. `passed`: see [`ErrorList::unless_passed`].
 pub fn validate_update(
     (resource, subresource): (&Resource, &str),
-    gates: &Gates,
+    server: &ApiServer,
     new: &Value,
     old: &Value,
     passed: Option<Value>,
     warnings: &Warnings,
 ) -> ErrorList {
-    let strategy = with(resource, gates);
+    let strategy = with(resource, &server.gates);
     let mut errors = ErrorList::new();
     errors.passed = passed;
     // The name was good when the object was made, under the rules of then.
     validate_meta::validate(resource, new, |_, _| Vec::new(), &mut errors);
     validate_meta::validate_update(new, old, &mut errors);
     if let Some(custom) = custom::of(resource) {
-        let tolerated = custom.validate_update(new, old, subresource, &mut errors);
+        let tolerated = custom.validate_update(new, old, subresource, &server.metrics.rules, &mut errors);
         tolerated.into_iter().for_each(|warning| warnings.add(warning));
     }
     let (new, old) = (for_rules(resource, new), for_rules(resource, old));
