@@ -4,6 +4,7 @@ use tree::json;
 
 use crate::access::{cluster, get};
 use crate::custom::{WIDGETS, serving, widget, widgets};
+use crate::hooks::{Hooks, Reply};
 use crate::world::{World, config_map};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -52,6 +53,49 @@ async fn under_upstreams_names() {
         "kubernetes_feature_enabled{name=\"WatchList\",stage=\"BETA\"} 1\n",
     ] {
         assert!(text.contains(line), "{line}\n{text}");
+    }
+}
+
+/// The API server's families that are STABLE in v1.36: name, type, labels.
+const STABLE: [&str; 13] = [
+    "apiserver_admission_controller_admission_duration_seconds histogram name operation rejected type",
+    "apiserver_admission_step_admission_duration_seconds histogram operation rejected type",
+    "apiserver_admission_webhook_admission_duration_seconds histogram name operation rejected type",
+    "apiserver_current_inflight_requests gauge request_kind",
+    "apiserver_longrunning_requests gauge component group resource scope subresource verb version",
+    "apiserver_request_duration_seconds histogram component dry_run group resource scope subresource verb version",
+    "apiserver_request_total counter code component dry_run group resource scope subresource verb version",
+    "apiserver_requested_deprecated_apis gauge group removed_release resource subresource version",
+    "apiserver_response_sizes histogram component group resource scope subresource verb version",
+    "apiserver_storage_objects gauge resource",
+    "apiserver_storage_size_bytes gauge storage_cluster_id",
+    "kubernetes_healthcheck gauge name type",
+    "kubernetes_healthchecks_total counter name status type",
+];
+
+#[tokio::test]
+async fn every_stable_family_is_shown_after_use() {
+    let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": true}))).await;
+    let world = cluster(true).await;
+    let hook = json!({"name": "w.example.com", "clientConfig": hooks.url("w"), "sideEffects": "None",
+        "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+        "admissionReviewVersions": ["v1"]});
+    let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    world.post(configurations, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    world.post(MAPS, config_map("a", &[])).await.ok();
+    world.get("/api/v1/endpoints").await.ok();
+    world.get("/livez").await;
+    let _open = world.watch(&format!("{MAPS}?watch=true")).await;
+    let text = world.get("/metrics").await.text + &world.get("/metrics/slis").await.text;
+    for family in STABLE {
+        let words: Vec<&str> = family.split(' ').collect();
+        let (name, kind) = (words[0], words[1]);
+        assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name}\n{text}");
+        let begin = format!("{name}{}{{", if kind == "histogram" { "_count" } else { "" });
+        let series = text.lines().find_map(|line| line.strip_prefix(begin.as_str())).expect(name);
+        let mut labels: Vec<&str> = series.split(',').map(|label| label.split_once('=').unwrap().0).collect();
+        labels.sort_unstable();
+        assert_eq!(labels, &words[2..], "{name}");
     }
 }
 

@@ -377,7 +377,7 @@ fn bucket(line: &str) -> Option<String> {
 fn build(out: &mut String) {
     use apimachinery::version::{GIT_VERSION, MINOR};
     let labels = [("compiler", "rustc"), ("git_version", GIT_VERSION), ("major", "1"), ("minor", MINOR)];
-    Samples::gauge(out, "kubernetes_build_info", "[ALPHA] 1, with what runs here as labels.")
+    Samples::gauge(out, "kubernetes_build_info", "[BETA] 1, with what runs here as labels.")
         .sample(&labels, 1);
 }
 
