@@ -9,11 +9,13 @@ const TABLE: &str = include_str!("features.txt");
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
 /// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
 /// which fields pods keep, and which roles there are.
-const CHANGEABLE: [&str; 9] = [
+const CHANGEABLE: [&str; 11] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
     "ComponentFlagz",
     "ComponentStatusz",
+    "DRADeviceTaintRules",
+    "DRAResourcePoolStatus",
     "GenericWorkload",
     "HPAScaleToZero",
     "MaxUnavailableStatefulSet",

@@ -1,0 +1,43 @@
+//! Features whose resources `--runtime-config` alone serves: what their gates bring besides.
+
+use apiserver::server::{Config, Served, features::Gates};
+use tree::json;
+
+use crate::world::World;
+
+fn config(gates: &str, versions: &str) -> Config {
+    let mut config = crate::access::config(true);
+    config.gates = Gates::parse(gates).unwrap();
+    config.served = Served::parse(versions, &config.gates).unwrap();
+    config
+}
+
+async fn cluster(gates: &str, versions: &str) -> World {
+    let world = World::with(config(gates, versions));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    world
+}
+
+async fn may_list(world: &World, user: &str, group: &str, resource: &str) -> bool {
+    let review = json!({"spec": {"user": user,
+        "resourceAttributes": {"verb": "list", "group": group, "resource": resource}}});
+    let answer = world.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", review).await.ok();
+    answer["status"]["allowed"] == true
+}
+
+#[tokio::test]
+async fn roles_for_taint_rules_and_pool_statuses() {
+    for on in [false, true] {
+        let world = cluster(&format!("DRADeviceTaintRules={on},DRAResourcePoolStatus={on}"), "").await;
+        for (user, resource) in [
+            ("system:kube-scheduler", "devicetaintrules"),
+            ("system:serviceaccount:kube-system:device-taint-eviction-controller", "devicetaintrules"),
+            (
+                "system:serviceaccount:kube-system:resourcepoolstatusrequest-controller",
+                "resourcepoolstatusrequests",
+            ),
+        ] {
+            assert_eq!(may_list(&world, user, "resource.k8s.io", resource).await, on, "{user}");
+        }
+    }
+}
