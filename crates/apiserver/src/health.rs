@@ -59,7 +59,8 @@ fn names(server: &ApiServer, root: &str) -> Vec<String> {
     let kms = (has_plugins && root != "livez").then_some(&KMS);
     let (store, informers) = (ready(0, 1), ready(1, 2));
     let first = FIRST.iter().chain(store).chain(kms).chain(informers).map(|(name, _)| name.to_string());
-    let hooks = bootstrap::hooks().map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
+    let hooks =
+        bootstrap::hooks(&server.gates).map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
     first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
 }
 

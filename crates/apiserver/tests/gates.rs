@@ -41,3 +41,28 @@ async fn roles_for_taint_rules_and_pool_statuses() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_server_says_in_which_versions_it_writes_before_it_does() {
+    let settings = || config("StorageVersionAPI=true", "api/all=true");
+    let world = World::with(settings());
+    let namespace = json!({"metadata": {"name": "n"}});
+    assert_eq!(world.post("/api/v1/namespaces", namespace.clone()).await.code, 503);
+    world.get("/api/v1/namespaces").await.ok();
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    world.post("/api/v1/namespaces", namespace).await.ok();
+    assert_eq!(world.get("/readyz/poststarthook/built-in-resources-storage-version-updater").await.code, 200);
+    let collector = "system:serviceaccount:kube-system:storage-version-garbage-collector";
+    assert!(may_list(&world, collector, "internal.apiserver.k8s.io", "storageversions").await);
+
+    let other = world.another(Config { hostname: "vm".into(), ..settings() });
+    apiserver::bootstrap::run(&other).await.unwrap();
+    let version =
+        world.get("/apis/internal.apiserver.k8s.io/v1alpha1/storageversions/apps.deployments").await.ok();
+    assert_eq!(version["status"]["commonEncodingVersion"], "apps/v1");
+    assert_eq!(
+        version["status"]["storageVersions"][1]["apiServerID"],
+        "apiserver-wlv32tlttr4jl3gtroqexyxapa"
+    );
+    other.stop();
+}

@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use api::apiserverinternal::v1alpha1::{
-    ServerStorageVersion, StorageVersion, StorageVersionCondition, StorageVersionStatus,
-};
+use api::apiserverinternal::v1alpha1::{ServerStorageVersion, StorageVersion, StorageVersionStatus};
 use api::coordination::v1::Lease;
 use api::meta::v1::{DeleteOptions, Preconditions, Time};
 use client::{Event, Key, Store, WorkQueue, key_of};
@@ -15,7 +13,6 @@ use crate::context::{Context, namespace};
 use crate::error::Doing;
 
 const SYSTEM: &str = "kube-system";
-const AGREED: &str = "AllEncodingVersionsEqual";
 
 pub(crate) fn start(context: &Context) {
     if !context.config.storage_version_api {
@@ -117,38 +114,16 @@ fn plan(version: &StorageVersion, gone: &[&str], now: Time) -> Plan {
     if left.len() == servers(version).len() {
         return Plan::Nothing;
     }
-    let Some(first) = left.first().map(|server| &server.encoding_version) else { return Plan::Delete };
-    let common = left.iter().all(|server| server.encoding_version == *first).then(|| first.clone());
-    let (status, reason, message) = match common {
-        Some(_) => ("True", "CommonEncodingVersionSet", "Common encoding version set"),
-        None => ("False", "CommonEncodingVersionUnset", "Common encoding version unset"),
-    };
-    let before = version.status.clone().unwrap_or_default();
-    let mut conditions = before.conditions.unwrap_or_default();
-    let at = conditions.iter().position(|condition| condition.type_ == AGREED);
-    // Agreeing on another version is a transition, too.
-    let same = at.filter(|at| conditions[*at].status == status && before.common_encoding_version == common);
-    let condition = StorageVersionCondition {
-        type_: AGREED.into(),
-        status: status.into(),
-        reason: reason.into(),
-        message: message.into(),
-        observed_generation: version.metadata.generation,
-        last_transition_time: same.map_or(Some(now), |at| conditions[at].last_transition_time.clone()),
-    };
-    match at {
-        Some(at) => conditions[at] = condition,
-        None => conditions.push(condition),
+    if left.is_empty() {
+        return Plan::Delete;
     }
-    Plan::Write(StorageVersionStatus {
-        common_encoding_version: common,
-        conditions: Some(conditions),
-        storage_versions: Some(left),
-    })
+    let before = version.status.clone().unwrap_or_default();
+    Plan::Write(kinds::internal::with_servers(before, left, version.metadata.generation, now))
 }
 
 #[cfg(test)]
 mod tests {
+    use kinds::internal::AGREED;
     use tree::json;
 
     use super::*;

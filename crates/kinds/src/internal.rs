@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use api::apiserverinternal::v1alpha1::{ServerStorageVersion, StorageVersionCondition, StorageVersionStatus};
+use api::meta::v1::Time;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
@@ -9,6 +11,9 @@ use tree::Value;
 use crate::check::{items, present, qualified, subdomain, text};
 use crate::meta::{keep_for_status, texts};
 use crate::strategy::{GENERIC, Strategy};
+
+/// The condition that says whether all servers write in one version.
+pub const AGREED: &str = "AllEncodingVersionsEqual";
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const STORAGE_VERSION: Strategy = Strategy {
@@ -28,6 +33,42 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         ..GENERIC
     };
     (kind == "StorageVersion").then_some(&STORAGE_VERSION)
+}
+
+/// The status with these servers in place of those `before`, and with whether they agree.
+pub fn with_servers(
+    before: StorageVersionStatus,
+    servers: Vec<ServerStorageVersion>,
+    generation: Option<i64>,
+    now: Time,
+) -> StorageVersionStatus {
+    let first = servers.first().map(|server| server.encoding_version.clone());
+    let common = first.filter(|first| servers.iter().all(|server| server.encoding_version == *first));
+    let (status, reason, message) = match common {
+        Some(_) => ("True", "CommonEncodingVersionSet", "Common encoding version set"),
+        None => ("False", "CommonEncodingVersionUnset", "Common encoding version unset"),
+    };
+    let mut conditions = before.conditions.unwrap_or_default();
+    let at = conditions.iter().position(|condition| condition.type_ == AGREED);
+    // Agreeing on another version is a transition, too.
+    let same = at.filter(|at| conditions[*at].status == status && before.common_encoding_version == common);
+    let condition = StorageVersionCondition {
+        type_: AGREED.into(),
+        status: status.into(),
+        reason: reason.into(),
+        message: message.into(),
+        observed_generation: generation,
+        last_transition_time: same.map_or(Some(now), |at| conditions[at].last_transition_time.clone()),
+    };
+    match at {
+        Some(at) => conditions[at] = condition,
+        None => conditions.push(condition),
+    }
+    StorageVersionStatus {
+        common_encoding_version: common,
+        conditions: Some(conditions),
+        storage_versions: Some(servers),
+    }
 }
 
 /// `<group>.<resource>`.

@@ -24,7 +24,7 @@ pub mod der;
 mod discovery;
 mod events;
 mod flowcontrol;
-mod internal;
+pub mod internal;
 pub mod ip;
 pub mod jwt;
 mod meta;

@@ -9,6 +9,7 @@ pub(crate) mod flow_control;
 pub mod policy;
 pub(crate) mod presence;
 pub mod reconcile;
+pub(crate) mod storage_versions;
 mod system;
 mod trust;
 
@@ -30,7 +31,7 @@ use tree::{List, Value, json};
 use self::reconcile::Change;
 use crate::registry::core::service::{addresses, repair};
 use crate::request::UserInfo;
-use crate::server::ApiServer;
+use crate::server::{ApiServer, features::Gates};
 
 /// What to do about an object that is there: `(existing, expected)`.
 pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
@@ -40,7 +41,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in its order, each with the duty that ends it; `None`: it ends with the start.
-const HOOKS: [(&str, Option<Duty>); 28] = [
+const HOOKS: [(&str, Option<Duty>); 29] = [
     ("start-apiserver-admission-initializer", Some(Duty::Catalog)),
     ("generic-apiserver-start-informers", Some(Duty::Catalog)),
     ("priority-and-fairness-filter", Some(Duty::Catalog)),
@@ -67,14 +68,21 @@ const HOOKS: [(&str, Option<Duty>); 28] = [
     ("apiservice-registration-controller", Some(Duty::ApiServices)),
     ("apiservice-discovery-controller", Some(Duty::ApiServices)),
     ("kube-apiserver-autoregistration", Some(Duty::ApiServices)),
+    (VERSIONS_HOOK, Some(Duty::StorageVersions)),
     ("apiservice-openapi-controller", Some(Duty::ApiServices)),
     ("apiservice-openapiv3-controller", Some(Duty::ApiServices)),
 ];
 
+const VERSIONS_HOOK: &str = "built-in-resources-storage-version-updater";
+
+/// The hooks that are there only with a feature.
+const GATED_HOOKS: [(&str, &str); 1] = [(VERSIONS_HOOK, storage_versions::GATE)];
+
 /// What a start does, in order.
-const START: [Duty; 10] = [
+const START: [Duty; 11] = [
     Duty::Catalog,
     Duty::Namespaces,
+    Duty::StorageVersions,
     Duty::Roles,
     Duty::PriorityClasses,
     Duty::FlowControl,
@@ -86,8 +94,10 @@ const START: [Duty; 10] = [
 ];
 
 /// The steps of [`run`], by the names that their health checks have.
-pub fn hooks() -> impl Iterator<Item = &'static str> {
-    HOOKS.iter().map(|(name, _)| *name)
+pub fn hooks(gates: &Gates) -> impl Iterator<Item = &'static str> {
+    let is_off =
+        move |name: &str| GATED_HOOKS.iter().any(|(hook, gate)| *hook == name && !gates.enabled(gate));
+    HOOKS.iter().map(|(name, _)| *name).filter(move |name| !is_off(name))
 }
 
 /// Brings everything about, then marks the server ready and leaves tasks behind that keep it so.
@@ -107,6 +117,9 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let mut due = BTreeSet::new();
     let mut presence = presence::Presence::default();
     for duty in START {
+        if duty == Duty::StorageVersions && server.gates.enabled(storage_versions::GATE) {
+            presence.introduce(server).await;
+        }
         if duty == Duty::Objects {
             // Before the endpoints lead here, or another server would take this one out of them.
             presence.appear(server).await?;
@@ -190,6 +203,8 @@ enum Duty {
     /// First, since admission finds custom kinds there, too.
     Catalog,
     Namespaces,
+    /// Before other writes, which wait for it.
+    StorageVersions,
     Roles,
     PriorityClasses,
     FlowControl,
@@ -208,6 +223,7 @@ impl Duty {
                 Ok(())
             }
             Self::Namespaces => ensure_all(server, system::namespaces(), reconcile::leave).await,
+            Self::StorageVersions => storage_versions::publish(server).await,
             Self::Roles => {
                 let (roles, bindings) =
                     policy::objects(&server.gates).into_iter().partition(|o| o.get("roleRef").is_none());

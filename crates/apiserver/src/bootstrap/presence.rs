@@ -30,6 +30,8 @@ const BEAT: Duration = Duration::from_secs(10);
 /// The Lease is renewed every so many beats; it counts for an hour. (Upstream renews it ten times as often.)
 const RENEW: u64 = 6;
 const IDENTITY_SECONDS: i64 = 3600;
+/// Storage versions that somebody has changed are put right every so many beats: ten minutes.
+const PUBLISH: u64 = 60;
 /// Leases of servers that are gone are taken away every so many beats: once an hour.
 const COLLECT: u64 = 360;
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
@@ -72,11 +74,18 @@ impl Presence {
             }
             tracing::warn!(error = %status, "writing this server's address");
         }
-        self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
+        self.introduce(server).await;
+        Ok(())
+    }
+
+    /// Writes the Lease alone.
+    pub async fn introduce(&mut self, server: &Arc<ApiServer>) {
+        if self.holder.is_empty() {
+            self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
+        }
         if let Err(status) = renew(server, &self.holder).await {
             tracing::warn!(error = %status, "writing this server's Lease");
         }
-        Ok(())
     }
 
     /// Until the server ends. The address does not wait for the rest, which a webhook may hold up for longer than it lasts.
@@ -98,6 +107,9 @@ impl Presence {
                     warn(super::keep_trust(&server).await);
                     // Not at each change: servers of two versions would never end.
                     warn(super::Duty::FlowControl.carry_out(&server).await);
+                }
+                if beat.is_multiple_of(PUBLISH) {
+                    warn(super::storage_versions::publish(&server).await);
                 }
                 if beat.is_multiple_of(COLLECT) {
                     warn(collect(&server).await);

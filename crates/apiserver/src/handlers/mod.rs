@@ -23,7 +23,7 @@ mod transform;
 mod update;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use apimachinery::{
     schema::{ResourceRef, Subresource},
@@ -34,7 +34,7 @@ use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 
 use crate::{
-    apart, audit, custom, negotiation,
+    apart, audit, bootstrap, custom, negotiation,
     registry::{
         deprecation::Deprecation,
         generic::{Scope, Warnings},
@@ -146,6 +146,9 @@ pub(crate) async fn resource(
         Some(_) if route::is_in_scope(resource, info) => route::custom(resource, info)?,
         Some(_) => return Ok(response::not_found()),
     };
+    if server.owes_versions.load(Ordering::Acquire) {
+        bootstrap::storage_versions::hold_back(resource, info, user)?;
+    }
     let (mut parts, body) = request.into_parts();
     let connects = matches!(&*info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy");
     let headers = if connects { parts.headers.clone() } else { std::mem::take(&mut parts.headers) };

@@ -8,8 +8,8 @@ const TABLE: &str = include_str!("features.txt");
 
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
 /// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
-/// which fields pods keep, and which roles there are.
-const CHANGEABLE: [&str; 11] = [
+/// which fields pods keep, which roles there are, and what the server sees to by itself (`bootstrap`).
+const CHANGEABLE: [&str; 12] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
     "ComponentFlagz",
@@ -20,6 +20,7 @@ const CHANGEABLE: [&str; 11] = [
     "HPAScaleToZero",
     "MaxUnavailableStatefulSet",
     "PodCertificateRequest",
+    "StorageVersionAPI",
     "StorageVersionMigrator",
 ];
 

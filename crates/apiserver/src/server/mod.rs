@@ -199,6 +199,8 @@ pub struct ApiServer {
     pub ready: AtomicBool,
     /// The `kubernetes` Service has been given this server's port, which is done once.
     pub(crate) has_told_its_port: AtomicBool,
+    /// It has yet to say in which versions it writes (`bootstrap::storage_versions`).
+    pub(crate) owes_versions: AtomicBool,
     /// Set when the end was asked for: `/readyz` says so, requests are still answered.
     pub terminating: AtomicBool,
     /// The steps of `bootstrap::run` that are done.
@@ -280,6 +282,7 @@ impl ApiServer {
             shutdown,
             ready: AtomicBool::new(false),
             has_told_its_port: AtomicBool::new(false),
+            owes_versions: AtomicBool::new(config.gates.enabled(crate::bootstrap::storage_versions::GATE)),
             terminating: AtomicBool::new(false),
             hooks: Mutex::default(),
             flow: flow::FlowControl::new(config.fair, config.max_in_flight, config.request_timeout),

@@ -16,6 +16,11 @@ const GATED: [(&str, &str, &str); 5] = [
     ("storagemigration.k8s.io", "storageversionmigrations", "StorageVersionMigrator"),
 ];
 
+/// Features with which the server itself uses a resource: the feature, and the group, version and plural. Without the
+/// resource upstream's server starts and is never ready.
+const NEEDED: [(&str, &str, &str, &str); 1] =
+    [("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions")];
+
 /// A key, and the versions that it is about.
 type Class = (&'static str, fn(&str) -> bool);
 
@@ -27,7 +32,7 @@ const CLASSES: [Class; 4] = [
     ("api/alpha", |version| version.contains("alpha")),
 ];
 
-/// `--runtime-config` that cannot be used. Texts are upstream's.
+/// `--runtime-config` that cannot be used. Texts are upstream's as far as it has them.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("runtime-config invalid key {0}")]
@@ -44,6 +49,8 @@ pub enum Error {
     Resource(String, String),
     #[error("invalid key with only api/all=false")]
     Nothing,
+    #[error("feature gate {0} needs a resource that is off: add {1}=true")]
+    Needed(&'static str, String),
 }
 
 /// The resources whose switch is not where their version's stability puts it. Few, and mostly none.
@@ -57,7 +64,7 @@ impl Served {
     /// group's version is `/v1`, `v1` or `api/v1`; `api/legacy` says nothing any more.
     ///
     /// # Errors
-    /// The first key or value that means nothing.
+    /// The first key or value that means nothing, or a resource that is off though a feature needs it.
     pub fn parse(text: &str, gates: &Gates) -> Result<Self, Error> {
         let pairs: Vec<(&str, &str)> = text
             .split(',')
@@ -99,6 +106,11 @@ impl Served {
             on &= gate.is_none_or(|(.., gate)| gates.enabled(gate));
             if on != resource.default_on {
                 served.except.push((resource, on));
+            }
+        }
+        for (gate, group, version, plural) in NEEDED {
+            if gates.enabled(gate) && !api::resource(group, version, plural).is_some_and(|r| served.has(r)) {
+                return Err(Error::Needed(gate, format!("{group}/{version}/{plural}")));
             }
         }
         Ok(served)
@@ -194,6 +206,14 @@ mod tests {
             ("/v1=false", "", Ok("v1")),
             ("api/v1,v1=true,api/legacy=false", "", Ok("v1")),
             ("api/all=false", "", Err("invalid key with only api/all=false")),
+            ("api/alpha=true", "StorageVersionAPI=true", Ok("v1")),
+            (
+                "api/beta=true",
+                "StorageVersionAPI=true",
+                Err(
+                    "feature gate StorageVersionAPI needs a resource that is off: add internal.apiserver.k8s.io/v1alpha1/storageversions=true",
+                ),
+            ),
             ("api/beta=1", "", Err("invalid value api/beta=1")),
             ("nonsense", "", Err("runtime-config invalid key nonsense")),
             ("nonsense/v1=true", "", Err("unknown api groups nonsense")),
