@@ -3,6 +3,7 @@
 use apiserver::server::{Config, Served, features::Gates};
 use tree::json;
 
+use crate::bootstrap::until;
 use crate::world::World;
 
 fn config(gates: &str, versions: &str) -> Config {
@@ -65,4 +66,37 @@ async fn a_server_says_in_which_versions_it_writes_before_it_does() {
         "apiserver-wlv32tlttr4jl3gtroqexyxapa"
     );
     other.stop();
+}
+
+#[tokio::test]
+async fn a_lease_goes_to_the_oldest_candidate() {
+    const CANDIDATES: &str = "/apis/coordination.k8s.io/v1beta1/namespaces/default/leasecandidates";
+    const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l";
+    let world = cluster("CoordinatedLeaderElection=true", "coordination.k8s.io/v1beta1").await;
+    // At the time that the clock shows.
+    let candidate = |name: &str, version: &str| {
+        json!({"metadata": {"name": name}, "spec": {"leaseName": "l", "strategy": "OldestEmulationVersion",
+            "binaryVersion": version, "emulationVersion": version, "renewTime": "2023-11-14T22:13:20.000000Z"}})
+    };
+    world.post(CANDIDATES, candidate("new", "1.36.0")).await.ok();
+    until(&world, LEASE, |lease| lease["spec"]["holderIdentity"] == "new").await;
+    world.post(CANDIDATES, candidate("old", "1.35.0")).await.ok();
+    until(&world, LEASE, |lease| lease["spec"]["preferredHolder"] == "old").await;
+
+    // The holder gives way. Both are asked, and answer.
+    world.advance(6);
+    for name in ["new", "old"] {
+        let path = format!("{CANDIDATES}/{name}");
+        until(&world, &path, |candidate| candidate["spec"]["pingTime"].is_string()).await;
+        world.patch("merge", &path, json!({"spec": {"renewTime": "2023-11-14T22:13:26.000000Z"}})).await.ok();
+    }
+    until(&world, LEASE, |lease| {
+        lease["spec"]["holderIdentity"] == "old" && lease["spec"]["preferredHolder"].is_null()
+    })
+    .await;
+    world
+        .get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/leader-election-controller")
+        .await
+        .ok();
+    world.server.stop();
 }

@@ -11,11 +11,16 @@ use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 
 const LEASE: Strategy = Strategy {
+    prepare_for_create: |lease| drop_coordination(lease, &Value::Null),
+    prepare_for_update: |new, old, _| drop_coordination(new, old),
+    gated: &[("CoordinatedLeaderElection", &COORDINATED)],
+    ..COORDINATED
+};
+
+const COORDINATED: Strategy = Strategy {
     qualified_finalizers: false,
     allow_create_on_update: true,
     allow_unconditional_update: false,
-    prepare_for_create: |lease| drop_coordination(lease, &Value::Null),
-    prepare_for_update: |new, old, _| drop_coordination(new, old),
     validate: lease,
     validate_update: |new, _, _, errors| lease(new, errors),
     ..GENERIC
@@ -43,7 +48,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     })
 }
 
-/// `CoordinatedLeaderElection` is off in v1.36: its fields stay only where they already are.
+/// While `CoordinatedLeaderElection` is off, its fields stay only where they already are.
 fn drop_coordination(new: &mut Value, old: &Value) {
     for field in ["strategy", "preferredHolder"] {
         if present(&old["spec"], field).is_none()
@@ -70,7 +75,8 @@ fn lease(lease: &Value, errors: &mut ErrorList) {
     }
 }
 
-const OLDEST: &str = "OldestEmulationVersion";
+/// The one way to choose a leader that the API server knows.
+pub const OLDEST: &str = "OldestEmulationVersion";
 
 /// How a leader is chosen. Upstream names the field twice.
 fn election(strategy: &str, errors: &mut ErrorList) {
@@ -119,13 +125,13 @@ fn candidate(candidate: &Value, errors: &mut ErrorList) {
 
 /// A semantic version; what follows `+` does not count.
 #[derive(Default)]
-struct Version<'a> {
+pub struct Version<'a> {
     numbers: [u64; 3],
     pre: Option<&'a str>,
 }
 
 impl<'a> Version<'a> {
-    fn parse(text: &'a str) -> Option<Version<'a>> {
+    pub fn parse(text: &'a str) -> Option<Version<'a>> {
         let word = |text: &str| text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
         let (text, pre) = text.split_once('-').map_or((text, None), |(text, pre)| (text, Some(pre)));
@@ -143,7 +149,7 @@ impl<'a> Version<'a> {
         (good_build && good_pre).then_some(Version { numbers, pre })
     }
 
-    fn compare(&self, other: &Version<'_>) -> Ordering {
+    pub fn compare(&self, other: &Version<'_>) -> Ordering {
         self.numbers.cmp(&other.numbers).then_with(|| match (self.pre, other.pre) {
             (None, None) => Ordering::Equal,
             (None, Some(_)) => Ordering::Greater,

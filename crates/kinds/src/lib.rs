@@ -15,7 +15,7 @@ mod batch;
 pub mod certificates;
 pub mod check;
 pub mod columns;
-mod coordination;
+pub mod coordination;
 pub mod core;
 pub mod cron;
 mod declared;

@@ -5,6 +5,7 @@
 //! server follows the few objects that must not go. Aggregated cluster roles are summed up once, so that `admin` means
 //! something from the first request on; then that is the controllers' work.
 
+mod elections;
 pub(crate) mod flow_control;
 pub mod policy;
 pub(crate) mod presence;
@@ -41,7 +42,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in its order, each with the duty that ends it; `None`: it ends with the start.
-const HOOKS: [(&str, Option<Duty>); 29] = [
+const HOOKS: [(&str, Option<Duty>); 30] = [
     ("start-apiserver-admission-initializer", Some(Duty::Catalog)),
     ("generic-apiserver-start-informers", Some(Duty::Catalog)),
     ("priority-and-fairness-filter", Some(Duty::Catalog)),
@@ -51,6 +52,7 @@ const HOOKS: [(&str, Option<Duty>); 29] = [
     ("crd-informer-synced", Some(Duty::Catalog)),
     ("start-system-namespaces-controller", Some(Duty::Namespaces)),
     ("start-cluster-authentication-info-controller", Some(Duty::Objects)),
+    (ELECTIONS_HOOK, None),
     ("start-kube-apiserver-identity-lease-controller", None),
     ("start-kube-apiserver-identity-lease-garbage-collector", None),
     ("storage-readiness", Some(Duty::Namespaces)),
@@ -73,10 +75,12 @@ const HOOKS: [(&str, Option<Duty>); 29] = [
     ("apiservice-openapiv3-controller", Some(Duty::ApiServices)),
 ];
 
+const ELECTIONS_HOOK: &str = "start-kube-apiserver-coordinated-leader-election-controller";
 const VERSIONS_HOOK: &str = "built-in-resources-storage-version-updater";
 
 /// The hooks that are there only with a feature.
-const GATED_HOOKS: [(&str, &str); 1] = [(VERSIONS_HOOK, storage_versions::GATE)];
+const GATED_HOOKS: [(&str, &str); 2] =
+    [(ELECTIONS_HOOK, elections::GATE), (VERSIONS_HOOK, storage_versions::GATE)];
 
 /// What a start does, in order.
 const START: [Duty; 11] = [
@@ -135,6 +139,9 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     }
     tokio::spawn(aggregator);
     tokio::spawn(crate::custom::controller::keep(server.clone()));
+    if server.gates.enabled(elections::GATE) {
+        tokio::spawn(elections::keep(server.clone()));
+    }
     done(None);
     server.ready.store(true, Ordering::Release);
     tokio::spawn(follow(server.clone(), watches, due));

@@ -2,6 +2,7 @@
 //! changed here. A gate that we cannot change is refused with the reason, unless it is set to what it is anyway.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// `Name stage on|off [locked]`, sorted by name. From the `kube_features.go` of v1.36.
 const TABLE: &str = include_str!("features.txt");
@@ -9,11 +10,12 @@ const TABLE: &str = include_str!("features.txt");
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
 /// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
 /// which fields pods keep, which roles there are, and what the server sees to by itself (`bootstrap`).
-const CHANGEABLE: [&str; 12] = [
+const CHANGEABLE: [&str; 13] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
     "ComponentFlagz",
     "ComponentStatusz",
+    "CoordinatedLeaderElection",
     "DRADeviceTaintRules",
     "DRAResourcePoolStatus",
     "GenericWorkload",
@@ -111,8 +113,10 @@ impl Gates {
 
     /// Whether a feature is on. Unknown ones are off.
     pub fn enabled(&self, name: &str) -> bool {
-        let changed = self.0.get(name).copied();
-        changed.unwrap_or_else(|| all().find(|f| f.name == name).is_some_and(|f| f.default))
+        // Every write of a Lease asks, so the table is read once.
+        static ON: LazyLock<Vec<&str>> =
+            LazyLock::new(|| all().filter(|f| f.default).map(|f| f.name).collect());
+        self.0.get(name).copied().unwrap_or_else(|| ON.binary_search_by(|on| str::cmp(on, name)).is_ok())
     }
 }
 

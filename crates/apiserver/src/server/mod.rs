@@ -30,6 +30,7 @@ use apimachinery::{
     schema::ResourceRef,
 };
 use bytes::Bytes;
+use client::LeaderConfig;
 use etcd::Store;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -119,6 +120,8 @@ pub struct Config {
     pub served: Served,
     /// `--feature-gates`.
     pub gates: features::Gates,
+    /// `--coordinated-leadership-*`: how the servers choose the one that holds elections. Each makes its own identity.
+    pub coordinator: LeaderConfig,
     /// `--service-account-jwks-uri`: where relying parties find the keys, if not at this server.
     pub jwks_uri: Option<String>,
     /// `--cors-allowed-origins` and `--strict-transport-security-directives`.
@@ -168,6 +171,7 @@ impl Config {
             compaction: Duration::from_secs(300),
             served: Served::default(),
             gates: features::Gates::default(),
+            coordinator: LeaderConfig::new("kube-system", "leader-election-controller", ""),
             jwks_uri: None,
             headers: headers::Extra::default(),
             allow_privileged: true,
@@ -234,6 +238,7 @@ pub struct Settings {
     pub request_timeout: Duration,
     pub min_watch: Duration,
     pub max_body: usize,
+    pub coordinator: LeaderConfig,
     pub jwks_uri: Option<String>,
     pub headers: headers::Extra,
     pub allow_privileged: bool,
@@ -305,6 +310,7 @@ impl ApiServer {
                 request_timeout: config.request_timeout,
                 min_watch: config.min_watch,
                 max_body: config.max_body,
+                coordinator: config.coordinator,
                 jwks_uri: config.jwks_uri,
                 headers: config.headers,
                 allow_privileged: config.allow_privileged,

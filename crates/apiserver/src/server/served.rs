@@ -18,8 +18,10 @@ const GATED: [(&str, &str, &str); 5] = [
 
 /// Features with which the server itself uses a resource: the feature, and the group, version and plural. Without the
 /// resource upstream's server starts and is never ready.
-const NEEDED: [(&str, &str, &str, &str); 1] =
-    [("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions")];
+const NEEDED: [(&str, &str, &str, &str); 2] = [
+    ("CoordinatedLeaderElection", "coordination.k8s.io", "v1beta1", "leasecandidates"),
+    ("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions"),
+];
 
 /// A key, and the versions that it is about.
 type Class = (&'static str, fn(&str) -> bool);

@@ -74,6 +74,15 @@ pub struct Flags {
     runtime_config: Vec<String>,
     #[arg(long, value_name = "NAME=BOOL,...", default_value = "")]
     feature_gates: Vec<String>,
+    /// With CoordinatedLeaderElection: how long other servers wait for the one that holds the elections
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    coordinated_leadership_lease_duration: Duration,
+    /// That server gives up when it could not renew its Lease for this long
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    coordinated_leadership_renew_deadline: Duration,
+    /// Between two tries to take or renew that Lease
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    coordinated_leadership_retry_period: Duration,
     #[command(flatten)]
     authentication: AuthenticationFlags,
     /// Go to the endpoints of an extension server's Service, not to its cluster IP
@@ -395,6 +404,12 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     config.gates = gates;
+    config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;
+    config.coordinator.renew_deadline = flags.coordinated_leadership_renew_deadline;
+    config.coordinator.retry_period = flags.coordinated_leadership_retry_period;
+    if let Some(fault) = config.coordinator.fault() {
+        bail!("--coordinated-leadership-*: {fault}");
+    }
     config.admission = flags.admission.chain()?;
     config.aggregator = apiserver::aggregator::Config {
         identity: shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _),

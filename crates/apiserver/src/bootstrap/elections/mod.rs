@@ -1,0 +1,134 @@
+//! The feature CoordinatedLeaderElection (KEP-4355): components do not race for a Lease. They stand as LeaseCandidates, and
+//! one of the API servers gives it to the best of them.
+
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use apimachinery::schema::Resource;
+use apimachinery::status::Status;
+use bytes::Bytes;
+use client::{Client, LeaderElector, Transport, TransportError};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use http::Method;
+use kinds::check::text;
+use tokio_util::sync::CancellationToken;
+use tree::{Value, json};
+
+use self::plan::Plan;
+use super::write;
+use crate::registry::meta;
+use crate::request::UserInfo;
+use crate::server::{ApiServer, Body, Peer, body};
+
+pub const GATE: &str = "CoordinatedLeaderElection";
+const GROUP: &str = "coordination.k8s.io";
+
+/// Between two looks at all elections. Nothing is watched: Leases run out without an event, and most of those that change
+/// are nodes'.
+const ROUND: Duration = Duration::from_secs(1);
+/// An election whose write was refused rests for up to so many rounds.
+const REST: u64 = 5;
+/// Candidates that are gone are taken away every so many rounds.
+const COLLECT: u64 = 1800;
+
+/// The server as its own client.
+struct Loopback(Arc<ApiServer>);
+
+impl Transport for Loopback {
+    fn send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        self.0.handle(Peer::Identity(UserInfo::loopback().into()), request.map(body)).map(Ok).boxed()
+    }
+}
+
+/// Holds the elections whenever this is the server that does, until it ends.
+pub(super) async fn keep(server: Arc<ApiServer>) {
+    let mut config = server.settings.coordinator.clone();
+    config.identity = format!("{}_{}", server.settings.hostname, meta::uid(&*server.entropy));
+    let client = Client::new(Arc::new(Loopback(server.clone())), apimachinery::version::API_SERVER_AGENT);
+    while !server.shutdown.is_cancelled() {
+        let elector =
+            LeaderElector::new(config.clone(), client.clone(), server.clock.clone(), server.entropy.clone());
+        let own = server.clone();
+        elector.run(server.shutdown.clone(), move |leading| lead(own, leading)).await;
+    }
+}
+
+async fn lead(server: Arc<ApiServer>, leading: CancellationToken) {
+    leading.run_until_cancelled(rounds(&server)).await;
+}
+
+async fn rounds(server: &Arc<ApiServer>) {
+    let resources =
+        (api::resource(GROUP, "v1beta1", "leasecandidates"), api::resource(GROUP, "v1", "leases"));
+    let (Some(candidates), Some(leases)) = resources else { return };
+    let mut resting: BTreeSet<(String, String)> = BTreeSet::new();
+    for round in 0_u64.. {
+        if round.is_multiple_of(REST) {
+            resting.clear();
+        }
+        let all = server.storage.kept_all(candidates, "");
+        let mut elections: BTreeMap<(String, String), Vec<&Value>> = BTreeMap::new();
+        for candidate in &all {
+            if !plan::is_gone(candidate, server.clock.now()) {
+                let (namespace, name) =
+                    (text(&candidate["metadata"], "namespace"), text(&candidate["spec"], "leaseName"));
+                elections.entry((namespace.to_owned(), name.to_owned())).or_default().push(candidate);
+            } else if round.is_multiple_of(COLLECT) {
+                has_failed(collect(server, candidate).await);
+            }
+        }
+        for (key, standing) in elections {
+            if !resting.contains(&key)
+                && has_failed(step(server, (candidates, leases), &key, &standing).await)
+            {
+                resting.insert(key);
+            }
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+async fn step(
+    server: &Arc<ApiServer>,
+    (candidates, leases): (&Resource, &Resource),
+    (namespace, name): &(String, String),
+    standing: &[&Value],
+) -> Result<(), Status> {
+    let lease = server.storage.read(leases, namespace, name)?;
+    // Each write names the version that it was planned from: a renewal that comes between is not overwritten.
+    match plan::plan(standing, lease.as_ref(), server.clock.now()) {
+        Plan::Nothing => Ok(()),
+        Plan::Ping(pings) => {
+            let all = pings.iter().map(|ping| write(server, candidates, Method::PUT, ping));
+            join_all(all).await.into_iter().collect()
+        }
+        Plan::Create(new) => write(server, leases, Method::POST, &new).await,
+        Plan::Update(new) => write(server, leases, Method::PUT, &new).await,
+    }
+}
+
+/// Deletes a candidate, unless it has just come back.
+async fn collect(server: &Arc<ApiServer>, candidate: &Value) -> Result<(), Status> {
+    let meta = &candidate["metadata"];
+    let (namespace, name) = (text(meta, "namespace"), text(meta, "name"));
+    let path = format!("/apis/{GROUP}/v1beta1/namespaces/{namespace}/leasecandidates/{name}");
+    let options = json!({"preconditions": {"resourceVersion": meta["resourceVersion"]}});
+    server.call(UserInfo::loopback(), Method::DELETE, &path, Some(&options)).await.map(|_| ())
+}
+
+/// Tells of a failure. That somebody else was quicker is none: the next round sees what they did.
+fn has_failed(done: Result<(), Status>) -> bool {
+    let Err(status) = done else { return false };
+    let is_race = status.is_conflict() || status.is_already_exists() || status.is_not_found();
+    if !is_race {
+        tracing::warn!(error = %status, "holding an election for a Lease");
+    }
+    !is_race
+}

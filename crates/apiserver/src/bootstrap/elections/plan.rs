@@ -1,0 +1,211 @@
+//! One step in the election for one Lease. All that it goes by is in the Lease and its candidates, so another server can
+//! take the next.
+
+use std::cmp::Ordering;
+
+use apimachinery::time;
+use jiff::Timestamp;
+use kinds::check::{int, text};
+use kinds::coordination::{OLDEST, Version};
+use tree::{Value, json};
+
+/// Times are in microseconds here.
+const SECOND: i64 = 1_000_000;
+/// How long a candidate has for its answer, and how long that counts.
+const ANSWER: i64 = 5 * SECOND;
+/// A candidate that has been silent for so long is none. After half of it, it is asked.
+const SILENCE: i64 = 30 * 60 * SECOND;
+/// Seconds in which the one elected has to take the Lease up.
+const FIRST_TERM: i64 = 5;
+
+#[derive(Debug, PartialEq)]
+pub enum Plan {
+    Nothing,
+    /// Writes these candidates, which asks them whether they are still there.
+    Ping(Vec<Value>),
+    Create(Value),
+    Update(Value),
+}
+
+/// `candidates` are those of one Lease, without the ones that are gone.
+pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Plan {
+    if lease.is_some_and(|lease| is_settled(candidates, lease, now)) {
+        return Plan::Nothing;
+    }
+    let (mut answered, mut pings, mut waits) = (Vec::new(), Vec::new(), false);
+    for &candidate in candidates {
+        let (renewed, asked) = (age(candidate, "renewTime", now), age(candidate, "pingTime", now));
+        let owes_answer = asked < renewed;
+        if owes_answer && asked < ANSWER {
+            waits = true;
+        } else if renewed < ANSWER {
+            answered.push(candidate);
+        } else if !owes_answer {
+            let mut ping = candidate.clone();
+            ping["spec"]["pingTime"] = time::format_micro(now).into();
+            pings.push(ping);
+        }
+    }
+    if !pings.is_empty() {
+        return Plan::Ping(pings);
+    }
+    if waits { Plan::Nothing } else { elect(&answered, lease, now).unwrap_or(Plan::Nothing) }
+}
+
+pub fn is_gone(candidate: &Value, now: Timestamp) -> bool {
+    age(candidate, "renewTime", now) > SILENCE
+}
+
+/// The Lease is held, nobody better is known, and nobody is due to be asked.
+fn is_settled(candidates: &[&Value], lease: &Value, now: Timestamp) -> bool {
+    let holder = text(&lease["spec"], "holderIdentity");
+    !is_free(lease, now)
+        && candidates.iter().all(|candidate| age(candidate, "renewTime", now) <= SILENCE / 2)
+        && (strategy(candidates) != Some(OLDEST) || oldest(candidates).is_none_or(|best| best == holder))
+}
+
+fn elect(answered: &[&Value], lease: Option<&Value>, now: Timestamp) -> Option<Plan> {
+    let (first, strategy) = (answered.first()?, strategy(answered)?);
+    let mut new = lease.cloned().unwrap_or_else(|| {
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"name": first["spec"]["leaseName"], "namespace": first["metadata"]["namespace"]},
+            "spec": {"leaseDurationSeconds": FIRST_TERM, "renewTime": time::format_micro(now)}})
+    });
+    new["spec"]["strategy"] = strategy.into();
+    // By any other strategy, its own controller chooses.
+    let best = oldest(answered).filter(|_| strategy == OLDEST);
+    if let Some(best) = best.filter(|best| *best != text(&new["spec"], "holderIdentity")) {
+        if is_free(&new, now) {
+            let spec = new["spec"].as_object_mut()?;
+            spec.remove("preferredHolder");
+            spec.remove("acquireTime");
+            spec.insert("holderIdentity".into(), best.into());
+            spec.insert("leaseDurationSeconds".into(), FIRST_TERM.into());
+            spec.insert("renewTime".into(), time::format_micro(now).into());
+        } else {
+            // The holder is asked to give way: taking the Lease from it would make two leaders.
+            new["spec"]["preferredHolder"] = best.into();
+        }
+    }
+    match lease {
+        None => Some(Plan::Create(new)),
+        Some(lease) => (*lease != new).then_some(Plan::Update(new)),
+    }
+}
+
+fn is_free(lease: &Value, now: Timestamp) -> bool {
+    let seconds = int(&lease["spec"], "leaseDurationSeconds");
+    text(&lease["spec"], "holderIdentity").is_empty()
+        || seconds.is_none_or(|seconds| age(lease, "renewTime", now) > seconds.saturating_mul(SECOND))
+}
+
+/// What the newest programs among the candidates ask for; `None` if they differ.
+fn strategy<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
+    let newest = candidates.iter().copied().max_by(|a, b| order(a, b, "binaryVersion"))?;
+    let wanted = text(&newest["spec"], "strategy");
+    let mut peers = candidates.iter().filter(|other| order(other, newest, "binaryVersion").is_eq());
+    peers.all(|peer| text(&peer["spec"], "strategy") == wanted).then_some(wanted)
+}
+
+/// The name of the one that acts as the oldest version; among equals the oldest program, then who came first.
+fn oldest<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
+    let able = candidates.iter().copied().filter(|one| !text(&one["spec"], "emulationVersion").is_empty());
+    let best = able.min_by(|a, b| {
+        let since = text(&a["metadata"], "creationTimestamp").cmp(text(&b["metadata"], "creationTimestamp"));
+        order(a, b, "emulationVersion").then(order(a, b, "binaryVersion")).then(since)
+    })?;
+    Some(text(&best["metadata"], "name"))
+}
+
+fn order(one: &Value, other: &Value, field: &str) -> Ordering {
+    let one = Version::parse(text(&one["spec"], field)).unwrap_or_default();
+    one.compare(&Version::parse(text(&other["spec"], field)).unwrap_or_default())
+}
+
+/// How long ago a time in the spec is; for ever if there is none.
+fn age(object: &Value, field: &str, now: Timestamp) -> i64 {
+    let at = time::timestamp(text(&object["spec"], field));
+    at.map_or(i64::MAX, |at| now.as_microsecond() - at.as_microsecond())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 10_000;
+
+    fn ago(seconds: i64) -> String {
+        time::format_micro(Timestamp::from_second(NOW - seconds).unwrap())
+    }
+
+    /// Of version 1.`minor`, heard of and asked so many seconds ago.
+    fn candidate(name: &str, minor: u32, renewed: i64, asked: Option<i64>) -> Value {
+        let version = format!("1.{minor}.0");
+        json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"leaseName": "l", "strategy": OLDEST,
+            "binaryVersion": version, "emulationVersion": version, "renewTime": ago(renewed), "pingTime": asked.map(ago)}})
+    }
+
+    fn held(by: &str, renewed: i64) -> Option<Value> {
+        Some(
+            json!({"spec": {"holderIdentity": by, "strategy": OLDEST, "leaseDurationSeconds": 15, "renewTime": ago(renewed)}}),
+        )
+    }
+
+    /// Holders are written `holder>preferred`.
+    #[track_caller]
+    fn check(candidates: &[&Value], lease: Option<Value>, expect: &str) {
+        let holders = |lease: &Value| {
+            format!("{}>{}", text(&lease["spec"], "holderIdentity"), text(&lease["spec"], "preferredHolder"))
+        };
+        let got = match plan(candidates, lease.as_ref(), Timestamp::from_second(NOW).unwrap()) {
+            Plan::Nothing => String::new(),
+            Plan::Ping(all) => {
+                format!("ping {}", all.iter().map(|c| text(&c["metadata"], "name")).collect::<String>())
+            }
+            Plan::Create(lease) => format!("create {}", holders(&lease)),
+            Plan::Update(lease) => format!("update {}", holders(&lease)),
+        };
+        assert_eq!(got, expect);
+    }
+
+    #[test]
+    fn the_oldest_version_leads() {
+        let (a, b) = (candidate("a", 10, 0, None), candidate("b", 9, 0, None));
+        check(&[&a, &b], None, "create b>");
+        check(&[&a, &b], held("b", 1), "");
+        check(&[&a, &b], held("a", 15), "update a>b");
+        check(&[&a, &b], held("", 1), "update b>");
+        let mut lapsed = held("a", 16).unwrap();
+        lapsed["spec"]["preferredHolder"] = "b".into();
+        check(&[&a, &b], Some(lapsed), "update b>");
+        let mut emulating = candidate("c", 11, 0, None);
+        for (version, expect) in [("1.9.0", "create b>"), ("1.8.0", "create c>")] {
+            emulating["spec"]["emulationVersion"] = version.into();
+            check(&[&emulating, &b], None, expect);
+        }
+    }
+
+    #[test]
+    fn only_who_answers_is_elected() {
+        let a = candidate("a", 10, 0, Some(1));
+        check(&[&a, &candidate("b", 9, 60, None)], None, "ping b");
+        check(&[&a, &candidate("b", 9, 60, Some(61))], None, "ping b");
+        check(&[&a, &candidate("b", 9, 60, Some(4))], None, "");
+        check(&[&a, &candidate("b", 9, 60, Some(5))], None, "create a>");
+        check(&[&candidate("b", 9, 60, Some(5))], None, "");
+        // While all is well, only those that would soon be taken for gone make an election.
+        check(&[&a, &candidate("c", 11, 900, None)], held("a", 1), "");
+        check(&[&a, &candidate("c", 11, 901, None)], held("a", 1), "ping c");
+        let gone = |seconds| is_gone(&candidate("a", 1, seconds, None), Timestamp::from_second(NOW).unwrap());
+        assert!(!gone(1800) && gone(1801));
+    }
+
+    #[test]
+    fn the_newest_program_says_how() {
+        let mut other = candidate("b", 10, 0, None);
+        other["spec"]["strategy"] = "example.com/own".into();
+        for (minor, expect) in [(9, "create >"), (10, ""), (11, "create b>")] {
+            check(&[&candidate("a", minor, 0, None), &other], None, expect);
+        }
+    }
+}
