@@ -8,8 +8,10 @@ use apimachinery::gvk;
 use apimachinery::schema::{Omit, Schema, Shape, Type, TypeId};
 use tree::{Value, json};
 
+mod applied;
 mod made;
 mod oracle;
+mod pruned;
 mod random;
 #[path = "../src/tables/types.rs"]
 mod types;

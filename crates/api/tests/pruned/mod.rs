@@ -1,0 +1,59 @@
+//! Reading an object of any kind drops the fields that its type does not declare, and no others.
+
+use apimachinery::codec::{json, normal};
+use apimachinery::schema::Shape;
+use tree::Value;
+
+use crate::{difference, kinds, made, unfolded};
+
+/// Gives every struct a field that none declares.
+fn add_unknown(shape: &Shape, value: &mut Value) {
+    match (shape, value) {
+        (Shape::Message(id), Value::Object(fields)) => {
+            for (key, value) in fields.iter_mut() {
+                add_unknown(&api::schema()[*id].field(key).unwrap().shape, value);
+            }
+            fields.insert("undeclared".into(), Value::Bool(true));
+        }
+        (Shape::List(list), Value::Array(values)) => {
+            values.iter_mut().for_each(|value| add_unknown(&list.element, value));
+        }
+        (Shape::Map(map), Value::Object(entries)) => {
+            entries.values_mut().for_each(|value| add_unknown(&map.value, value));
+        }
+        _ => {}
+    }
+}
+
+/// The way to something that was given and is not there. There may be more: zeros, where the generator has stopped.
+fn lost(given: &Value, read: &Value) -> Option<String> {
+    match (given, read) {
+        (Value::Object(given), Value::Object(_)) => {
+            given.iter().find_map(|(key, value)| Some(format!(".{key}{}", lost(value, &read[key])?)))
+        }
+        (Value::Array(given), Value::Array(read)) if given.len() == read.len() => {
+            given.iter().zip(read).find_map(|(given, read)| lost(given, read))
+        }
+        _ => (given != read).then(String::new),
+    }
+}
+
+#[test]
+fn pruning_removes_no_declared_field_of_any_kind() {
+    let schema = api::schema();
+    for (id, ty) in kinds() {
+        let shape = Shape::Message(id);
+        let full = made::object(schema, &shape, made::How::Full, 0);
+        let mut more = full.clone();
+        add_unknown(&shape, &mut more);
+        let mut expect = full.clone();
+        normal::normalize(schema, id, &mut expect).unwrap();
+        assert_eq!(lost(&full, &unfolded(&expect)), None, "{}", ty.name);
+
+        let read = json::decode(schema, id, &serde_json::to_vec(&more).unwrap()).unwrap().value;
+        normal::normalize(schema, id, &mut more).unwrap();
+        for (how, got) in [("as bytes", read), ("as a value", more)] {
+            assert!(got == expect, "{} {how}: {}", ty.name, difference(&got, &expect, String::new()));
+        }
+    }
+}
