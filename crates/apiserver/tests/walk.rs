@@ -1,6 +1,7 @@
 //! Authorization is closed by default: every resource, subresource and verb, asked by an outsider, by somebody
 //! without a role, as each role of the beginning, and as a node. What each may do stands in `walk.txt` and
-//! `walk_roles.txt`; with `BLESS=1` the tests write them.
+//! `walk_roles.txt`; with `BLESS=1` the tests write them. Upstream's server has given the same answers
+//! (`docs/ORACLE.md`), so a line that changes needs a reason.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -41,6 +42,62 @@ const VERBS: [(&str, char); 8] = [
     ("delete", 'd'),
     ("deletecollection", 'D'),
 ];
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const CERTIFICATES: &str = "certificates.k8s.io";
+/// Verbs that no method stands for, each with a group, resource and name that it is asked about.
+const SPECIAL: &[(&str, &str, &str, &str)] = &[
+    ("bind", RBAC, "roles", "x"),
+    ("bind", RBAC, "clusterroles", "cluster-admin"),
+    ("escalate", RBAC, "roles", "x"),
+    ("escalate", RBAC, "clusterroles", "x"),
+    ("impersonate", "", "users", "x"),
+    ("impersonate", "", "groups", "system:masters"),
+    ("impersonate", "", "serviceaccounts", "x"),
+    ("impersonate", "authentication.k8s.io", "uids", "x"),
+    ("impersonate", "authentication.k8s.io", "userextras/scopes", "x"),
+    ("impersonate:user-info", "authentication.k8s.io", "users", "x"),
+    ("impersonate:serviceaccount", "authentication.k8s.io", "serviceaccounts", "x"),
+    ("impersonate:arbitrary-node", "authentication.k8s.io", "nodes", "n"),
+    ("impersonate:associated-node", "authentication.k8s.io", "nodes", "n"),
+    ("impersonate-on:user-info:get", "", "pods", "x"),
+    ("approve", CERTIFICATES, "signers", "kubernetes.io/kube-apiserver-client"),
+    ("approve", CERTIFICATES, "signers", "kubernetes.io/kube-apiserver-client-kubelet"),
+    ("approve", CERTIFICATES, "signers", "kubernetes.io/kubelet-serving"),
+    ("approve", CERTIFICATES, "signers", "kubernetes.io/legacy-unknown"),
+    ("approve", CERTIFICATES, "signers", "example.com/x"),
+    ("sign", CERTIFICATES, "signers", "kubernetes.io/kube-apiserver-client"),
+    ("sign", CERTIFICATES, "signers", "kubernetes.io/kube-apiserver-client-kubelet"),
+    ("sign", CERTIFICATES, "signers", "kubernetes.io/kubelet-serving"),
+    ("sign", CERTIFICATES, "signers", "kubernetes.io/legacy-unknown"),
+    ("sign", CERTIFICATES, "signers", "example.com/x"),
+    ("attest", CERTIFICATES, "signers", "kubernetes.io/kube-apiserver-client"),
+    ("proxy", "", "nodes", "n"),
+    ("associated-node:update", "resource.k8s.io", "resourceclaims/driver", "x"),
+    ("arbitrary-node:update", "resource.k8s.io", "resourceclaims/driver", "x"),
+    ("request-serviceaccounts-token-audience", "", "audience", "x"),
+];
+
+/// The questions of [`SPECIAL`], with their names in the tables. `namespace` is for what lies in one.
+fn special(namespace: &str) -> Vec<(String, Attributes<'_>)> {
+    let mut questions = Vec::new();
+    for &(verb, group, whole, name) in SPECIAL {
+        let (resource, subresource) = whole.split_once('/').unwrap_or((whole, ""));
+        let inside = matches!(resource, "roles" | "serviceaccounts" | "pods" | "resourceclaims" | "audience");
+        let asked = Attributes {
+            is_resource: true,
+            verb,
+            group,
+            resource,
+            subresource,
+            name,
+            namespace: if inside { namespace } else { "" },
+            ..Attributes::default()
+        };
+        questions.push((format!("{verb}({whole},{name})"), asked));
+    }
+    questions
+}
 
 /// Who asks: the name in the table, and the user.
 fn identities() -> Vec<(&'static str, UserInfo)> {
@@ -138,6 +195,15 @@ async fn every_resource_and_verb() {
         }
         table.push('\n');
     }
+    for (question, asked) in special("default") {
+        let _ = write!(table, "{question}:");
+        for (name, user) in &identities {
+            if world.server.authorizer.decide(user, &asked).is_allowed() {
+                let _ = write!(table, " {name}");
+            }
+        }
+        table.push('\n');
+    }
     compare(&table, TABLE, "walk.txt");
 }
 
@@ -164,6 +230,13 @@ async fn every_role() {
         for role in roles["items"].as_array().unwrap() {
             let name = role["metadata"]["name"].as_str().unwrap();
             let namespace = role["metadata"]["namespace"].as_str().unwrap_or_default();
+            for rule in role["rules"].as_array().into_iter().flatten() {
+                for verb in rule["verbs"].as_array().unwrap() {
+                    let verb = verb.as_str().unwrap();
+                    let known = VERBS.iter().any(|it| it.0 == verb) || SPECIAL.iter().any(|it| it.0 == verb);
+                    assert!(known || verb == "*", "{name} has the verb {verb}, which nobody asks about");
+                }
+            }
             let (user, path) = match namespace {
                 "" => (name.to_owned(), format!("{rbac}/clusterrolebindings")),
                 _ => (format!("{namespace}/{name}"), format!("{rbac}/namespaces/{namespace}/rolebindings")),
@@ -210,6 +283,11 @@ async fn every_role() {
             let asked = Attributes { verb: "get", path, ..Attributes::default() };
             if world.server.authorizer.decide(&user, &asked).is_allowed() {
                 let _ = write!(table, " {path}");
+            }
+        }
+        for (question, asked) in special(namespace) {
+            if world.server.authorizer.decide(&user, &asked).is_allowed() {
+                let _ = write!(table, " {question}");
             }
         }
         table.push('\n');
