@@ -111,3 +111,17 @@ async fn a_whole_double_is_the_integer() {
     assert_eq!(w.patch("merge", &lease, patch.clone()).await.code, 422);
     assert_eq!(w.patch("strategic-merge", &lease, patch).await.ok()["spec"]["leaseTransitions"], 2);
 }
+
+/// Of a built-in kind it does.
+#[tokio::test]
+async fn an_empty_list_of_owners_forgets_none() {
+    let w = world(json!({"size": {"type": "integer"}})).await;
+    let path = format!("{WIDGETS}/a");
+    let mut object = apply(&w, "one", json!({"size": 1})).await.ok();
+    let owners = std::mem::replace(&mut object["metadata"]["managedFields"], json!([]));
+    assert_eq!(w.put(&path, object).await.ok()["metadata"]["managedFields"], owners);
+    for (given, expect) in [(json!([]), owners), (json!([{}]), Value::Null)] {
+        let patched = w.patch("merge", &path, json!({"metadata": {"managedFields": given}})).await.ok();
+        assert_eq!(patched["metadata"]["managedFields"], expect);
+    }
+}

@@ -144,15 +144,11 @@ fn decode_custom(
             &[error],
         ));
     }
-    let resets = value["metadata"]["managedFields"].as_array().is_some_and(List::is_empty);
     let mut decoded = Decoded { strict, ..Decoded::default() };
     decoded.strict.extend(custom.coerce(&mut value).map_err(|why| refuse(&why))?);
     decoded.value = value;
     let mut value = self::strict(decoded, validation, warnings, |why| refuse(&why))?;
     custom.default(&mut value)?;
-    if resets {
-        crate::registry::meta::set(&mut value, "managedFields", Some(Value::Array(List::new())));
-    }
     Ok(value)
 }
 

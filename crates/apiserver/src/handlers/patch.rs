@@ -130,7 +130,9 @@ pub(super) fn apply(
     let schema = api::schema();
     let lenient = validation == FieldValidation::Ignore;
     let (patched, mut complaints) = patched(patch_type, bytes, old, expected, lenient)?;
-    let resets = patched["metadata"]["managedFields"].as_array().is_some_and(List::is_empty);
+    // Of a custom object upstream drops the empty list before it looks for owners: only `[{}]` forgets them.
+    let resets =
+        custom.is_none() && patched["metadata"]["managedFields"].as_array().is_some_and(List::is_empty);
     let invalid = |why: String| {
         // made again rather than kept: nearly always nobody asks
         let shown = if patch_type == PatchType::Strategic {
