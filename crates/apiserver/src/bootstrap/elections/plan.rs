@@ -32,7 +32,7 @@ pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Pla
     if lease.is_some_and(|lease| is_settled(candidates, lease, now)) {
         return Plan::Nothing;
     }
-    let (mut answered, mut pings, mut waits) = (Vec::new(), Vec::new(), false);
+    let (mut answered, mut to_ask, mut asks, mut waits) = (Vec::new(), Vec::new(), false, false);
     for &candidate in candidates {
         let (renewed, asked) = (age(candidate, "renewTime", now), age(candidate, "pingTime", now));
         let owes_answer = asked < renewed;
@@ -41,15 +41,23 @@ pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Pla
         } else if renewed < ANSWER {
             answered.push(candidate);
         } else if !owes_answer {
-            let mut ping = candidate.clone();
-            ping["spec"]["pingTime"] = time::format_micro(now).into();
-            pings.push(ping);
+            asks = true;
+        }
+        // Also one whose answer is about to run out: else each look may find another to ask, for ever.
+        if !owes_answer && renewed > ANSWER / 2 {
+            to_ask.push(candidate);
         }
     }
-    if !pings.is_empty() {
-        return Plan::Ping(pings);
+    if asks {
+        return Plan::Ping(to_ask.into_iter().map(|candidate| ping(candidate, now)).collect());
     }
     if waits { Plan::Nothing } else { elect(&answered, lease, now).unwrap_or(Plan::Nothing) }
+}
+
+fn ping(candidate: &Value, now: Timestamp) -> Value {
+    let mut new = candidate.clone();
+    new["spec"]["pingTime"] = time::format_micro(now).into();
+    new
 }
 
 pub fn is_gone(candidate: &Value, now: Timestamp) -> bool {
@@ -198,6 +206,23 @@ mod tests {
         check(&[&a, &candidate("c", 11, 901, None)], held("a", 1), "ping c");
         let gone = |seconds| is_gone(&candidate("a", 1, seconds, None), Timestamp::from_second(NOW).unwrap());
         assert!(!gone(1800) && gone(1801));
+    }
+
+    #[test]
+    fn answers_that_run_out_in_turn_do_not_put_the_election_off() {
+        let mut all: Vec<Value> = (1..=5).map(|n| candidate(&n.to_string(), 9, n, None)).collect();
+        let standing: Vec<&Value> = all.iter().collect();
+        let Plan::Ping(asked) = plan(&standing, None, Timestamp::from_second(NOW).unwrap()) else {
+            panic!("nobody is asked")
+        };
+        for one in &mut all {
+            if asked.iter().any(|ping| ping["metadata"] == one["metadata"]) {
+                one["spec"]["renewTime"] = ago(0).into();
+            }
+        }
+        let standing: Vec<&Value> = all.iter().collect();
+        let next = plan(&standing, None, Timestamp::from_second(NOW + 1).unwrap());
+        assert!(matches!(next, Plan::Create(_)), "{next:?}");
     }
 
     #[test]
