@@ -1,9 +1,10 @@
 //! Features whose resources `--runtime-config` alone serves: what their gates bring besides.
 
 use apiserver::server::{Config, Served, features::Gates};
-use tree::json;
+use tree::{Value, json};
 
 use crate::bootstrap::until;
+use crate::hooks::{Hooks, Reply};
 use crate::world::World;
 
 fn config(gates: &str, versions: &str) -> Config {
@@ -68,16 +69,17 @@ async fn a_server_says_in_which_versions_it_writes_before_it_does() {
     other.stop();
 }
 
+/// For the Lease `l`, heard of at the time that the clock shows.
+fn candidate(name: &str, version: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"leaseName": "l", "strategy": "OldestEmulationVersion",
+        "binaryVersion": version, "emulationVersion": version, "renewTime": "2023-11-14T22:13:20.000000Z"}})
+}
+
 #[tokio::test]
 async fn a_lease_goes_to_the_oldest_candidate() {
     const CANDIDATES: &str = "/apis/coordination.k8s.io/v1beta1/namespaces/default/leasecandidates";
     const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l";
     let world = cluster("CoordinatedLeaderElection=true", "coordination.k8s.io/v1beta1").await;
-    // At the time that the clock shows.
-    let candidate = |name: &str, version: &str| {
-        json!({"metadata": {"name": name}, "spec": {"leaseName": "l", "strategy": "OldestEmulationVersion",
-            "binaryVersion": version, "emulationVersion": version, "renewTime": "2023-11-14T22:13:20.000000Z"}})
-    };
     world.post(CANDIDATES, candidate("new", "1.36.0")).await.ok();
     until(&world, LEASE, |lease| lease["spec"]["holderIdentity"] == "new").await;
     world.post(CANDIDATES, candidate("old", "1.35.0")).await.ok();
@@ -98,5 +100,24 @@ async fn a_lease_goes_to_the_oldest_candidate() {
         .get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/leader-election-controller")
         .await
         .ok();
+    world.server.stop();
+}
+
+#[tokio::test]
+async fn an_election_does_not_wait_for_another_namespace() {
+    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let world = cluster("CoordinatedLeaderElection=true", "coordination.k8s.io/v1beta1").await;
+    let hook = json!({"name": "w.example.com", "clientConfig": hooks.url("w"), "sideEffects": "None",
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["leases"]}],
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}},
+        "timeoutSeconds": 30, "admissionReviewVersions": ["v1"]});
+    let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    world.post(configurations, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    for namespace in ["default", "kube-system"] {
+        let path = format!("/apis/coordination.k8s.io/v1beta1/namespaces/{namespace}/leasecandidates");
+        world.post(&path, candidate("a", "1.36.0")).await.ok();
+    }
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/l";
+    until(&world, lease, |lease| lease["spec"]["holderIdentity"] == "a").await;
     world.server.stop();
 }

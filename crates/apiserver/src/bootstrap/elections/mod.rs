@@ -15,6 +15,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use http::Method;
 use kinds::check::text;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
@@ -34,6 +35,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const REST: u64 = 5;
 /// Candidates that are gone are taken away every so many rounds.
 const COLLECT: u64 = 1800;
+/// So many candidates are asked together: flow control does not hold back the server's own requests.
+const AT_ONCE: usize = 16;
 
 /// The server as its own client.
 struct Loopback(Arc<ApiServer>);
@@ -61,34 +64,61 @@ pub(super) async fn keep(server: Arc<ApiServer>) {
 }
 
 async fn lead(server: Arc<ApiServer>, leading: CancellationToken) {
-    leading.run_until_cancelled(rounds(&server)).await;
+    leading.run_until_cancelled(namespaces(&server)).await;
 }
 
-async fn rounds(server: &Arc<ApiServer>) {
+/// Keeps a task for each namespace that has candidates. An answer counts for a few seconds only, so an election that had
+/// to wait for the many or slow writes of another namespace would never end.
+async fn namespaces(server: &Arc<ApiServer>) {
     let resources =
         (api::resource(GROUP, "v1beta1", "leasecandidates"), api::resource(GROUP, "v1", "leases"));
     let (Some(candidates), Some(leases)) = resources else { return };
-    let mut resting: BTreeSet<(String, String)> = BTreeSet::new();
+    // They end when this is dropped.
+    let mut tasks = JoinSet::new();
+    let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
     for round in 0_u64.. {
+        while tasks.try_join_next().is_some() {}
+        running.retain(|_, task| !task.is_finished());
+        for candidate in server.storage.kept_all(candidates, "") {
+            let namespace = text(&candidate["metadata"], "namespace");
+            running.entry(namespace.to_owned()).or_insert_with(|| {
+                tasks.spawn(rounds(server.clone(), (candidates, leases), namespace.to_owned(), round))
+            });
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+/// Holds the elections of a namespace, as long as it has candidates.
+async fn rounds(
+    server: Arc<ApiServer>,
+    (candidates, leases): (&'static Resource, &'static Resource),
+    namespace: String,
+    first: u64,
+) {
+    let mut resting: BTreeSet<String> = BTreeSet::new();
+    for round in first.. {
         if round.is_multiple_of(REST) {
             resting.clear();
         }
-        let all = server.storage.kept_all(candidates, "");
-        let mut elections: BTreeMap<(String, String), Vec<&Value>> = BTreeMap::new();
-        for candidate in &all {
-            if !plan::is_gone(candidate, server.clock.now()) {
-                let (namespace, name) =
-                    (text(&candidate["metadata"], "namespace"), text(&candidate["spec"], "leaseName"));
-                elections.entry((namespace.to_owned(), name.to_owned())).or_default().push(candidate);
-            } else if round.is_multiple_of(COLLECT) {
-                has_failed(collect(server, candidate).await);
-            }
+        let all = server.storage.kept_all(candidates, &namespace);
+        if all.is_empty() {
+            return;
         }
-        for (key, standing) in elections {
-            if !resting.contains(&key)
-                && has_failed(step(server, (candidates, leases), &key, &standing).await)
+        for (name, standing) in plan::elections(&all, server.clock.now()) {
+            if !resting.contains(name)
+                && has_failed(step(&server, (candidates, leases), (&namespace, name), &standing).await)
             {
-                resting.insert(key);
+                resting.insert(name.to_owned());
+            }
+            // Most steps wait for nothing.
+            tokio::task::yield_now().await;
+        }
+        if round.is_multiple_of(COLLECT) {
+            for candidate in &all {
+                if plan::is_gone(candidate, server.clock.now()) {
+                    has_failed(collect(&server, candidate).await);
+                }
             }
         }
         tokio::time::sleep(ROUND).await;
@@ -98,7 +128,7 @@ async fn rounds(server: &Arc<ApiServer>) {
 async fn step(
     server: &Arc<ApiServer>,
     (candidates, leases): (&Resource, &Resource),
-    (namespace, name): &(String, String),
+    (namespace, name): (&str, &str),
     standing: &[&Value],
 ) -> Result<(), Status> {
     let lease = server.storage.read(leases, namespace, name)?;
@@ -106,8 +136,11 @@ async fn step(
     match plan::plan(standing, lease.as_ref(), server.clock.now()) {
         Plan::Nothing => Ok(()),
         Plan::Ping(pings) => {
-            let all = pings.iter().map(|ping| write(server, candidates, Method::PUT, ping));
-            join_all(all).await.into_iter().collect()
+            for some in pings.chunks(AT_ONCE) {
+                let all = some.iter().map(|ping| write(server, candidates, Method::PUT, ping));
+                join_all(all).await.into_iter().collect::<Result<(), Status>>()?;
+            }
+            Ok(())
         }
         Plan::Create(new) => write(server, leases, Method::POST, &new).await,
         Plan::Update(new) => write(server, leases, Method::PUT, &new).await,

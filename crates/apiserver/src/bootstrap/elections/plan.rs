@@ -2,6 +2,8 @@
 //! take the next.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use apimachinery::time;
 use jiff::Timestamp;
@@ -27,7 +29,19 @@ pub enum Plan {
     Update(Value),
 }
 
-/// `candidates` are those of one Lease, without the ones that are gone.
+/// Who stands for which Lease, of the candidates of one namespace.
+pub fn elections(all: &[Arc<Value>], now: Timestamp) -> BTreeMap<&str, Vec<&Value>> {
+    let mut out: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for candidate in all {
+        let name = text(&candidate["spec"], "leaseName");
+        if !is_gone(candidate, now) {
+            out.entry(name).or_default().push(candidate);
+        }
+    }
+    out
+}
+
+/// `candidates` are those of one of the [`elections`].
 pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Plan {
     if lease.is_some_and(|lease| is_settled(candidates, lease, now)) {
         return Plan::Nothing;
