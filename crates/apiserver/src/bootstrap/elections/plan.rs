@@ -19,6 +19,8 @@ const ANSWER: i64 = 5 * SECOND;
 const SILENCE: i64 = 30 * 60 * SECOND;
 /// Seconds in which the one elected has to take the Lease up.
 const FIRST_TERM: i64 = 5;
+/// Of a Lease's name, and of a version that is read. A candidate may hold a megabyte of either, and is looked at every second.
+const LONGEST: usize = 253;
 
 #[derive(Debug, PartialEq)]
 pub enum Plan {
@@ -34,7 +36,7 @@ pub fn elections(all: &[Arc<Value>], now: Timestamp) -> BTreeMap<&str, Vec<&Valu
     let mut out: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for candidate in all {
         let name = text(&candidate["spec"], "leaseName");
-        if !is_gone(candidate, now) {
+        if name.len() <= LONGEST && !is_gone(candidate, now) {
             out.entry(name).or_default().push(candidate);
         }
     }
@@ -140,8 +142,12 @@ fn oldest<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
 }
 
 fn order(one: &Value, other: &Value, field: &str) -> Ordering {
-    let one = Version::parse(text(&one["spec"], field)).unwrap_or_default();
-    one.compare(&Version::parse(text(&other["spec"], field)).unwrap_or_default())
+    version(text(&one["spec"], field)).compare(&version(text(&other["spec"], field)))
+}
+
+/// 0.0.0 for what is none, or too long: the best so far is read anew for each of the others.
+fn version(given: &str) -> Version<'_> {
+    if given.len() > LONGEST { Version::default() } else { Version::parse(given).unwrap_or_default() }
 }
 
 /// How long ago a time in the spec is; for ever if there is none.
@@ -237,6 +243,17 @@ mod tests {
         let standing: Vec<&Value> = all.iter().collect();
         let next = plan(&standing, None, Timestamp::from_second(NOW + 1).unwrap());
         assert!(matches!(next, Plan::Create(_)), "{next:?}");
+    }
+
+    #[test]
+    fn what_is_too_long_is_not_read() {
+        let long = "a".repeat(LONGEST + 1);
+        assert!(version(&format!("1.2.3-{long}")).compare(&Version::default()).is_eq());
+        let mut odd = candidate("b", 9, 0, None);
+        odd["spec"]["leaseName"] = long.into();
+        let all = [candidate("a", 9, 0, None), odd].map(Arc::new);
+        let names: Vec<&str> = elections(&all, Timestamp::from_second(NOW).unwrap()).into_keys().collect();
+        assert_eq!(names, ["l"]);
     }
 
     #[test]
