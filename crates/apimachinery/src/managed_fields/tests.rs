@@ -213,6 +213,24 @@ fn capped() {
     assert_eq!(names[1..], ["m06", "m07", "m08", "m09", "m10", "m11", "m12", "m13", "m14"]);
 }
 
+/// Within one second names decide who is older, and these come before `ancient-changes`.
+#[test]
+fn capped_within_a_second() {
+    let mut object = write(None, pod(), "z", "", 100);
+    for i in 0..15 {
+        let mut new = object.clone();
+        new["metadata"]["labels"][format!("l{i}")] = json!("x");
+        object = write(Some(&object), new, &format!("a{i:02}"), "", 100);
+    }
+    let managed = owners(&object);
+    let entries = managed.as_array().unwrap();
+    assert_eq!((entries.len(), entries.iter().filter(|e| e[0] == "ancient-changes").count()), (10, 1));
+    let text = managed.to_string();
+    for i in 0..15 {
+        assert!(text.contains(&format!("\"f:l{i}\"")), "{i}: {text}");
+    }
+}
+
 #[test]
 fn whole_sets() {
     let (schema, ty) = schema();

@@ -165,6 +165,9 @@ fn cap(mut entries: Vec<Entry>) -> Vec<Entry> {
             &b.subresource,
         ))
     });
+    // An entry that holds older ones already takes the next, also where it is not the oldest: a second of its name
+    // would hide it.
+    entries.sort_by_key(|entry| entry.manager != OLD_UPDATES || !entry.subresource.is_empty());
     let mut kept: Vec<Entry> = Vec::with_capacity(entries.len());
     // By version: where its first updater stands, and the fields that go to it.
     let mut buckets: BTreeMap<String, (usize, Vec<FieldSet>)> = BTreeMap::new();
