@@ -25,7 +25,8 @@ pub(super) fn of(object: &Value) -> Option<&str> {
 pub(super) fn allowed(schema: &Schema, ty: TypeId, api_version: &str, live: &Value) -> Option<FieldSet> {
     let (applied, _) = codec::json::parse(of(live)?.as_bytes()).ok()?;
     let fits = |object: &Value| faults(schema, ty, object, false).is_none();
-    if applied["apiVersion"] != api_version || !fits(&applied) || !fits(live) {
+    let same_type = applied["apiVersion"] == api_version && applied["kind"] == live["kind"];
+    if !same_type || !fits(&applied) || !fits(live) {
         return None;
     }
     let mut set = set_of(schema, ty, &applied);

@@ -416,6 +416,12 @@ fn coming_from_client_side_apply() {
     let mut old = applied.clone();
     old["apiVersion"] = json!("v0");
     assert_eq!(try_it(&annotated(&old), "kubectl", labels(json!({"a": "2"}))).unwrap_err(), a);
+    // nor what was applied as another kind, or as none
+    for kind in [json!("Node"), Value::Null] {
+        let mut other = applied.clone();
+        other["kind"] = kind;
+        assert_eq!(try_it(&annotated(&other), "kubectl", labels(json!({"a": "2"}))).unwrap_err(), a);
+    }
     // the annotation may be as deep as an object
     let mut deep = applied.clone();
     let free = (0..130).fold(json!(1), |inner, _| json!([inner]));
