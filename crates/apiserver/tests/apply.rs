@@ -389,6 +389,7 @@ async fn versions() {
     let moved = moved.ok();
     assert_eq!(owners(&moved)[0][0], "Apply a autoscaling/v2");
     assert_eq!(owners(&moved).as_array().unwrap().len(), 1);
+    // Upstream keeps the 50: its conversion puts a default where the target was, so that nothing seems to be gone.
     assert_eq!(
         moved["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80,
         "the default: {moved}"
