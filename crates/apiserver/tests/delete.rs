@@ -88,6 +88,19 @@ async fn collections() {
 }
 
 #[tokio::test]
+async fn a_collection_at_a_version_spares_what_came_later() {
+    let w = World::new().await;
+    let first = w.post(MAPS, config_map("a", &[])).await.ok();
+    w.post(MAPS, config_map("b", &[])).await.ok();
+    let version = first["metadata"]["resourceVersion"].as_str().unwrap();
+    for (more, later) in [("", 200), ("&resourceVersionMatch=NotOlderThan", 404)] {
+        delete_with(&w, &format!("{MAPS}?resourceVersion={version}{more}"), json!({})).await.ok();
+        assert_eq!(w.get(&format!("{MAPS}/a")).await.code, 404);
+        assert_eq!(w.get(&format!("{MAPS}/b")).await.code, later, "{more}");
+    }
+}
+
+#[tokio::test]
 async fn namespaces_go_in_phases() {
     let w = World::new().await;
     let made = w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();

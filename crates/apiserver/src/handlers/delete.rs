@@ -10,7 +10,7 @@ use super::{
     Call, body,
     body::Expected,
     list,
-    options::{DeleteOptions, FieldValidation, ListOptions},
+    options::{DeleteOptions, FieldValidation, ListOptions, Match},
 };
 use crate::{
     negotiation,
@@ -37,6 +37,10 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     let output = call.output()?;
     let mut wanted = ListOptions::parse(call.query, false)?;
     wanted.fields = strategy::resolve_fields(call.resource, wanted.fields)?;
+    // Upstream goes through pages, and a first page is of the given version exactly: what came later stays.
+    if wanted.resource_version.is_some_and(|version| version > 0) {
+        wanted.resource_version_match = wanted.resource_version_match.or(Some(Match::Exact));
+    }
     let shape = list::Shape::new(call, output)?;
     let options = options(call, body).await?;
     warn_of_orphans(call, &options);
