@@ -307,6 +307,22 @@ async fn a_local_review_stays_in_its_namespace() {
 }
 
 #[tokio::test]
+async fn a_review_may_bring_what_any_new_object_loses() {
+    let world = cluster(true).await;
+    let metadata = json!({"namespace": "default", "uid": "u", "creationTimestamp": "2020-01-01T00:00:00Z"});
+    let about = json!({"namespace": "default", "verb": "list", "resource": "pods"});
+    for (path, spec) in [
+        ("subjectaccessreviews", json!({"user": "joe", "resourceAttributes": about})),
+        ("selfsubjectaccessreviews", json!({"resourceAttributes": about})),
+        ("namespaces/default/localsubjectaccessreviews", json!({"user": "joe", "resourceAttributes": about})),
+    ] {
+        let review = json!({"metadata": metadata, "spec": spec});
+        let answer = world.post(&format!("/apis/authorization.k8s.io/v1/{path}"), review).await;
+        assert_eq!(answer.code, 201, "{path}: {}", answer.text);
+    }
+}
+
+#[tokio::test]
 async fn nobody_grants_what_they_do_not_have() {
     let world = cluster(true).await;
     let group = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";

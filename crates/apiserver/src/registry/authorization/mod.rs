@@ -16,6 +16,9 @@ use crate::{
 
 /// Answers a create of a kind of `authorization.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {
+    // As of any new object. Left in, they would make the review invalid.
+    meta::wipe_system_fields(&mut object);
+    meta::match_namespace(&mut object, scope.namespace)?;
     scope.admit(Operation::Create, &mut object, None, options.into()).await?;
     let plural = &*scope.resource.plural;
     if plural == "selfsubjectrulesreviews" {
