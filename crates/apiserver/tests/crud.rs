@@ -159,6 +159,17 @@ async fn status_and_scale() {
 }
 
 #[tokio::test]
+async fn a_patched_scale_is_of_the_namespace_of_its_path() {
+    let (w, deployments) = (World::new().await, "/apis/apps/v1/namespaces/default/deployments");
+    w.post(deployments, deployment("d")).await.ok();
+    for (namespace, code) in [(json!("other"), 400), (Value::Null, 200)] {
+        let patch = json!({"metadata": {"namespace": namespace}, "spec": {"replicas": 1}});
+        let answer = w.patch("merge", &format!("{deployments}/d/scale"), patch).await;
+        assert_eq!(answer.code, code, "{}", answer.text);
+    }
+}
+
+#[tokio::test]
 async fn generated_names_and_dry_runs() {
     let w = World::new().await;
     let object = json!({"metadata": {"generateName": "g-"}});
