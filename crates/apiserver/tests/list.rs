@@ -188,6 +188,19 @@ async fn versions() {
     );
 }
 
+/// As after a restore from a snapshot.
+#[tokio::test]
+async fn a_continue_token_of_a_version_that_does_not_come() {
+    use base64::Engine as _;
+    let w = World::new().await;
+    let token = r#"{"v":"meta.k8s.io/v1","rv":99999,"start":"a"}"#;
+    let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(token);
+    tokio::time::pause();
+    let answer = w.get(&format!("{MAPS}?continue={token}")).await;
+    assert_eq!(answer.code, 504, "{}", answer.text);
+    assert_eq!(answer.json()["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
+}
+
 #[tokio::test]
 async fn long_lists_come_in_pieces_and_compressed() {
     let w = World::new().await;

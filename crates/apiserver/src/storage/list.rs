@@ -55,7 +55,7 @@ impl Storage {
             let first = [&prefix, token.start.as_bytes()].concat();
             keys = KeyRange { start: Bytes::from(first), end: keys.end };
             start = token.start;
-            revision = token.revision.max(0);
+            revision = self.wait_for(token.revision.max(0).unsigned_abs()).await?;
         } else if wanted > 0 {
             let wanted = self.wait_for(wanted).await?;
             // A first page at a given version is that version exactly, as it always was.
