@@ -668,6 +668,25 @@ async fn a_hook_moves_nothing_into_another_namespace() {
 }
 
 #[tokio::test]
+async fn a_hook_may_remove_the_kind_of_a_built_in_object() {
+    use crate::custom::{WIDGETS, serving, widget, widgets};
+    let hooks = Hooks::new(|_, _| {
+        Reply::Response(patch(
+            json!([{"op": "remove", "path": "/kind"}, {"op": "remove", "path": "/apiVersion"},
+            {"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]),
+        ))
+    })
+    .await;
+    let w = serving(widgets()).await;
+    let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["configmaps", "widgets"]});
+    let patient = hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}));
+    configure(&w, "mutating", "h", vec![patient].into()).await;
+    let made = w.post(MAPS, config_map("a", &[])).await.ok();
+    assert_eq!((&made["kind"], &made["metadata"]["labels"]["a"]), (&json!("ConfigMap"), &json!("b")));
+    assert_eq!(w.post(WIDGETS, widget("a", json!({"size": 1}))).await.code, 500);
+}
+
+#[tokio::test]
 async fn a_hook_renames_nothing_that_the_url_names() {
     let hooks = Hooks::new(|_, _| {
         Reply::Response(patch(json!([{"op": "add", "path": "/metadata/name", "value": "other"}])))

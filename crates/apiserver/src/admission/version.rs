@@ -35,6 +35,17 @@ pub async fn shown<'v>(
     Ok(Cow::Owned(object))
 }
 
+/// Whether what somebody has made of an object is still one of `kind`. A built-in one need not say so: a hook that
+/// makes its patch by comparing with a struct of its own may well remove `kind` and `apiVersion`.
+pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> bool {
+    let is_custom = custom::of(scope.resource).is_some() && !is_scale(scope);
+    let says = |field: &str, expect: &str| match changed[field].as_str().unwrap_or_default() {
+        "" => !is_custom,
+        given => given == expect,
+    };
+    says("kind", &kind.kind) && says("apiVersion", &kind.group_version().to_string())
+}
+
 /// What somebody has made of an object that was [`shown`], as the request has it: read anew, with defaults. `before`
 /// is the request's object as it was.
 ///

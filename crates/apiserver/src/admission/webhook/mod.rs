@@ -342,9 +342,7 @@ impl<'a> Asking<'a> {
         if !patched.is_object() {
             return Err(other(Status::internal("the patch leaves no object")));
         }
-        if patched["kind"] != *wanted.kind.kind
-            || patched["apiVersion"] != wanted.kind.group_version().to_string()
-        {
+        if !version::is_still(self.scope, &patched, &wanted.kind) {
             return Err(other(Status::internal(format_args!(
                 "admission webhook {} made another kind of the object",
                 quote(&hook.name)
