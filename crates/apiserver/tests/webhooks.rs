@@ -687,6 +687,14 @@ async fn a_hook_may_remove_the_kind_of_a_built_in_object() {
 }
 
 #[tokio::test]
+async fn a_patch_of_null_hinders_no_deletion() {
+    let (w, hooks) = (World::new().await, Hooks::new(|_, _| Reply::Response(patch(Value::Null))).await);
+    ask_about(&w, &hooks, "mutating", "*", "configmaps").await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    w.delete(&format!("{MAPS}/a")).await.ok();
+}
+
+#[tokio::test]
 async fn a_hook_renames_nothing_that_the_url_names() {
     let hooks = Hooks::new(|_, _| {
         Reply::Response(patch(json!([{"op": "add", "path": "/metadata/name", "value": "other"}])))

@@ -472,9 +472,10 @@ fn patience(own: Duration, deadline: Option<Instant>) -> Duration {
     left.map_or(own, |left| own.min(Duration::from_secs(left.as_secs() + 1)))
 }
 
-/// A patch without operations.
+/// A patch without operations. Go writes an empty list of them as `null`.
 fn is_empty(patch: &[u8]) -> bool {
-    serde_json::from_slice::<Value>(patch).is_ok_and(|patch| patch.as_array().is_some_and(List::is_empty))
+    serde_json::from_slice::<Value>(patch)
+        .is_ok_and(|patch| patch.is_null() || patch.as_array().is_some_and(List::is_empty))
 }
 
 #[cfg(test)]
