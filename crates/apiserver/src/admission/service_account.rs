@@ -36,6 +36,8 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
     }
     if text(pod, "/spec/serviceAccountName").is_empty() {
         pod["spec"]["serviceAccountName"] = "default".into();
+        // Mutating policies and webhooks come next, and may know the field by its older name.
+        pod["spec"]["serviceAccount"] = "default".into();
     }
     let account = account(view, a, pod)?;
     if automounts(&account, pod) {

@@ -225,6 +225,7 @@ fn a_plain_pod() {
         pod,
         json!({"metadata": {"name": "p"}, "spec": {
             "serviceAccountName": "default",
+            "serviceAccount": "default",
             "priority": 0,
             "preemptionPolicy": "PreemptLowerPriority",
             "containers": [{"name": "c", "volumeMounts": [{"name": volume, "readOnly": true,
