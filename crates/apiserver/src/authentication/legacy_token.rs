@@ -1,5 +1,5 @@
 //! Service account tokens of old: kept in a Secret of type `kubernetes.io/service-account-token`, without an end
-//! and without an audience (upstream `pkg/serviceaccount/legacy.go`). They die with the Secret.
+//! and, as a rule, without an audience (upstream `pkg/serviceaccount/legacy.go`). They die with the Secret.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,6 +20,8 @@ pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 
 #[derive(Deserialize)]
 struct Claims {
+    #[serde(default, deserialize_with = "service_account::one_or_many")]
+    aud: Vec<String>,
     #[serde(default)]
     sub: String,
     #[serde(default, rename = "kubernetes.io/serviceaccount/namespace")]
@@ -43,15 +45,18 @@ impl Used {
     }
 }
 
-/// Checks a token of this issuer. `lookup`: whether the objects behind it must exist, and where they are.
+/// Checks a token of this issuer. `shared`: which of the audiences that it names count, or why none does.
+/// `lookup`: whether the objects behind it must exist, and where they are.
 pub fn authenticate(
     token: &str,
     keys: &[Arc<jwt::VerifyingKey>],
+    shared: impl FnOnce(&[String]) -> Result<Vec<String>, String>,
     lookup: Option<&Lookup>,
     used: &Used,
     uses: &Uses,
 ) -> Result<Authenticated, String> {
     let claims: Claims = jwt::verify(token, keys).map_err(|e| e.to_string())?;
+    let audiences = shared(&claims.aud)?;
     for (claim, name) in [
         (&claims.sub, "sub"),
         (&claims.namespace, "namespace"),
@@ -66,7 +71,7 @@ pub fn authenticate(
     if claims.sub != service_account::user_name(&claims.namespace, &claims.account) {
         return Err("sub claim is invalid".into());
     }
-    let mut remarks = vec![Remark::Legacy(claims.sub.clone())];
+    let mut remarks = Vec::from_iter(claims.aud.is_empty().then(|| Remark::Legacy(claims.sub.clone())));
     uses.count(&remarks);
     if let Some(lookup) = lookup {
         let Claims { namespace, secret: secret_name, account: name, .. } = &claims;
@@ -93,7 +98,7 @@ pub fn authenticate(
     let mut user = UserInfo::new(claims.sub, &[]);
     user.uid = claims.uid;
     user.groups.extend(service_account::groups(&claims.namespace));
-    Ok(Authenticated { remarks, ..authenticated(user).into() })
+    Ok(Authenticated { user: authenticated(user), audiences, remarks })
 }
 
 /// The token's Secret and its service account, if they are still the same.
@@ -172,7 +177,7 @@ mod tests {
                 (!found.is_null()).then(|| found.clone())
             };
             let used = Used::default();
-            let got = authenticate(token, &keys, Some(&lookup), &used, &Uses::default());
+            let got = authenticate(token, &keys, |_| Ok(Vec::new()), Some(&lookup), &used, &Uses::default());
             assert_eq!(used.take().len(), usize::from(["good", "marked"].contains(&case)), "{case}");
             match got {
                 Ok(found) => {
@@ -182,6 +187,31 @@ mod tests {
                 Err(why) => assert!(why.starts_with(expect), "{case}: {why}"),
             }
         }
-        assert!(authenticate(&good, &keys, None, &Used::default(), &Uses::default()).is_ok());
+        assert!(
+            authenticate(&good, &keys, |_| Ok(Vec::new()), None, &Used::default(), &Uses::default()).is_ok()
+        );
+    }
+
+    #[test]
+    fn a_token_is_for_the_audiences_that_it_names() {
+        let key = jwt::SigningKey::from_pem(include_bytes!("testdata/ec-sec1.pem")).unwrap();
+        let verifier =
+            service_account::Verifier::new(Vec::new(), vec!["api".into()], vec![key.public.clone()], false);
+        let lookup = |_: &str, _: &str, _: &str| None::<Value>;
+        let shared = |aud: Value, wanted: Option<&[String]>| {
+            let claims = json!({"iss": ISSUER, "aud": aud, "sub": "system:serviceaccount:ns:sa",
+                "kubernetes.io/serviceaccount/namespace": "ns", "kubernetes.io/serviceaccount/secret.name": "s",
+                "kubernetes.io/serviceaccount/service-account.name": "sa",
+                "kubernetes.io/serviceaccount/service-account.uid": "u"});
+            let token = key.sign(&claims).unwrap();
+            let found = verifier.authenticate(&token, wanted, &lookup, jiff::Timestamp::UNIX_EPOCH);
+            found.ok().flatten().map(|found| found.authenticated.audiences.join(","))
+        };
+        let vault = ["vault".to_owned()];
+        assert_eq!(shared(json!("vault"), None), None);
+        assert_eq!(shared(json!("vault"), Some(&vault[..])).as_deref(), Some("vault"));
+        assert_eq!(shared(json!(["vault", "api"]), None).as_deref(), Some("api"));
+        assert_eq!(shared(json!([]), None).as_deref(), Some("api"));
+        assert_eq!(shared(json!([]), Some(&vault[..])), None);
     }
 }

@@ -93,7 +93,7 @@ impl Ref {
     }
 }
 
-fn one_or_many<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<String>, D::Error> {
+pub(super) fn one_or_many<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Audience {
@@ -264,16 +264,11 @@ impl Verifier {
         }
         let Some(claimed) = jwt::unverified_claims::<Claimed>(token) else { return Ok(None) };
         let wanted = audiences.unwrap_or(&self.audiences);
+        let shared = |named: &[String]| self.shared(named, wanted);
         if claimed.iss == legacy_token::ISSUER {
-            // It names no audience: it is for the API server.
-            let shared: Vec<String> = self.audiences.iter().filter(|a| wanted.contains(a)).cloned().collect();
-            if shared.is_empty() && !self.audiences.is_empty() {
-                return Err(format!("token is for {:?} and not for {wanted:?}", self.audiences).into());
-            }
-            let lookup = self.lookup.then_some(lookup);
-            let found =
-                legacy_token::authenticate(token, &self.keys.load(), lookup, &self.legacy_used, &self.uses)?;
-            let authenticated = Authenticated { audiences: shared, ..found };
+            let (keys, lookup) = (self.keys.load(), self.lookup.then_some(lookup));
+            let authenticated =
+                legacy_token::authenticate(token, &keys, shared, lookup, &self.legacy_used, &self.uses)?;
             return Ok(Some(Verified { authenticated, expires: Timestamp::MAX }));
         }
         if !self.issuers.contains(&claimed.iss) {
@@ -283,14 +278,7 @@ impl Verifier {
         if !self.issuers.contains(&claims.iss) {
             return Err(format!("token issuer {:?} is invalid", claims.iss).into());
         }
-        // Tokens of old have no audience: they are for the API server.
-        let own = if claims.aud.is_empty() { &self.audiences } else { &claims.aud };
-        let shared: Vec<String> = own.iter().filter(|a| wanted.contains(a)).cloned().collect();
-        if shared.is_empty() && !self.audiences.is_empty() {
-            return Err(
-                format!("token audiences {own:?} is invalid for the target audiences {wanted:?}").into()
-            );
-        }
+        let audiences = shared(&claims.aud)?;
         check_times(&claims, now)?;
         check_objects(&claims.kubernetes, lookup, now).map_err(|why| Fault {
             why,
@@ -298,8 +286,18 @@ impl Verifier {
         })?;
         let expires = claims.exp.map_or(Timestamp::MAX, Seconds::time);
         let remarks = self.remarks(&claims, now);
-        let authenticated = Authenticated { user: user(claims), audiences: shared, remarks };
+        let authenticated = Authenticated { user: user(claims), audiences, remarks };
         Ok(Some(Verified { authenticated, expires }))
+    }
+
+    /// Those of a token's audiences that are wanted. One that names none is for the API server.
+    fn shared(&self, named: &[String], wanted: &[String]) -> Result<Vec<String>, String> {
+        let own = if named.is_empty() { self.audiences() } else { named };
+        let shared: Vec<String> = own.iter().filter(|a| wanted.contains(a)).cloned().collect();
+        if shared.is_empty() && !self.audiences.is_empty() {
+            return Err(format!("token audiences {own:?} is invalid for the target audiences {wanted:?}"));
+        }
+        Ok(shared)
     }
 
     /// What is to be told of a good token, which is counted.
