@@ -378,7 +378,12 @@ impl Allocators {
                     (own, _) => Some(own),
                 };
                 let given = match requested {
-                    Some(wanted) if held.contains(&wanted) || reservation.ports.contains(&wanted) => wanted,
+                    Some(wanted) if held.contains(&wanted) => wanted,
+                    // Only an update may give one node port to ports of different numbers.
+                    Some(wanted) if reservation.has_port(wanted) => match old {
+                        Some(_) => wanted,
+                        None => return Err(refuse(wanted.into(), PORT_TAKEN.into())),
+                    },
                     Some(wanted) => {
                         self.take_port(state, wanted, reservation, known)
                             .map_err(|why| refuse(wanted.into(), why))?;
@@ -426,7 +431,7 @@ impl Allocators {
             return Err(self.out_of_range());
         }
         if state.is_port_taken(port, known) {
-            return Err("provided port is already allocated".into());
+            return Err(PORT_TAKEN.into());
         }
         reservation.hold_port(state, port);
         Ok(())
@@ -478,6 +483,8 @@ impl State {
     }
 }
 
+const PORT_TAKEN: &str = "provided port is already allocated";
+
 /// Numbers held for a write that is under way.
 #[must_use = "dropping a reservation gives everything back"]
 pub struct Reservation {
@@ -500,6 +507,10 @@ impl Reservation {
     /// The same of node ports.
     pub fn port_changes(&self) -> (&[u16], &[u16]) {
         if self.dry_run { (&[], &[]) } else { (&self.ports, &self.obsolete_ports) }
+    }
+
+    fn has_port(&self, port: u16) -> bool {
+        self.ports.contains(&port) || self.shown.contains(&port)
     }
 
     /// A dry run shows a port, but does not hold it.

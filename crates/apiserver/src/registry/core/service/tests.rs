@@ -174,6 +174,30 @@ fn node_ports() {
     create(&a, ports(json!([{"port": 80, "nodePort": taken}]))).unwrap();
 }
 
+#[test]
+fn ports_of_different_numbers_share_a_node_port_only_by_an_update() {
+    let a = allocators(&["10.0.0.0/24"]);
+    let spec = |second: u16| {
+        json!({"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001},
+            {"port": second, "protocol": "UDP", "nodePort": 30001}]})
+    };
+    for dry_run in [true, false] {
+        let why = a.write(&mut service(spec(81)), None, dry_run, true).unwrap_err().message;
+        assert!(
+            why.ends_with("ports[1].nodePort: Invalid value: 30001: provided port is already allocated"),
+            "{why}"
+        );
+        a.write(&mut service(spec(80)), None, dry_run, false).unwrap();
+    }
+    let old = service(create(&a, json!({"type": "ClusterIP"})).unwrap());
+    for dry_run in [true, false] {
+        let mut new = old.clone();
+        new["spec"]["type"] = json!("NodePort");
+        new["spec"]["ports"] = spec(81)["ports"].clone();
+        a.write(&mut new, Some(&old), dry_run, true).unwrap();
+    }
+}
+
 /// A second range serves when the first is full; Services from before there were IPAddresses keep theirs.
 #[test]
 fn several_ranges() {
