@@ -289,3 +289,17 @@ async fn the_options_of_a_deletion_name_nothing() {
     let expect = json!({"resource": "configmaps", "namespace": "default", "apiVersion": "v1"});
     assert_eq!(next(&mut entries)["objectRef"], expect);
 }
+
+#[tokio::test]
+async fn why_a_watch_or_a_stream_is_refused_is_told() {
+    let policy = "omitStages: [RequestReceived, ResponseStarted]\nrules: [{level: Metadata}]";
+    let (w, mut entries) = world(policy, Mode::Batch);
+    for path in ["configmaps?watch=true&labelSelector=%21", "pods/none/log"] {
+        let answer = w.get(&format!("/api/v1/namespaces/default/{path}")).await.json();
+        assert_eq!(answer["status"], "Failure");
+        let event = next(&mut entries);
+        for field in ["status", "message", "reason", "code"] {
+            assert_eq!(event["responseStatus"][field], answer[field], "{path}: {field}");
+        }
+    }
+}

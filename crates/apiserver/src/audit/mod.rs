@@ -220,8 +220,8 @@ impl Trail {
 
     /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that
     /// follows a change of protocols.
-    pub(crate) async fn answered(&self, response: Response<Body>, stays_open: bool) -> Response<Body> {
-        let code = response.status().as_u16();
+    pub(crate) async fn answered(&self, response: Response<Body>, info: &RequestInfo) -> Response<Body> {
+        let (code, stays_open) = (response.status().as_u16(), info.is_long_running());
         let (parts, body) = response.into_parts();
         // An extension server may change the protocol of any request.
         if stays_open || code == 101 {
@@ -239,14 +239,17 @@ impl Trail {
             true => code >= 400 && is_short && !parts.headers.contains_key(http::header::CONTENT_ENCODING),
             false => code >= 400 || self.0.wanted.level == Level::RequestResponse,
         };
-        let reads = is_told && !stays_open;
+        // A refusal is no stream. What comes through a proxy is a pod's or a node's, and none of the log's business.
+        let is_proxied = info.verb == "proxy" || info.subresource == "proxy";
+        let is_whole = !stays_open || (code >= 400 && is_short && !is_proxied);
+        let reads = is_told && is_whole;
         // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
         let waits = !stays_open && is_short && self.0.wanted.has(Stage::ResponseComplete);
         let awaited = self.0.auditor.sinks.iter().filter(|sink| waits && sink.blocks());
         let (tell, told): (Vec<_>, Vec<_>) = awaited.map(|_| oneshot::channel::<bool>()).unzip();
         let (trail, headers) = (self.clone(), parts.headers.clone());
         let body = recorded(body, reads, move |bytes| {
-            if !stays_open {
+            if is_whole {
                 let omit = trail.0.wanted.omit_managed_fields;
                 let object = if bytes.is_empty() { None } else { event::answer(&bytes, &headers, omit) };
                 trail.event().answered(code, object);

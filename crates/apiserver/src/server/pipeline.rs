@@ -136,7 +136,7 @@ impl ApiServer {
         }
         let Some(trail) = trail else { return Ok(response) };
         metrics::latencies(began.elapsed()).into_iter().for_each(|(key, value)| trail.annotate(key, value));
-        Ok(apart(|| trail.answered(response, info.is_long_running())).await)
+        Ok(apart(|| trail.answered(response, info)).await)
     }
 
     async fn serve(
