@@ -94,10 +94,10 @@ async fn levels() {
         ("requestURI", json!(MAPS)),
         ("user", json!({"username": "admin", "groups": ["system:masters", "system:authenticated"]})),
         ("requestReceivedTimestamp", json!("2023-11-14T22:13:20.000000Z")),
-        ("requestObject", config_map("a", &[])),
     ] {
         assert_eq!(event[field], expect, "{field}");
     }
+    assert_eq!(event["requestObject"]["data"], json!({"k": "v"}));
     let mut expect = made.json();
     expect["metadata"].as_object_mut().unwrap().remove("managedFields");
     assert_eq!(event["responseObject"], expect);
@@ -302,4 +302,21 @@ async fn why_a_watch_or_a_stream_is_refused_is_told() {
             assert_eq!(event["responseStatus"][field], answer[field], "{path}: {field}");
         }
     }
+}
+
+#[tokio::test]
+async fn an_object_is_recorded_as_it_is_understood_or_else_as_it_was_sent() {
+    let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Request}]", Mode::Batch);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    next(&mut entries);
+    let secrets = "/api/v1/namespaces/default/secrets";
+    w.post(secrets, json!({"metadata": {"name": "s"}, "unknown": 1})).await.ok();
+    let event = next(&mut entries);
+    for (field, expect) in [("kind", "Secret"), ("apiVersion", "v1"), ("type", "Opaque")] {
+        assert_eq!(event["requestObject"][field], expect);
+    }
+    assert!(event["requestObject"].get("unknown").is_none());
+    let unreadable = json!({"metadata": {"name": "t"}, "data": 1});
+    assert_eq!(w.post(secrets, unreadable.clone()).await.code, 400);
+    assert_eq!(next(&mut entries)["requestObject"], unreadable);
 }

@@ -150,9 +150,9 @@ impl Event {
     }
 
     /// Whether [`Self::requested`] has something to add.
-    pub fn lacks_object(&self) -> bool {
+    pub fn wants_object(&self) -> bool {
         let lacks_name = self.object_ref.as_ref().is_some_and(|reference| reference.name.is_empty());
-        self.request_object.is_none() && (lacks_name || self.level >= Level::Request)
+        lacks_name || self.level >= Level::Request
     }
 
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.

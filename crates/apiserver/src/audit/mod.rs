@@ -210,10 +210,11 @@ impl Trail {
         Ok(Request::from_parts(parts, body))
     }
 
-    /// The object that a handler has read out of the body, for a body that did not read without its type.
+    /// The object that a handler has read out of the body, with its kind and defaults. It takes the place of what was
+    /// sent, which stays in the event of a request that does not get so far.
     pub(crate) fn decoded(&self, object: &Value) {
         let mut event = self.event();
-        if event.lacks_object() {
+        if event.wants_object() {
             event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields));
         }
     }

@@ -69,16 +69,18 @@ impl Call<'_> {
     ) -> Result<Value, Status> {
         let format = negotiation::input(&self.headers)?;
         if let Some(custom) = custom::of(self.resource).filter(|_| expected.is_of(self.resource)) {
-            return decode_custom(custom, bytes, format, expected, validation, &self.warnings);
+            let value = decode_custom(custom, bytes, format, expected, validation, &self.warnings)?;
+            self.trail.iter().for_each(|trail| trail.decoded(&value));
+            return Ok(value);
         }
         let mut value = decode(bytes, format, expected, validation, &self.warnings)?;
-        self.trail.iter().for_each(|trail| trail.decoded(&value));
         crate::registry::conversion::agree(expected.group, expected.kind, &mut value);
         kinds::defaults::apply(expected.object, &mut value);
         let may_reset = self.subresource.is_none() && self.resource.storage.is_some();
         if may_reset && value["metadata"].get("managedFields").is_none() && resets_owners(bytes, format) {
             crate::registry::meta::set(&mut value, "managedFields", Some(Value::Array(List::new())));
         }
+        self.trail.iter().for_each(|trail| trail.decoded(&value));
         Ok(value)
     }
 }
