@@ -110,8 +110,13 @@ pub fn output(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, |_, _| true)
 }
 
-/// The form of an answer that is neither a row nor metadata: reviews, tokens, bindings. Clauses that ask for
-/// such a form do not fit (upstream: the storage has no table convertor).
+/// The form of an answer that has no rows: reviews, tokens, bindings. Clauses that ask for a table do not fit
+/// (upstream: the storage has no table convertor).
+pub fn without_rows(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
+    chosen(headers, query, |_, transform| !matches!(transform, Transform::Table(_)))
+}
+
+/// The form of an answer that has neither rows nor metadata.
 pub fn plain(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, |_, transform| transform == Transform::None)
 }

@@ -153,3 +153,25 @@ async fn the_form_with_the_greater_weight_is_given() {
         );
     }
 }
+
+#[tokio::test]
+async fn what_is_not_stored_has_metadata_but_no_rows() {
+    let w = World::new().await;
+    let post = async |path: &str, form: &str, object: &tree::Value| {
+        let accept = format!("application/json;as={form};g=meta.k8s.io;v=v1");
+        let headers = [("content-type", "application/json"), ("accept", accept.as_str())];
+        w.send("POST", path, &headers, object.to_string().into_bytes()).await
+    };
+    let (reviews, review) = ("/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({}));
+    assert_eq!(post(reviews, "PartialObjectMetadata", &review).await.ok()["kind"], "PartialObjectMetadata");
+    assert_eq!(post(reviews, "Table", &review).await.code, 406);
+
+    // Made or there already: either will do.
+    w.post("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})).await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    w.post(pods, pod).await.ok();
+    let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
+    let bound = post(&format!("{pods}/p/binding"), "PartialObjectMetadata", &binding).await;
+    assert_eq!(bound.ok()["status"], "Success");
+}

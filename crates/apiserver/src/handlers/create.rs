@@ -9,7 +9,7 @@ use crate::{negotiation, registry, registry::meta, server::Body};
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = match call.resource.storage {
         Some(_) => call.output()?,
-        None => negotiation::plain(&call.headers, call.query)?,
+        None => negotiation::without_rows(&call.headers, call.query)?,
     };
     negotiation::input(&call.headers)?;
     let bytes = body::read(call, body).await?;
