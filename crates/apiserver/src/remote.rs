@@ -8,6 +8,7 @@ use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _};
 use futures::future::BoxFuture;
 use http::{Method, Request, Uri, header};
+use serde::de::DeserializeOwned;
 use tree::Value;
 
 /// Answers longer than this are not read.
@@ -115,6 +116,21 @@ impl Endpoint {
     pub async fn post(&self, body: &Value, patience: Duration) -> Result<Value, Error> {
         let answer = self.deliver(body.to_string().into(), patience).await?;
         serde_json::from_slice(&answer)
+            .map_err(|e| Error::Transport(format!("reading the answer of {}: {e}", self.url)))
+    }
+
+    /// Posts a review and reads the `status` of the answer.
+    ///
+    /// # Errors
+    /// As [`Self::post`]; or a field has another type, so that nobody knows what was meant.
+    pub async fn review<T: DeserializeOwned + Default>(
+        &self,
+        review: &Value,
+        patience: Duration,
+    ) -> Result<T, Error> {
+        let answer = self.post(review, patience).await?;
+        tree::from_value::<Option<T>>(&answer["status"])
+            .map(Option::unwrap_or_default)
             .map_err(|e| Error::Transport(format!("reading the answer of {}: {e}", self.url)))
     }
 

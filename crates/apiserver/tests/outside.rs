@@ -106,6 +106,11 @@ async fn answer(
                 let user = json!({"username": "out", "uid": "7", "groups": ["g"], "extra": {"k": ["v"]}});
                 (200, json!({"status": {"authenticated": true, "user": user}}))
             }
+            Some("number") => (200, json!({"status": {"authenticated": true, "user": {"username": 7}}})),
+            Some("nulls") => {
+                let user = json!({"username": "n", "groups": null, "extra": {"k": null}});
+                (200, json!({"status": {"authenticated": true, "user": user, "audiences": null}}))
+            }
             Some("other") => (200, json!({"status": {"authenticated": true, "audiences": ["elsewhere"]}})),
             _ => (200, json!({"status": {"authenticated": false, "error": "nobody"}})),
         },
@@ -118,6 +123,7 @@ async fn answer(
             Some("yes") => (200, json!({"status": {"allowed": true, "reason": "so it is"}})),
             Some("never") => (200, json!({"status": {"allowed": false, "denied": true, "reason": "never"}})),
             Some("both") => (200, json!({"status": {"allowed": true, "denied": true}})),
+            Some("quoted") => (200, json!({"status": {"denied": "true"}})),
             Some("ill") => (400, json!({})),
             _ => (200, json!({"status": {"allowed": false, "reason": "who?"}})),
         },
@@ -385,6 +391,8 @@ async fn tokens_that_a_webhook_knows() {
         .header("sec-websocket-protocol", protocol);
     let answer = world.server.handle(Peer::Plain, request.body(apiserver::server::body("")).unwrap()).await;
     assert_eq!(answer.status(), 401);
+    assert_eq!(who(&world, "number").await, None, "a name that is no text is not an empty one");
+    assert_eq!(who(&world, "nulls").await.unwrap()["username"], "n");
     let review = |token: &str, audience: &str| json!({"spec": {"token": token, "audiences": [audience]}});
     for (token, audience, authenticated) in [
         ("outsider", "api", true),
@@ -429,7 +437,7 @@ async fn rights_that_a_webhook_knows() {
             conditions,
         )))
     };
-    let tokens = ["yes", "never", "both", "ill", "else"].map(|name| format!("{name},{name},0"));
+    let tokens = ["yes", "never", "both", "quoted", "ill", "else"].map(|name| format!("{name},{name},0"));
     let mut config = Config::new(authentication::Config {
         token_file: authentication::token_file::Tokens::parse(&tokens.join("\n")).ok(),
         ..authentication::Config::default()
@@ -441,6 +449,7 @@ async fn rights_that_a_webhook_knows() {
         ("yes", 200, ""),
         ("never", 403, "in the namespace \\\"n\\\": never"),
         ("both", 500, "both allow and deny response"),
+        ("quoted", 500, "reading the answer"),
         ("ill", 500, "Internal Server Error: \"/api/v1/namespaces/n/configmaps\": Post"),
         ("else", 403, "who?"),
     ] {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use tree::{Value, json};
+use serde::Deserialize;
+use tree::json;
 
 use super::{Authenticated, Cache, UserInfo, authenticated};
 use crate::remote::{self, Endpoint};
@@ -24,6 +25,25 @@ pub struct Webhook {
     own: Vec<String>,
     answers: Answers,
 }
+
+/// The status of its review, in which anything may be `null`.
+#[derive(Default, Deserialize)]
+struct Said {
+    authenticated: Option<bool>,
+    user: Option<User>,
+    audiences: Option<Texts>,
+    error: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct User {
+    username: Option<String>,
+    uid: Option<String>,
+    groups: Option<Texts>,
+    extra: Option<BTreeMap<String, Option<Texts>>>,
+}
+
+type Texts = Vec<Option<String>>;
 
 type Answer = Result<Option<Authenticated>, String>;
 
@@ -89,52 +109,46 @@ impl Webhook {
             "spec": spec,
             "status": {"user": {}},
         });
-        let answer = match self.endpoint.post(&review, PATIENCE).await {
-            Ok(answer) => answer,
+        let status: Said = match self.endpoint.review(&review, PATIENCE).await {
+            Ok(status) => status,
             Err(error) => {
                 tracing::error!(%error, "failed to make webhook authenticator request");
                 return Err(error.to_string());
             }
         };
-        let found = self.read(&answer["status"], audiences);
+        let found = self.read(status, audiences);
         if !self.holds.is_zero() {
             self.answers.put(&key, now, now + self.holds, found.clone());
         }
         found
     }
 
-    fn read(&self, status: &Value, audiences: Option<&[String]>) -> Result<Option<Authenticated>, String> {
+    fn read(&self, status: Said, audiences: Option<&[String]>) -> Result<Option<Authenticated>, String> {
         let mut shared = Vec::new();
         if let Some(wanted) = audiences {
-            let given = strings(&status["audiences"]);
+            let given = strings(status.audiences);
             let given = if given.is_empty() { &self.own } else { &given };
             shared.extend(wanted.iter().filter(|name| given.contains(name)).cloned());
             if shared.is_empty() {
                 return Ok(None);
             }
         }
-        if status["authenticated"].as_bool() != Some(true) {
-            return match status["error"].as_str().unwrap_or_default() {
-                "" => Ok(None),
-                why => Err(why.to_owned()),
-            };
+        if status.authenticated != Some(true) {
+            return status.error.filter(|why| !why.is_empty()).map_or(Ok(None), Err);
         }
-        let user = &status["user"];
-        let text = |key: &str| user[key].as_str().unwrap_or_default().to_owned();
-        let extra: BTreeMap<String, Vec<String>> = user["extra"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(key, values)| (key.to_string(), strings(values)))
-            .collect();
-        let user =
-            UserInfo { name: text("username"), uid: text("uid"), groups: strings(&user["groups"]), extra };
+        let user = status.user.unwrap_or_default();
+        let user = UserInfo {
+            name: user.username.unwrap_or_default(),
+            uid: user.uid.unwrap_or_default(),
+            groups: strings(user.groups),
+            extra: user.extra.into_iter().flatten().map(|(key, values)| (key, strings(values))).collect(),
+        };
         Ok(Some(Authenticated { audiences: shared, ..authenticated(user).into() }))
     }
 }
 
-fn strings(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+fn strings(texts: Option<Texts>) -> Vec<String> {
+    texts.unwrap_or_default().into_iter().flatten().collect()
 }
 
 #[cfg(test)]

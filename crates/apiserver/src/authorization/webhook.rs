@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use apimachinery::{fields, labels};
 use cel::{DeclType, Environment, Program, Type, Value as CelValue};
+use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tree::{List, Map, Value, json};
@@ -108,6 +109,14 @@ impl Condition {
         let value = outcome.value.map_err(|e| wrong(&e))?;
         value.as_bool().ok_or_else(|| wrong(&"it gave no bool"))
     }
+}
+
+/// The status of its review, in which anything may be `null`.
+#[derive(Default, Deserialize)]
+struct Said {
+    allowed: Option<bool>,
+    denied: Option<bool>,
+    reason: Option<String>,
 }
 
 /// What the program said of a question.
@@ -222,11 +231,12 @@ impl Webhook {
         });
         let patience = Duration::from_nanos(u64::try_from(self.settings.timeout).unwrap_or_default());
         let _waiting = Waiting::begin(Wait::Authorization);
-        let answer = self.endpoint.post(&review, patience).await?;
-        let status = &answer["status"];
-        let flag = |key: &str| status[key].as_bool().unwrap_or_default();
-        let reason = status["reason"].as_str().unwrap_or_default().to_owned();
-        Ok(Answer { allowed: flag("allowed"), denied: flag("denied"), reason })
+        let said: Said = self.endpoint.review(&review, patience).await?;
+        Ok(Answer {
+            allowed: said.allowed.unwrap_or_default(),
+            denied: said.denied.unwrap_or_default(),
+            reason: said.reason.unwrap_or_default(),
+        })
     }
 
     fn known(&self, key: &Key) -> Option<Answer> {
