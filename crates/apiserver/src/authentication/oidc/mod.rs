@@ -146,7 +146,10 @@ fn check_times(claims: &Map, now: Timestamp) -> Result<Timestamp, String> {
         match claims.get(name) {
             None | Some(Value::Null) => Ok(None),
             Some(value) => {
-                let seconds = value.as_f64().ok_or_else(|| format!("the claim {name} is no time"))?;
+                // Some issuers put the number in quotes, and Go reads that.
+                let quoted = || serde_json::from_str::<f64>(value.as_str()?).ok();
+                let seconds =
+                    value.as_f64().or_else(quoted).ok_or_else(|| format!("the claim {name} is no time"))?;
                 let bounded = (seconds as i64).clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second());
                 Ok(Some(Timestamp::from_second(bounded).unwrap_or(Timestamp::MAX)))
             }
