@@ -144,20 +144,16 @@ impl Selector {
 }
 
 fn field_selector(given: &Value) -> Selector {
-    let join = |mut terms: Vec<String>| {
-        terms.retain(|term| !term.is_empty());
-        terms.join(",")
-    };
+    let join = |terms: Vec<String>| terms.join(",");
     Selector::read(given, |raw| fields::Selector::parse(raw).is_ok(), field_term, join)
 }
 
-/// Empty for what is understood and is no equality: that says nothing to our authorizers.
 fn field_term(given: &Value) -> Option<String> {
     let values: Vec<String> = strings(&given["values"]).collect();
     match (text(given, "operator"), values.as_slice()) {
         // Neither may bring a term of its own.
         ("In", [value]) => Some(format!("{}={}", escape(text(given, "key")), escape(value))),
-        ("NotIn", [_]) => Some(String::new()),
+        ("NotIn", [value]) => Some(format!("{}!={}", escape(text(given, "key")), escape(value))),
         _ => None,
     }
 }
@@ -213,7 +209,7 @@ mod tests {
                 json!({"requirements": [{"key": "spec.nodeName", "operator": "In", "values": ["n"]}]}),
                 "spec.nodeName=n",
             ),
-            (json!({"requirements": [{"key": "a", "operator": "NotIn", "values": ["n"]}]}), ""),
+            (json!({"requirements": [{"key": "a", "operator": "NotIn", "values": ["n"]}]}), "a!=n"),
             (Value::Null, ""),
         ];
         for (selector, expect) in table {
