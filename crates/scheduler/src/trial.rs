@@ -113,6 +113,7 @@ pub fn handle() -> Handle {
         extenders: Default::default(),
         device_classes: Default::default(),
         claims: Default::default(),
+        offered: Default::default(),
     }
 }
 

@@ -7,6 +7,7 @@ mod drain;
 pub mod features;
 pub mod flow;
 pub mod headers;
+mod in_process;
 mod listener;
 mod pipeline;
 mod served;

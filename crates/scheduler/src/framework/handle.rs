@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::Rejection;
 use crate::device_classes::DeviceClasses;
 use crate::extender::Extenders;
-use crate::plugins::dynamic_resources::Claims;
+use crate::plugins::dynamic_resources::{Claims, Offered};
 use crate::pod::{PodInfo, Uid};
 
 /// Given to every plugin when it is made. Cheap to clone.
@@ -31,6 +31,8 @@ pub struct Handle {
     pub device_classes: DeviceClasses,
     /// Which devices are in use or promised, once a plugin has asked.
     pub(crate) claims: Arc<OnceLock<Arc<Claims>>>,
+    /// Which devices there are, likewise.
+    pub(crate) offered: Arc<OnceLock<Arc<Offered>>>,
 }
 
 /// How long to wait before asking again a server that does not answer.

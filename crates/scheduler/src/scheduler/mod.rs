@@ -134,6 +134,7 @@ impl Scheduler {
             extenders,
             device_classes: DeviceClasses::default(),
             claims: Default::default(),
+            offered: Default::default(),
         };
         let profile = |(config, recorder): (&config::Profile, &Recorder)| {
             let handle = Handle { recorder: recorder.clone(), ..handle.clone() };

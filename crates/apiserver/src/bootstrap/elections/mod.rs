@@ -9,10 +9,8 @@ use std::time::Duration;
 
 use apimachinery::schema::Resource;
 use apimachinery::status::Status;
-use bytes::Bytes;
-use client::{Client, LeaderElector, Transport, TransportError};
-use futures::FutureExt as _;
-use futures::future::{BoxFuture, join_all};
+use client::LeaderElector;
+use futures::future::join_all;
 use http::Method;
 use kinds::check::text;
 use tokio::task::{AbortHandle, JoinSet};
@@ -23,7 +21,7 @@ use self::plan::Plan;
 use super::write;
 use crate::registry::meta;
 use crate::request::UserInfo;
-use crate::server::{ApiServer, Body, Peer, body};
+use crate::server::ApiServer;
 
 pub const GATE: &str = "CoordinatedLeaderElection";
 const GROUP: &str = "coordination.k8s.io";
@@ -38,23 +36,11 @@ const COLLECT: u64 = 1800;
 /// So many candidates are asked together: flow control does not hold back the server's own requests.
 const AT_ONCE: usize = 16;
 
-/// The server as its own client.
-struct Loopback(Arc<ApiServer>);
-
-impl Transport for Loopback {
-    fn send(
-        &self,
-        request: http::Request<Bytes>,
-    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
-        self.0.handle(Peer::Identity(UserInfo::loopback().into()), request.map(body)).map(Ok).boxed()
-    }
-}
-
 /// Holds the elections whenever this is the server that does, until it ends.
 pub(super) async fn keep(server: Arc<ApiServer>) {
     let mut config = server.settings.coordinator.clone();
     config.identity = format!("{}_{}", server.settings.hostname, meta::uid(&*server.entropy));
-    let client = Client::new(Arc::new(Loopback(server.clone())), apimachinery::version::API_SERVER_AGENT);
+    let client = server.client(UserInfo::loopback(), apimachinery::version::API_SERVER_AGENT);
     while !server.shutdown.is_cancelled() {
         let elector =
             LeaderElector::new(config.clone(), client.clone(), server.clock.clone(), server.entropy.clone());

@@ -40,8 +40,7 @@ pub(crate) use self::claims::Claims;
 use self::claims::uid;
 use self::request::Sources;
 use self::selectors::Expressions;
-use self::stock::Offered;
-pub(crate) use self::stock::Stock;
+pub(crate) use self::stock::{Offered, Stock};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, Code, CycleState, Handle, Normalization, Plugin, Point, PostFilter,
@@ -75,7 +74,7 @@ impl Default for Args {
 pub struct DynamicResources {
     binder: Arc<Binder>,
     classes: Informer<DeviceClass>,
-    offered: Offered,
+    offered: Arc<Offered>,
     expressions: Expressions,
     filter_timeout: Duration,
 }
@@ -105,7 +104,7 @@ impl DynamicResources {
         Ok(DynamicResources {
             binder: Arc::new(Binder { handle: handle.clone(), claims, longest: args.binding_timeout }),
             classes: handle.informers.get(),
-            offered: Offered::new(handle),
+            offered: Offered::of(handle),
             expressions: Expressions::default(),
             filter_timeout: args.filter_timeout,
         })

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::resources::Resources;
 
 /// An inventory that follows the slices.
-pub(super) struct Offered {
+pub(crate) struct Offered {
     slices: Informer<ResourceSlice>,
     /// How often slices have changed.
     changes: Arc<AtomicU64>,
@@ -23,7 +23,11 @@ pub(super) struct Offered {
 }
 
 impl Offered {
-    pub fn new(handle: &Handle) -> Offered {
+    pub(super) fn of(handle: &Handle) -> Arc<Offered> {
+        handle.offered.get_or_init(|| Arc::new(Offered::new(handle))).clone()
+    }
+
+    fn new(handle: &Handle) -> Offered {
         let slices = handle.informers.get::<ResourceSlice>();
         // The first inventory is made when it is needed.
         let changes = Arc::new(AtomicU64::new(1));
@@ -34,7 +38,7 @@ impl Offered {
         Offered { slices, changes, inventory: Mutex::default() }
     }
 
-    pub fn now(&self) -> Arc<Inventory> {
+    pub(super) fn now(&self) -> Arc<Inventory> {
         let version = self.changes.load(Ordering::SeqCst);
         let mut inventory = self.inventory.lock().unwrap_or_else(PoisonError::into_inner);
         if inventory.version != version {
@@ -49,7 +53,7 @@ pub(crate) struct Stock {
     resources: Vec<Box<str>>,
     given: DeviceClasses,
     classes: Informer<DeviceClass>,
-    offered: Offered,
+    offered: Arc<Offered>,
     expressions: Expressions,
     claims: Arc<Claims>,
 }
@@ -65,7 +69,7 @@ impl Stock {
             resources,
             given: handle.device_classes.clone(),
             classes: handle.informers.get(),
-            offered: Offered::new(handle),
+            offered: Offered::of(handle),
             expressions: Expressions::default(),
             claims: Claims::of(handle),
         })

@@ -1,0 +1,33 @@
+//! The way to the server within its own process: through its whole chain, under a typed identity.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::{Client, Transport, TransportError};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::{ApiServer, Body, Peer, body};
+use crate::request::UserInfo;
+
+struct InProcess {
+    server: Arc<ApiServer>,
+    user: Arc<UserInfo>,
+}
+
+impl Transport for InProcess {
+    fn send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        self.server.handle(Peer::Identity(self.user.clone()), request.map(body)).map(Ok).boxed()
+    }
+}
+
+impl ApiServer {
+    /// A client that needs no connection. Authentication takes `user` as given; authorization, admission and everything
+    /// behind them treat it as anybody. `agent` is its `User-Agent`.
+    pub fn client(self: &Arc<Self>, user: UserInfo, agent: &str) -> Client {
+        Client::new(Arc::new(InProcess { server: self.clone(), user: user.into() }), agent)
+    }
+}
