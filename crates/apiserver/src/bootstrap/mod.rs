@@ -334,15 +334,11 @@ async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
     let roles = server.storage.read_all(resource, "");
     for role in reconcile::aggregate(&roles) {
         let meta = &role["metadata"];
-        // A role's name may have blanks and question marks in it.
-        let name = apimachinery::percent::encode_path(meta["name"].as_str().unwrap_or_default());
-        let version = resource.api_version();
+        let path = path_of(resource, &Method::PATCH, &role);
         // As the controller does it, which finds nothing left to do: tools tell by its name whose the rules are.
-        let path = format!(
-            "/apis/{version}/clusterroles/{name}?fieldManager=clusterrole-aggregation-controller&force=true"
-        );
+        let path = format!("{path}?fieldManager=clusterrole-aggregation-controller&force=true");
         // With the uid, a role that has just gone is not made again.
-        let rules = json!({"apiVersion": version, "kind": "ClusterRole", "rules": role["rules"],
+        let rules = json!({"apiVersion": resource.api_version(), "kind": "ClusterRole", "rules": role["rules"],
             "metadata": {"name": meta["name"], "uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}});
         let apply = "application/apply-patch+yaml";
         match server.call_with(UserInfo::loopback(), Method::PATCH, &path, apply, Some(&rules)).await {
@@ -430,6 +426,16 @@ async fn write_to(
     method: Method,
     object: &Value,
 ) -> Result<(), Status> {
+    let mut path = path_of(resource, &method, object);
+    if !subresource.is_empty() {
+        path.push_str(&format!("/{subresource}"));
+    }
+    let body = (method != Method::DELETE).then_some(object);
+    server.call(UserInfo::loopback(), method, &path, body).await.map(|_| ())
+}
+
+/// Where a write of this object goes. Escaped: a role's name may have blanks and question marks in it.
+fn path_of(resource: &Resource, method: &Method, object: &Value) -> String {
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
     let mut path = match &*resource.group {
         "" => format!("/api/{}", resource.version),
@@ -439,12 +445,8 @@ async fn write_to(
         path.push_str(&format!("/namespaces/{}", text("namespace")));
     }
     path.push_str(&format!("/{}", resource.plural));
-    if method != Method::POST {
+    if *method != Method::POST {
         path.push_str(&format!("/{}", text("name")));
     }
-    if !subresource.is_empty() {
-        path.push_str(&format!("/{subresource}"));
-    }
-    let body = (method != Method::DELETE).then_some(object);
-    server.call(UserInfo::loopback(), method, &path, body).await.map(|_| ())
+    apimachinery::percent::encode_path(&path)
 }

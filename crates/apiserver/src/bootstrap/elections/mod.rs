@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
 use self::plan::Plan;
-use super::write;
+use super::{path_of, write};
 use crate::registry::meta;
 use crate::request::UserInfo;
 use crate::server::ApiServer;
@@ -103,7 +103,7 @@ async fn rounds(
         if round.is_multiple_of(COLLECT) {
             for candidate in &all {
                 if plan::is_gone(candidate, server.clock.now()) {
-                    has_failed(collect(&server, candidate).await);
+                    has_failed(collect(&server, candidates, candidate).await);
                 }
             }
         }
@@ -134,11 +134,9 @@ async fn step(
 }
 
 /// Deletes a candidate, unless it has just come back.
-async fn collect(server: &Arc<ApiServer>, candidate: &Value) -> Result<(), Status> {
-    let meta = &candidate["metadata"];
-    let (namespace, name) = (text(meta, "namespace"), text(meta, "name"));
-    let path = format!("/apis/{GROUP}/v1beta1/namespaces/{namespace}/leasecandidates/{name}");
-    let options = json!({"preconditions": {"resourceVersion": meta["resourceVersion"]}});
+async fn collect(server: &Arc<ApiServer>, candidates: &Resource, candidate: &Value) -> Result<(), Status> {
+    let path = path_of(candidates, &Method::DELETE, candidate);
+    let options = json!({"preconditions": {"resourceVersion": candidate["metadata"]["resourceVersion"]}});
     server.call(UserInfo::loopback(), Method::DELETE, &path, Some(&options)).await.map(|_| ())
 }
 
