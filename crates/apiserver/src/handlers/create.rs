@@ -17,11 +17,11 @@ pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>
     let mut object = call.decode(&bytes, call.expected()?, options.field_validation)?;
     let name = meta::name(&object).to_owned();
     let scope = call.scope_of(&name);
-    if call.resource.storage.is_none() {
+    let outcome = if call.resource.storage.is_none() {
         scope.manage_fields(None, &mut object, &options);
-        let answer = registry::create_virtual(&scope, object, &options).await?;
-        return call.respond_value(201, answer, output);
-    }
-    let outcome = scope.create(object, &options).await?;
+        registry::create_virtual(&scope, object, &options).await?
+    } else {
+        scope.create(object, &options).await?
+    };
     call.respond(201, outcome, output)
 }

@@ -83,12 +83,6 @@ impl Call<'_> {
                 }
                 response::json_text(code, json.into(), output)
             }
-            // What a binding or an eviction is answered with stays what it is.
-            Transform::Metadata(_) | Transform::MetadataList(_)
-                if value["kind"] == "Status" && value["apiVersion"] == "v1" =>
-            {
-                response::value(code, &value, output)
-            }
             Transform::Metadata(version) => {
                 response::value(code, &transform::metadata(value, version), output)
             }

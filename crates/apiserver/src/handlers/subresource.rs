@@ -18,8 +18,8 @@ pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>
     let options = WriteOptions::parse(call.query, "CreateOptions")?;
     let mut object = call.decode(&bytes, call.expected()?, options.field_validation)?;
     meta::match_namespace(&mut object, call.namespace())?;
-    let answer = registry::create_subresource(&call.scope(), object, &options).await?;
-    call.respond_value(201, answer, output)
+    let outcome = registry::create_subresource(&call.scope(), object, &options).await?;
+    call.respond(201, outcome, output)
 }
 
 pub(super) async fn get_scale(call: &Call<'_>) -> Result<Response<Body>, Status> {

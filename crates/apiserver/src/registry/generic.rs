@@ -121,7 +121,7 @@ pub enum Outcome {
     Stored(Arc<KeyValue>),
     /// The object as it would be stored (dry run), or as it last was (deleted).
     Object(Value),
-    /// A deletion that has nothing more to show.
+    /// A deletion, binding or eviction that has nothing more to show.
     Done(Box<Status>),
 }
 

@@ -31,7 +31,11 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tree::Value;
 
-use self::{core::service::Reservation, deletion::Deletion, generic::Scope};
+use self::{
+    core::service::Reservation,
+    deletion::Deletion,
+    generic::{Outcome, Scope},
+};
 use crate::{
     handlers::options::{DeleteOptions, WriteOptions},
     server::ApiServer,
@@ -149,11 +153,15 @@ pub async fn create_virtual(
     scope: &Scope<'_>,
     object: Value,
     options: &WriteOptions,
-) -> Result<Value, Status> {
+) -> Result<Outcome, Status> {
     match (&*scope.resource.group, &*scope.resource.plural) {
-        ("", "bindings") => core::pod::bind(scope, object, options).await,
-        ("authentication.k8s.io", _) => authentication::create(scope, object, options).await,
-        ("authorization.k8s.io", _) => authorization::create(scope, object, options).await,
+        ("", "bindings") => core::pod::bind(scope, object, options).await.map(|()| done()),
+        ("authentication.k8s.io", _) => {
+            authentication::create(scope, object, options).await.map(Outcome::Object)
+        }
+        ("authorization.k8s.io", _) => {
+            authorization::create(scope, object, options).await.map(Outcome::Object)
+        }
         _ => Err(Status::method_not_supported(&scope.resource.group, &scope.resource.plural, "create")),
     }
 }
@@ -163,13 +171,20 @@ pub async fn create_subresource(
     scope: &Scope<'_>,
     object: Value,
     options: &WriteOptions,
-) -> Result<Value, Status> {
+) -> Result<Outcome, Status> {
     match (&*scope.resource.plural, scope.subresource) {
-        ("pods", "binding") => core::pod::bind(scope, object, options).await,
-        ("pods", "eviction") => core::eviction::evict(scope, object, options).await,
-        ("serviceaccounts", "token") => authentication::token_request(scope, object, options).await,
+        ("pods", "binding") => core::pod::bind(scope, object, options).await.map(|()| done()),
+        ("pods", "eviction") => core::eviction::evict(scope, object, options).await.map(|()| done()),
+        ("serviceaccounts", "token") => {
+            authentication::token_request(scope, object, options).await.map(Outcome::Object)
+        }
         _ => Err(Status::method_not_supported(&scope.resource.group, &scope.resource.plural, "create")),
     }
+}
+
+/// What a binding or an eviction is answered with.
+fn done() -> Outcome {
+    Outcome::Done(Box::new(Status::success(None).with_code(201)))
 }
 
 /// At start: what the hooks keep in memory, from what is stored.

@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const MAX_DISRUPTED: usize = 2000;
 const REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOptions) -> Result<Value, Status> {
+pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOptions) -> Result<(), Status> {
     if meta::name(&eviction) != scope.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
@@ -42,8 +42,6 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
     let mut delete = delete_options(scope, &eviction, options)?;
     delete.dry_run |= asked.dry_run;
     scope.check(Operation::Create, &eviction, None, (&asked).into()).await?;
-    let success =
-        json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     let mut attempts = ATTEMPTS;
     let pod = loop {
         let pod = scope.server.storage.read(scope.resource, scope.namespace, scope.name)?;
@@ -56,29 +54,24 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
         let options = if is_only_pending(&pod) { &pinned } else { &delete };
         attempts -= 1;
         match end(scope, options).await {
-            Ok(()) => return Ok(success),
             Err(status) if status.is_conflict() && delete.resource_version.is_none() && attempts > 0 => {
                 tokio::time::sleep(PAUSE).await;
             }
-            Err(status) => return Err(status),
+            done => return done,
         }
     };
-    let Some(budget) = budget_of(scope, &pod)? else {
-        end(scope, &delete).await?;
-        return Ok(success);
-    };
+    let Some(budget) = budget_of(scope, &pod)? else { return end(scope, &delete).await };
     if is_free(&pod, &budget) {
         return match end(scope, &pinned(&delete, &pod)).await {
             // The pod may have become ready: then it is no longer free.
             Err(status) if status.is_conflict() && delete.resource_version.is_none() => {
                 Err(still_processed(meta::name(&budget)))
             }
-            done => done.map(|()| success),
+            done => done,
         };
     }
     spend(scope, &budget, meta::name(&pod), delete.dry_run).await?;
-    end(scope, &delete).await?;
-    Ok(success)
+    end(scope, &delete).await
 }
 
 fn delete_options(

@@ -29,7 +29,7 @@ pub fn grace(pod: &Value, asked: Option<i64>) -> i64 {
 }
 
 /// Binds a pod to a node: `pods/NAME/binding`, or a Binding of that name.
-pub async fn bind(scope: &Scope<'_>, binding: Value, options: &WriteOptions) -> Result<Value, Status> {
+pub async fn bind(scope: &Scope<'_>, binding: Value, options: &WriteOptions) -> Result<(), Status> {
     let name = meta::name(&binding).to_owned();
     // A Binding posted by itself has its name from nowhere else.
     if scope.name != name {
@@ -63,7 +63,7 @@ pub async fn bind(scope: &Scope<'_>, binding: Value, options: &WriteOptions) -> 
         bound(pod, &binding, now).map_err(conflict)
     };
     pod_scope.put(options.dry_run, &change).await?;
-    Ok(json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}))
+    Ok(())
 }
 
 fn validate(binding: &Value) -> Vec<field::Error> {
