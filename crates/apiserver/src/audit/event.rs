@@ -45,6 +45,9 @@ pub(super) struct Event {
     object_ref: Option<ObjectReference>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<Value>,
+    /// The request's body, until it is read: by a handler, or else when the event is written.
+    #[serde(skip)]
+    pub sent: Option<Vec<u8>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     request_object: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,6 +138,7 @@ impl Event {
             user_agent: user_agent(begun.headers),
             object_ref,
             response_status: None,
+            sent: None,
             request_object: None,
             response_object: None,
             request_received_timestamp: begun.received.clone(),
@@ -147,12 +151,6 @@ impl Event {
         self.impersonated_user = Some((&taken.user).into());
         self.authentication_metadata =
             taken.constraint.as_ref().map(|verb| tree::json!({"impersonationConstraint": verb}));
-    }
-
-    /// Whether [`Self::requested`] has something to add.
-    pub fn wants_object(&self) -> bool {
-        let lacks_name = self.object_ref.as_ref().is_some_and(|reference| reference.name.is_empty());
-        lacks_name || self.level >= Level::Request
     }
 
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.

@@ -138,6 +138,10 @@ impl Inner {
         }
         self.auditor.events.fetch_add(1, Ordering::Relaxed);
         let mut event = self.event();
+        let omit = self.wanted.omit_managed_fields;
+        if let Some(object) = event.sent.take().and_then(|sent| event::object(&sent, omit)) {
+            event.requested(object);
+        }
         event.stage = stage;
         event.stage_timestamp = format_micro(self.clock.now());
         serde_json::to_vec(&*event).ok().map(Bytes::from)
@@ -199,12 +203,7 @@ impl Trail {
         let (mut parts, mut body) = request.into_parts();
         if reads_object && !self.0.is_opaque {
             let trail = self.clone();
-            body = recorded(body, true, move |bytes| {
-                let omit = trail.0.wanted.omit_managed_fields;
-                if let Some(object) = event::object(&bytes, omit) {
-                    trail.event().requested(object);
-                }
-            });
+            body = recorded(body, true, move |bytes| trail.event().sent = Some(bytes));
         }
         parts.extensions.insert(self.clone());
         Ok(Request::from_parts(parts, body))
@@ -214,9 +213,8 @@ impl Trail {
     /// sent, which stays in the event of a request that does not get so far.
     pub(crate) fn decoded(&self, object: &Value) {
         let mut event = self.event();
-        if event.wants_object() {
-            event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields));
-        }
+        event.sent = None;
+        event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields));
     }
 
     /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that
