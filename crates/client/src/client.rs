@@ -259,7 +259,7 @@ impl Client {
         let mut query = Query::default();
         params.query(&mut query);
         let uri = query.on(path(gvr, namespace, "", "")?);
-        self.call_accepting(Method::GET, uri, "", accept, Bytes::new()).await
+        self.fetch(Method::GET, uri, ("", accept), Bytes::new(), parse).await
     }
 
     pub(crate) async fn watch_frames(
@@ -312,11 +312,10 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<K> {
-        let answer = self.fetch(&method, &uri, content_type, JSON, &body).await?;
-        read(&method, &uri, &answer, K::read)
+        self.fetch(method, uri, (content_type, JSON), body, K::read).await
     }
 
-    /// As [`Client::call_accepting`], for the metadata without managed fields.
+    /// As [`Client::call`], for the metadata without managed fields.
     pub(crate) async fn brief(
         &self,
         method: Method,
@@ -325,8 +324,7 @@ impl Client {
         accept: &'static str,
         body: Bytes,
     ) -> Result<PartialObject> {
-        let answer = self.fetch(&method, &uri, content_type, accept, &body).await?;
-        read(&method, &uri, &answer, |text| <PartialObject as api::Read>::read(&without_managed_fields(text)))
+        self.fetch(method, uri, (content_type, accept), body, read_brief).await
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -336,32 +334,23 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<T> {
-        self.call_accepting(method, uri, content_type, JSON, body).await
+        self.fetch(method, uri, (content_type, JSON), body, parse).await
     }
 
-    pub(crate) async fn call_accepting<T: DeserializeOwned>(
+    /// What `read` makes of a successful answer. `types` are that of the body and those that are accepted.
+    async fn fetch<T>(
         &self,
         method: Method,
         uri: String,
-        content_type: &'static str,
-        accept: &'static str,
+        types: (&'static str, &'static str),
         body: Bytes,
+        read: fn(&str) -> serde_json::Result<T>,
     ) -> Result<T> {
-        let answer = self.fetch(&method, &uri, content_type, accept, &body).await?;
-        read(&method, &uri, &answer, |text| serde_json::from_str(text))
-    }
-
-    /// The body of a successful answer.
-    async fn fetch(
-        &self,
-        method: &Method,
-        uri: &str,
-        content_type: &'static str,
-        accept: &'static str,
-        body: &Bytes,
-    ) -> Result<Bytes> {
-        let response = self.answer(method, uri, (content_type, accept), body, false).await?;
-        collect(response.into_body()).await
+        let response = self.answer(&method, &uri, types, &body, false).await?;
+        let answer = collect(response.into_body()).await?;
+        let broken = |error: &dyn std::fmt::Display| Error::decode(format!("{method} {uri}: {error}"));
+        let text = str::from_utf8(&answer).map_err(|error| broken(&error))?;
+        read(text).map_err(|error| broken(&error))
     }
 
     /// Only whether it went well.
@@ -431,15 +420,12 @@ impl Client {
     }
 }
 
-fn read<T>(
-    method: &Method,
-    uri: &str,
-    answer: &[u8],
-    read: impl FnOnce(&str) -> serde_json::Result<T>,
-) -> Result<T> {
-    let broken = |error: &dyn std::fmt::Display| Error::decode(format!("{method} {uri}: {error}"));
-    let text = str::from_utf8(answer).map_err(|error| broken(&error))?;
-    read(text).map_err(|error| broken(&error))
+fn parse<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
+    serde_json::from_str(text)
+}
+
+fn read_brief(text: &str) -> serde_json::Result<PartialObject> {
+    <PartialObject as api::Read>::read(&without_managed_fields(text))
 }
 
 /// Each item by [`api::Read::read`], so that no odd one fails the list.

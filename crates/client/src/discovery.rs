@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use http::{Method, Request, header};
+use http::{Request, header};
 use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
-use crate::client::{JSON, failure};
+use crate::client::failure;
 use crate::{Client, Error, Gvr, Result, TransportError};
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
@@ -97,10 +97,7 @@ impl Client {
         let found = &mut discovered.resources;
         for (group_version, preferred) in group_versions {
             let uri = format!("{root}/{group_version}");
-            let list: Resources = match self
-                .call_accepting(Method::GET, uri, "", JSON, Default::default())
-                .await
-            {
+            let list: Resources = match self.get_path(&uri).await {
                 Ok(list) => list,
                 Err(Error::Status(status)) => {
                     tracing::debug!(%group_version, message = %status.message, "discovery left a group out");
