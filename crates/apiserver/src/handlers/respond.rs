@@ -44,27 +44,21 @@ impl Call<'_> {
         kv: &Arc<KeyValue>,
         output: Output,
     ) -> Result<Response<Body>, Status> {
-        if output.transform == Transform::None && output.format == Format::Protobuf {
-            let packed = self.server.storage.protobuf(self.resource, kv)?;
-            let mut response = response::bytes(code, output.format.media_type(), packed);
-            response::compress(&self.headers, &mut response);
-            return Ok(response);
-        }
-        if output.transform == Transform::None {
-            let frame = self.server.storage.frame(self.resource, kv)?;
-            let mut response = response::json_text(code, frame.object(), output);
-            response::compress(&self.headers, &mut response);
-            return Ok(response);
-        }
-        if let (Transform::Metadata(version), Format::Json) = (output.transform, output.format) {
-            let mut json = Vec::new();
-            metadata_only(&self.server.storage.frame(self.resource, kv)?, version, &mut json);
-            let mut response = response::json_text(code, json.into(), output);
-            response::compress(&self.headers, &mut response);
-            return Ok(response);
-        }
-        let value = self.server.storage.decode(self.resource, kv)?;
-        self.respond_value(code, value, output)
+        let (storage, resource) = (&self.server.storage, self.resource);
+        let mut response = match (output.transform, output.format) {
+            (Transform::None, Format::Protobuf) => {
+                response::bytes(code, output.format.media_type(), storage.protobuf(resource, kv)?)
+            }
+            (Transform::None, _) => response::json_text(code, storage.frame(resource, kv)?.object(), output),
+            (Transform::Metadata(version), Format::Json) => {
+                let mut json = Vec::new();
+                metadata_only(&storage.frame(resource, kv)?, version, &mut json);
+                response::json_text(code, json.into(), output)
+            }
+            _ => return self.respond_value(code, storage.decode(resource, kv)?, output),
+        };
+        response::compress(&self.headers, &mut response);
+        Ok(response)
     }
 
     pub(super) fn respond_value(
