@@ -41,46 +41,40 @@ pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
-/// Upstream's post-start hooks in its order, each with the duty that ends it; `None`: it ends with the start.
-const HOOKS: [(&str, Option<Duty>); 30] = [
-    ("start-apiserver-admission-initializer", Some(Duty::Catalog)),
-    ("generic-apiserver-start-informers", Some(Duty::Catalog)),
-    ("priority-and-fairness-filter", Some(Duty::Catalog)),
-    ("storage-object-count-tracker-hook", Some(Duty::Catalog)),
-    ("start-apiextensions-informers", Some(Duty::Catalog)),
-    ("start-apiextensions-controllers", None),
-    ("crd-informer-synced", Some(Duty::Catalog)),
-    ("start-system-namespaces-controller", Some(Duty::Namespaces)),
-    ("start-cluster-authentication-info-controller", Some(Duty::Objects)),
-    (ELECTIONS_HOOK, None),
-    ("start-kube-apiserver-identity-lease-controller", None),
-    ("start-kube-apiserver-identity-lease-garbage-collector", None),
-    ("storage-readiness", Some(Duty::Namespaces)),
-    ("start-legacy-token-tracking-controller", Some(Duty::LegacyTokens)),
-    ("rbac/bootstrap-roles", Some(Duty::Roles)),
-    ("scheduling/bootstrap-system-priority-classes", Some(Duty::PriorityClasses)),
-    ("priority-and-fairness-config-producer", Some(Duty::FlowControl)),
-    ("priority-and-fairness-config-consumer", Some(Duty::FlowSchemas)),
-    ("start-kubernetes-service-cidr-controller", Some(Duty::Objects)),
-    ("bootstrap-controller", Some(Duty::Objects)),
-    ("start-service-ip-repair-controllers", Some(Duty::Allocations)),
-    ("start-kube-aggregator-informers", Some(Duty::ApiServices)),
-    ("apiservice-status-local-available-controller", Some(Duty::ApiServices)),
-    ("apiservice-status-remote-available-controller", Some(Duty::ApiServices)),
-    ("apiservice-registration-controller", Some(Duty::ApiServices)),
-    ("apiservice-discovery-controller", Some(Duty::ApiServices)),
-    ("kube-apiserver-autoregistration", Some(Duty::ApiServices)),
-    (VERSIONS_HOOK, Some(Duty::StorageVersions)),
-    ("apiservice-openapi-controller", Some(Duty::ApiServices)),
-    ("apiservice-openapiv3-controller", Some(Duty::ApiServices)),
+/// Upstream's post-start hooks in its order, each with the duty that ends it (`None`: it ends with the start) and the
+/// feature without which it is not there.
+const HOOKS: [(&str, Option<Duty>, Option<&str>); 30] = [
+    ("start-apiserver-admission-initializer", Some(Duty::Catalog), None),
+    ("generic-apiserver-start-informers", Some(Duty::Catalog), None),
+    ("priority-and-fairness-filter", Some(Duty::Catalog), None),
+    ("storage-object-count-tracker-hook", Some(Duty::Catalog), None),
+    ("start-apiextensions-informers", Some(Duty::Catalog), None),
+    ("start-apiextensions-controllers", None, None),
+    ("crd-informer-synced", Some(Duty::Catalog), None),
+    ("start-system-namespaces-controller", Some(Duty::Namespaces), None),
+    ("start-cluster-authentication-info-controller", Some(Duty::Objects), None),
+    ("start-kube-apiserver-coordinated-leader-election-controller", None, Some(elections::GATE)),
+    ("start-kube-apiserver-identity-lease-controller", None, None),
+    ("start-kube-apiserver-identity-lease-garbage-collector", None, None),
+    ("storage-readiness", Some(Duty::Namespaces), None),
+    ("start-legacy-token-tracking-controller", Some(Duty::LegacyTokens), None),
+    ("rbac/bootstrap-roles", Some(Duty::Roles), None),
+    ("scheduling/bootstrap-system-priority-classes", Some(Duty::PriorityClasses), None),
+    ("priority-and-fairness-config-producer", Some(Duty::FlowControl), None),
+    ("priority-and-fairness-config-consumer", Some(Duty::FlowSchemas), None),
+    ("start-kubernetes-service-cidr-controller", Some(Duty::Objects), None),
+    ("bootstrap-controller", Some(Duty::Objects), None),
+    ("start-service-ip-repair-controllers", Some(Duty::Allocations), None),
+    ("start-kube-aggregator-informers", Some(Duty::ApiServices), None),
+    ("apiservice-status-local-available-controller", Some(Duty::ApiServices), None),
+    ("apiservice-status-remote-available-controller", Some(Duty::ApiServices), None),
+    ("apiservice-registration-controller", Some(Duty::ApiServices), None),
+    ("apiservice-discovery-controller", Some(Duty::ApiServices), None),
+    ("kube-apiserver-autoregistration", Some(Duty::ApiServices), None),
+    ("built-in-resources-storage-version-updater", Some(Duty::StorageVersions), Some(storage_versions::GATE)),
+    ("apiservice-openapi-controller", Some(Duty::ApiServices), None),
+    ("apiservice-openapiv3-controller", Some(Duty::ApiServices), None),
 ];
-
-const ELECTIONS_HOOK: &str = "start-kube-apiserver-coordinated-leader-election-controller";
-const VERSIONS_HOOK: &str = "built-in-resources-storage-version-updater";
-
-/// The hooks that are there only with a feature.
-const GATED_HOOKS: [(&str, &str); 2] =
-    [(ELECTIONS_HOOK, elections::GATE), (VERSIONS_HOOK, storage_versions::GATE)];
 
 /// What a start does, in order.
 const START: [Duty; 11] = [
@@ -99,9 +93,7 @@ const START: [Duty; 11] = [
 
 /// The steps of [`run`], by the names that their health checks have.
 pub fn hooks(gates: &Gates) -> impl Iterator<Item = &'static str> {
-    let is_off =
-        move |name: &str| GATED_HOOKS.iter().any(|(hook, gate)| *hook == name && !gates.enabled(gate));
-    HOOKS.iter().map(|(name, _)| *name).filter(move |name| !is_off(name))
+    HOOKS.iter().filter(move |(.., gate)| gate.is_none_or(|gate| gates.enabled(gate))).map(|(name, ..)| *name)
 }
 
 /// Brings everything about, then marks the server ready and leaves tasks behind that keep it so.
@@ -112,7 +104,8 @@ pub fn hooks(gates: &Gates) -> impl Iterator<Item = &'static str> {
 /// # Errors
 /// The first write that was refused, of a new cluster or by a store that does not answer.
 pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let done = |duty| server.finish_hooks(HOOKS.iter().filter(|(_, by)| *by == duty).map(|(name, _)| *name));
+    let done =
+        |duty| server.finish_hooks(HOOKS.iter().filter(|(_, by, _)| *by == duty).map(|(name, ..)| *name));
     let namespaces = api::resource("", "v1", "namespaces");
     let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
     // From before the first look, so that nothing is missed.
