@@ -225,6 +225,24 @@ async fn an_answer_waits_for_its_own_event_and_leaves_nothing_else() {
     assert_eq!(answer.code, 200);
 }
 
+#[tokio::test]
+async fn a_backend_that_blocks_costs_another_no_event() {
+    let (log, mut stuck) = Sink::new("log", Mode::Blocking, 10);
+    let (webhook, mut entries) = Sink::new("webhook", Mode::Batch, 10);
+    let policy = Policy::parse("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]");
+    let mut config = Config::new(authentication::Config::default());
+    config.auditor = Some(Auditor::new(policy.unwrap(), vec![log, webhook]));
+    let w = World::with(config);
+    // The client hangs up while the log has its first event.
+    let _held = tokio::select! {
+        biased;
+        _ = w.get("/api/v1/namespaces") => panic!("it did not wait"),
+        entry = stuck.recv() => entry.unwrap(),
+    };
+    assert_eq!(next(&mut entries)["stage"], "RequestReceived");
+    assert_eq!(next(&mut entries)["stage"], "ResponseComplete");
+}
+
 /// An apply that changes nothing is not answered from memory if admission has something to note of it.
 #[tokio::test]
 async fn a_repeated_apply_is_annotated_each_time() {

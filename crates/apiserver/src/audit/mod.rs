@@ -19,6 +19,7 @@ use apimachinery::clock::Clock;
 use apimachinery::status::Status;
 use apimachinery::time::format_micro;
 use bytes::Bytes;
+use futures::future::join_all;
 use http::{Request, Response};
 use tokio::sync::oneshot;
 use tree::Value;
@@ -270,10 +271,8 @@ impl Trail {
 
     async fn keep(&self, stage: Stage) -> bool {
         let Some(event) = self.0.at(stage) else { return true };
-        let mut good = true;
-        for sink in &self.0.auditor.sinks {
-            good &= sink.keep(event.clone()).await;
-        }
-        good
+        // All at once: a client may hang up while one backend blocks.
+        let kept = join_all(self.0.auditor.sinks.iter().map(|sink| sink.keep(event.clone())));
+        !kept.await.contains(&false)
     }
 }
