@@ -179,6 +179,24 @@ async fn stages_and_people() {
 }
 
 #[tokio::test]
+async fn a_stream_that_is_open_at_the_end_is_recorded_before_the_flush() {
+    let policy = "omitStages: [RequestReceived, ResponseStarted]\nrules: [{level: Metadata, verbs: [watch]}]";
+    let (config, mut entries) = audited(Config::new(authentication::Config::default()), policy, Mode::Batch);
+    let auditor = config.auditor.clone().unwrap();
+    let w = World::with(config);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    let mut connection = websocket(&w, "/api/v1/namespaces?watch=true").await;
+    connection.read_exact(&mut [0; 2]).await.unwrap();
+    let written = async {
+        let last: Value = serde_json::from_slice(&entries.recv().await.unwrap().event).unwrap();
+        assert_eq!(last["stage"], "ResponseComplete");
+        assert_eq!(last["responseStatus"]["code"], 101);
+        assert!(entries.recv().await.unwrap().event.is_empty());
+    };
+    tokio::join!(auditor.finish(), written);
+}
+
+#[tokio::test]
 async fn no_request_without_its_event() {
     for (mode, code) in [(Mode::Batch, 200), (Mode::Blocking, 200), (Mode::BlockingStrict, 500)] {
         let (w, entries) = world("rules: [{level: Metadata}]", mode);

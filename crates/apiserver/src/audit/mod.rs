@@ -22,13 +22,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use http::{Request, Response};
 use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 use tree::Value;
 
 use self::event::{Begun, Event};
 pub use self::policy::{Level, Policy};
 use self::policy::{Stage, Wanted};
 use self::recorded::recorded;
-pub use self::sink::{Entry, Mode, Sink, finish};
+pub use self::sink::{Entry, Mode, Sink};
 pub use self::webhook::{Batches, deliver};
 use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
@@ -44,6 +46,10 @@ pub struct Auditor {
     /// Events written, and requests refused for want of them.
     events: AtomicU64,
     refused: AtomicU64,
+    /// The server ends. Connections that speak another protocol outlast its listener.
+    ending: CancellationToken,
+    /// A task for each of those, which records its end.
+    streams: TaskTracker,
 }
 
 /// A request as it arrives.
@@ -69,13 +75,28 @@ struct Inner {
     is_opaque: bool,
     event: Mutex<Event>,
     /// Its end has been recorded. If not, it is when nobody holds this any more: the client has hung up before the answer,
-    /// or the connection has spoken another protocol.
+    /// or before the change of protocols.
     ended: AtomicBool,
 }
 
 impl Auditor {
     pub fn new(policy: Policy, sinks: Vec<Sink>) -> Arc<Auditor> {
-        Arc::new(Auditor { policy, sinks, events: AtomicU64::new(0), refused: AtomicU64::new(0) })
+        Arc::new(Auditor {
+            policy,
+            sinks,
+            events: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            ending: CancellationToken::new(),
+            streams: TaskTracker::new(),
+        })
+    }
+
+    /// At the server's end: records the end of streams that are still open, and waits until all is out or has had its time.
+    pub async fn finish(&self) {
+        self.ending.cancel();
+        self.streams.close();
+        self.streams.wait().await;
+        sink::finish(&self.sinks).await;
     }
 
     /// The request's trail, if the policy wants one.
@@ -267,6 +288,18 @@ impl Trail {
             Ok(bytes) => Response::from_parts(parts, crate::server::body(bytes)),
             Err(_) => crate::response::text(502, "the answer broke off"),
         }
+    }
+
+    /// The connection speaks another protocol now. The request is complete when the guard goes, or the server ends.
+    pub(crate) fn switched(self) -> DropGuard {
+        let auditor = self.0.auditor.clone();
+        let over = auditor.ending.child_token();
+        let guard = over.clone().drop_guard();
+        auditor.streams.spawn(async move {
+            over.cancelled().await;
+            self.0.complete(Vec::new());
+        });
+        guard
     }
 
     async fn keep(&self, stage: Stage) -> bool {

@@ -145,7 +145,7 @@ impl Sink {
 }
 
 /// At the server's end: waits until what was recorded is out, but not for ever. No backend waits for another.
-pub async fn finish(sinks: &[Sink]) {
+pub(super) async fn finish(sinks: &[Sink]) {
     futures::future::join_all(sinks.iter().map(Sink::finish)).await;
 }
 

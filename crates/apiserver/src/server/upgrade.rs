@@ -8,6 +8,7 @@ use http::Extensions;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::DropGuard;
 
 use crate::audit::Trail;
 
@@ -35,7 +36,7 @@ impl Upgrade {
     pub async fn connection(self) -> io::Result<Connection> {
         let connection = self.connection.ok_or_else(|| io::Error::other("it is no connection that could"))?;
         let io = connection.await.map_err(io::Error::other)?;
-        Ok(Connection { io: TokioIo::new(io), _trail: self.trail })
+        Ok(Connection { io: TokioIo::new(io), _recorded: self.trail.map(Trail::switched) })
     }
 }
 
@@ -43,7 +44,7 @@ impl Upgrade {
 pub(crate) struct Connection {
     io: TokioIo<Upgraded>,
     /// The request is complete when this goes.
-    _trail: Option<Trail>,
+    _recorded: Option<DropGuard>,
 }
 
 impl AsyncRead for Connection {

@@ -264,7 +264,7 @@ async fn serve(
     world: &World,
     shutdown: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
-    let (auditor, deliveries) = flags.audit.start()?;
+    let auditor = flags.audit.start()?;
     let file = flags.encryption_provider_config.as_deref().filter(|file| !file.is_empty()).map(Path::new);
     let reloads = flags.encryption_provider_config_automatic_reload;
     if reloads && file.is_none() {
@@ -273,7 +273,7 @@ async fn serve(
     let encryption = api_server::encryption(file, reloads, Some(&flags.etcd), &opened.store, world).await?;
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
-        config.auditor = auditor;
+        config.auditor = auditor.clone();
         config.flags = given.by_name::<Flags>();
         tune(flags, &shown, config)
     })?;
@@ -285,7 +285,9 @@ async fn serve(
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
     serving.stop_after(flags.load.shutdown_delay_duration).await;
-    deliveries.finish().await;
+    if let Some(auditor) = auditor {
+        auditor.finish().await;
+    }
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver, finish};
+use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver};
 use apiserver::remote::Endpoint;
 use clap::Args;
 
@@ -72,17 +72,6 @@ fn mode(text: &str) -> Result<Mode, String> {
     }
 }
 
-/// Where events go.
-#[derive(Default)]
-pub struct Deliveries(Vec<Sink>);
-
-impl Deliveries {
-    /// Waits until what was recorded so far is out, or has had its time.
-    pub async fn finish(self) {
-        finish(&self.0).await;
-    }
-}
-
 impl AuditFlags {
     fn rotation(&self) -> Rotation {
         Rotation {
@@ -93,13 +82,13 @@ impl AuditFlags {
         }
     }
 
-    /// The auditor, if there is a policy and somewhere for its events to go; and what to wait for at the end.
-    pub fn start(&self) -> Result<(Option<Arc<Auditor>>, Deliveries)> {
+    /// The auditor, if there is a policy and somewhere for its events to go.
+    pub fn start(&self) -> Result<Option<Arc<Auditor>>> {
         let Some(file) = &self.audit_policy_file else {
             if self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some() {
                 tracing::warn!("without --audit-policy-file no events are recorded");
             }
-            return Ok((None, Deliveries::default()));
+            return Ok(None);
         };
         let policy = Policy::parse(&read(file)?).map_err(anyhow::Error::msg);
         let policy = policy.with_context(|| format!("--audit-policy-file {}", file.display()))?;
@@ -122,8 +111,7 @@ impl AuditFlags {
             tokio::spawn(deliver(endpoint, entries, batches));
             sinks.push(sink);
         }
-        let auditor = (!sinks.is_empty()).then(|| Auditor::new(policy, sinks.clone()));
-        Ok((auditor, Deliveries(sinks)))
+        Ok((!sinks.is_empty()).then(|| Auditor::new(policy, sinks)))
     }
 }
 
