@@ -170,6 +170,20 @@ async fn a_patched_scale_is_of_the_namespace_of_its_path() {
 }
 
 #[tokio::test]
+async fn an_applied_scale_is_of_the_namespace_of_its_path() {
+    let (w, deployments) = (World::new().await, "/apis/apps/v1/namespaces/default/deployments");
+    w.post(deployments, deployment("d")).await.ok();
+    let path = format!("{deployments}/d/scale?fieldManager=m&force=true");
+    let content = [("content-type", "application/apply-patch+yaml")];
+    for (namespace, code) in [("other", 400), ("default", 200)] {
+        let config = json!({"apiVersion": "autoscaling/v1", "kind": "Scale",
+            "metadata": {"name": "d", "namespace": namespace}, "spec": {"replicas": 1}});
+        let answer = w.send("PATCH", &path, &content, config.to_string().into_bytes()).await;
+        assert_eq!(answer.code, code, "{}", answer.text);
+    }
+}
+
+#[tokio::test]
 async fn generated_names_and_dry_runs() {
     let w = World::new().await;
     let object = json!({"metadata": {"generateName": "g-"}});

@@ -185,7 +185,8 @@ impl Scope<'_> {
             writer.apply(Some(&live), config, "Scale", options.force)
         });
         let Applied { object, managed, .. } = applied.map_err(|e| e.to_status())?;
-        let wanted = conform(ty, object, None, config)?;
+        let mut wanted = conform(ty, object, None, config)?;
+        meta::match_namespace(&mut wanted, self.namespace)?;
         meta::match_name(&wanted, self.name)?;
         self.scaled(workload, &wanted, managed.as_ref())
     }
