@@ -154,6 +154,21 @@ impl<'s> Trail<'s> {
         let target = go_type(schema, shape, self.field());
         Error::Mismatch { found: found.into(), field: self.go().map(Into::into), target: target.into() }
     }
+
+    /// An element of a list that stands for bytes: Go takes one in place of base64. `kind` is what Go calls the element,
+    /// `number` its text if it is one.
+    pub(super) fn byte(&self, kind: &str, number: Option<&str>) -> Result<u8, Error> {
+        let wrong = |found: &str| Error::Mismatch {
+            found: found.into(),
+            field: self.go().map(Into::into),
+            target: "uint8".into(),
+        };
+        match number {
+            Some(text) => text.parse().map_err(|_| wrong(&format!("number {text}"))),
+            None if kind == "null" => Ok(0),
+            None => Err(wrong(kind)),
+        }
+    }
 }
 
 fn go_type(schema: &Schema, shape: &Shape, field: Option<&Field>) -> String {
@@ -275,6 +290,10 @@ fn quantity(text: &str) -> Result<String, Misfit> {
     let parsed = Quantity::parse(text.trim()).map_err(|e| Misfit::Text(e.to_string()))?;
     // as Go: a text that is canonical but for odd looks (`+1k`, `1.500`) stays
     Ok(parsed.to_string())
+}
+
+pub(super) fn bytes_value(bytes: &[u8]) -> Value {
+    Value::from(STANDARD.encode(bytes))
 }
 
 /// Canonical base64; line ends inside are ignored as Go does.
@@ -497,6 +516,7 @@ impl<'s> Walk<'s> {
                 Some(value?)
             }
             (Shape::List(list), Value::Array(items)) => Some(self.list(&list.element, items, before)?),
+            (Shape::Bytes, Value::Array(items)) => self.bytes(&items),
             (Shape::SchemaOrArray(id), Value::Array(items)) => {
                 self.quiet += 1;
                 let mut out = tree::List::with_capacity(items.len());
@@ -559,6 +579,21 @@ impl<'s> Walk<'s> {
         }
         self.trail.pop();
         Ok(Value::Array(out))
+    }
+
+    fn bytes(&mut self, items: &[Value]) -> Option<Value> {
+        let mut bytes = Vec::with_capacity(items.len());
+        for item in items {
+            let number = matches!(item, Value::Number(_)).then(|| item.to_string());
+            match self.trail.byte(kind_of(item), number.as_deref()) {
+                Ok(byte) => bytes.push(byte),
+                Err(problem) => {
+                    self.problem.get_or_insert(problem);
+                    return None;
+                }
+            }
+        }
+        Some(bytes_value(&bytes))
     }
 
     fn zero_element(&mut self, shape: &Shape) -> Result<Value, Error> {

@@ -160,6 +160,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
             (Shape::RawExtension | Shape::Json, token) => Some(self.free(token)?),
             (Shape::Message(id), Token::Object) => Some(self.message(&self.schema[*id])?),
             (Shape::List(list), Token::Array) => Some(self.list(&list.element)?),
+            (Shape::Bytes, Token::Array) => Some(self.bytes()?),
             (Shape::Map(map), Token::Object) => Some(self.map(&map.value)?),
             (
                 Shape::SchemaOrBool(id) | Shape::SchemaOrArray(id) | Shape::SchemaOrStrings(id),
@@ -231,6 +232,24 @@ impl<'s, 'a> Decoder<'s, 'a> {
         }
         self.trail.pop();
         Ok(Value::Array(list))
+    }
+
+    fn bytes(&mut self) -> Result<Value, Error> {
+        let mut bytes = Vec::new();
+        let mut first = true;
+        while self.lexer.element(first)? {
+            first = false;
+            let token = self.lexer.value()?;
+            if self.problem.is_none() {
+                let number = if let Token::Number(text) = &token { Some(*text) } else { None };
+                match self.trail.byte(name_of(&token), number) {
+                    Ok(byte) => bytes.push(byte),
+                    Err(problem) => self.problem = Some(problem),
+                }
+            }
+            self.lexer.skip(&token)?;
+        }
+        Ok(normal::bytes_value(&bytes))
     }
 
     fn map(&mut self, shape: &'s Shape) -> Result<Value, Error> {

@@ -82,6 +82,31 @@ fn normal_form_is_what_go_writes() {
 }
 
 #[test]
+fn bytes_may_be_a_list_of_numbers() {
+    let (schema, root) = plan();
+    let wrong = |found: &str| {
+        format!("json: cannot unmarshal {found} into Go struct field DeploymentSpec.spec.data of type uint8")
+    };
+    for (list, expect) in [
+        ("[97, 98, 99]", Ok(json!("YWJj"))),
+        ("[null, 255]", Ok(json!("AP8="))),
+        ("[]", Ok(json!(""))),
+        ("[1, 256, true]", Err(wrong("number 256"))),
+        ("[-1]", Err(wrong("number -1"))),
+        ("[1.5]", Err(wrong("number 1.5"))),
+        (r#"["1"]"#, Err(wrong("string"))),
+        ("[[1], 2]", Err(wrong("array"))),
+    ] {
+        let text = format!(r#"{{"spec": {{"data": {{"k": {list}}}}}}}"#);
+        let conformed = normal::conform(&schema, root, serde_json::from_str(&text).unwrap());
+        for read in [decode(&schema, root, text.as_bytes()), conformed] {
+            let read = read.map(|it| it.value["spec"]["data"]["k"].clone());
+            assert_eq!(read.map_err(|error| error.to_string()), expect, "{list}");
+        }
+    }
+}
+
+#[test]
 fn what_is_wrong_is_said_as_go_says_it() {
     let (schema, root) = plan();
     let check = |text: &str, expect: &str| {
