@@ -95,8 +95,8 @@ struct Ratio {
     shape: Vec<ShapePoint>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 struct ShapePoint {
     utilization: i32,
     score: i32,

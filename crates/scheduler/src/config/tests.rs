@@ -180,6 +180,7 @@ fn arguments() {
     };
     let point = |utilization: i32, score: i32| json!({"utilization": utilization, "score": score});
     check("NodeResourcesFit", ratio(json!([point(0, 0), point(100, 10)])), &[]);
+    check("NodeResourcesFit", ratio(json!([{"score": 10}, {"utilization": 100}])), &[]);
     check("NodeResourcesFit", ratio(json!([])), &["shape: Required value: at least one point"]);
     check(
         "NodeResourcesFit",

@@ -68,7 +68,8 @@ struct Shape {
     shape: Vec<ShapePoint>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct ShapePoint {
     /// Percent.
     utilization: i64,
@@ -351,6 +352,9 @@ mod tests {
         check(&up, [size("4", "10000"), size("6", "10000")], none(), large(), [38, 50]);
         let placed = [asks("3", "5000"), json!([])];
         check(&up, [size("4", "10000"), size("6", "10000")], placed, json!([]), [38, 100]);
+        // What a point does not say is 0.
+        let terse = shape(json!([{"score": 10}, {"utilization": 100}]));
+        check(&terse, [size("4", "10000"), size("6", "10000")], none(), large(), [38, 50]);
     }
 
     #[test]
