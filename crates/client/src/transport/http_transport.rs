@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::proxy::Proxy;
+use super::proxy::{Proxy, Wire};
 use super::{Body, Transport, TransportError, tls};
 use crate::kubeconfig::{Access, Stamp};
 
@@ -206,11 +206,17 @@ impl Inner {
         self.dial().await
     }
 
+    /// The proxy, if it reads requests and passes them on: without TLS they need no tunnel.
+    fn reader(&self) -> Option<&Proxy> {
+        self.proxy.as_ref().filter(|proxy| proxy.speaks_http() && self.scheme != Scheme::HTTPS)
+    }
+
     async fn dial(&self) -> Result<Connection, super::BoxError> {
+        // Boxed, or the future of every request would have room for a proxy's handshake.
         let stream = match &self.proxy {
-            None => linux::tcp::connect(&self.host, self.port).await?,
-            Some(proxy) if self.scheme == Scheme::HTTPS => proxy.tunnel(&self.host, self.port).await?,
-            Some(proxy) => proxy.connect().await?,
+            None => Wire::Left(linux::tcp::connect(&self.host, self.port).await?),
+            Some(proxy) if self.reader().is_some() => Box::pin(proxy.connect(&self.access)).await?,
+            Some(proxy) => Box::pin(proxy.tunnel(&self.access, &self.host, self.port)).await?,
         };
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
@@ -268,8 +274,7 @@ impl Inner {
         let mut parts = request.clone().into_parts();
         let path = parts.0.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let path = format!("{}{path}", self.prefix);
-        // Without TLS there is no tunnel: the proxy reads the request, and passes it on.
-        let reader = self.proxy.as_ref().filter(|_| self.scheme != Scheme::HTTPS);
+        let reader = self.reader();
         if let Some(credentials) = reader.and_then(|proxy| proxy.authorization.clone()) {
             parts.0.headers.insert(header::PROXY_AUTHORIZATION, credentials);
         }

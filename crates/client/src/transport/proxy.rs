@@ -1,66 +1,119 @@
-//! HTTP proxies: which one the environment names for a server, by Go's rules, and the way through it.
+//! Proxies: which one the environment names for a server, by Go's rules, and the way through it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use apimachinery::percent;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
-use super::BoxError;
+use super::socks::{self, Login};
+use super::{BoxError, tls};
+use crate::Access;
 
 /// Of a proxy's answer to CONNECT.
 const LARGEST_HEAD: usize = 16 << 10;
 
+/// A connection as the server's own TLS finds it: bare, or within that to a proxy.
+pub(super) type Wire = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
 pub(super) struct Proxy {
+    protocol: Protocol,
     host: String,
     port: u16,
     /// From the user and password of its URL.
     pub authorization: Option<HeaderValue>,
 }
 
+enum Protocol {
+    Http,
+    Https,
+    Socks(Option<Login>),
+}
+
 impl Proxy {
     /// No error shows the URL: a password may be in it.
     pub fn parse(url: &str) -> Result<Proxy, BoxError> {
         let url: Uri = if url.contains("://") { url.parse()? } else { format!("http://{url}").parse()? };
-        if url.scheme_str() != Some("http") {
-            return Err("only proxies with http:// are built".into());
-        }
         let authority = url.authority().ok_or("it has no host")?;
-        let authorization = match authority.as_str().rsplit_once('@') {
-            Some((user, _)) => {
-                let (name, password) = user.split_once(':').unwrap_or((user, ""));
-                let pair = STANDARD.encode(percent::decode_bytes(&format!("{name}:{password}"), false));
+        let login = authority.as_str().rsplit_once('@').map(|(user, _)| {
+            let (name, password) = user.split_once(':').unwrap_or((user, ""));
+            Login {
+                name: percent::decode_bytes(name, false),
+                password: percent::decode_bytes(password, false),
+            }
+        });
+        let authorization = match &login {
+            Some(Login { name, password }) => {
+                let pair = STANDARD.encode([name.as_slice(), password.as_slice()].join(&b':'));
                 let mut value = HeaderValue::from_str(&format!("Basic {pair}"))?;
                 value.set_sensitive(true);
                 Some(value)
             }
             None => None,
         };
+        let (protocol, port) = match url.scheme_str() {
+            Some("http") => (Protocol::Http, 80),
+            Some("https") => (Protocol::Https, 443),
+            Some("socks5" | "socks5h") => (Protocol::Socks(login), 1080),
+            _ => return Err("its scheme is not http, https or socks5".into()),
+        };
         Ok(Proxy {
+            protocol,
             host: bare(authority.host()).to_owned(),
-            port: url.port_u16().unwrap_or(80),
+            port: url.port_u16().unwrap_or(port),
             authorization,
         })
     }
 
-    /// A connection to the proxy itself, which passes plain requests on.
-    pub async fn connect(&self) -> Result<TcpStream, BoxError> {
+    /// Whether it reads plain requests and passes them on, so that they need no tunnel.
+    pub fn speaks_http(&self) -> bool {
+        !matches!(self.protocol, Protocol::Socks(_))
+    }
+
+    /// A connection to the proxy itself. As with Go, its TLS has the authorities and the client's certificate of the server's.
+    pub async fn connect(&self, access: &Access) -> Result<Wire, BoxError> {
+        let stream = self.dial().await?;
+        if !matches!(self.protocol, Protocol::Https) {
+            return Ok(Either::Left(stream));
+        }
+        let mut config = tls::client_config(access)?;
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let name = ServerName::try_from(self.host.clone())?;
+        let connector = TlsConnector::from(Arc::new(config));
+        let stream = connector.connect(name, stream).await.map_err(|error| self.failed(&error))?;
+        Ok(Either::Right(Box::new(stream)))
+    }
+
+    async fn dial(&self) -> Result<TcpStream, BoxError> {
         linux::tcp::connect(&self.host, self.port).await.map_err(|error| self.failed(&error))
     }
 
-    /// A connection through the proxy, for TLS.
-    pub async fn tunnel(&self, host: &str, port: u16) -> Result<TcpStream, BoxError> {
+    /// A connection through the proxy.
+    pub async fn tunnel(&self, access: &Access, host: &str, port: u16) -> Result<Wire, BoxError> {
+        if let Protocol::Socks(login) = &self.protocol {
+            let mut stream = self.dial().await?;
+            socks::connect(&mut stream, login.as_ref(), host, port)
+                .await
+                .map_err(|error| self.failed(&error))?;
+            return Ok(Either::Left(stream));
+        }
         let to = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let credentials = match &self.authorization {
             Some(value) => format!("Proxy-Authorization: {}\r\n", value.to_str()?),
             None => String::new(),
         };
         let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{credentials}\r\n");
-        let mut stream = self.connect().await?;
+        let mut stream = self.connect(access).await?;
         stream.write_all(request.as_bytes()).await.map_err(|error| self.failed(&error))?;
+        stream.flush().await.map_err(|error| self.failed(&error))?;
         // Byte by byte: what follows the head is the server's.
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -186,6 +239,9 @@ mod tests {
         let proxy = Proxy::parse("http://u:p%40@proxy.example/").unwrap();
         assert_eq!((proxy.host.as_str(), proxy.port), ("proxy.example", 80));
         assert_eq!(proxy.authorization.unwrap(), "Basic dTpwQA==");
-        assert!(Proxy::parse("socks5://proxy.example").is_err());
+        for (scheme, port) in [("https", 443), ("socks5", 1080), ("socks5h", 1080)] {
+            assert_eq!(Proxy::parse(&format!("{scheme}://proxy.example")).unwrap().port, port);
+        }
+        assert!(Proxy::parse("socks4://proxy.example").is_err());
     }
 }

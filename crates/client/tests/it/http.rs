@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tree::{Value, json};
 
@@ -255,30 +255,87 @@ async fn requests_that_get_no_connection_fail_together() {
     assert!(answers.iter().all(Result::is_err));
 }
 
-/// A proxy for one connection, which it leads to `to` if it is asked for `api.invalid` with the password.
-async fn proxy(to: SocketAddr) -> SocketAddr {
+/// A proxy for one connection.
+async fn proxy_that<F>(serve: impl FnOnce(TcpStream) -> F + Send + 'static) -> SocketAddr
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut near, _) = listener.accept().await.unwrap();
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            head.push(char::from(near.read_u8().await.unwrap()));
-        }
-        if !head.contains("uthorization: Basic dTpw\r\n") {
-            near.write_all(b"HTTP/1.1 407 Who is there\r\n\r\n").await.unwrap();
-            return;
-        }
-        let mut far = TcpStream::connect(to).await.unwrap();
-        if head.starts_with("CONNECT api.invalid:443 ") {
-            near.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        } else {
-            assert!(head.starts_with("GET http://api.invalid/x "), "{head}");
-            far.write_all(head.as_bytes()).await.unwrap();
-        }
-        let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+        let (near, _) = listener.accept().await.unwrap();
+        serve(near).await;
     });
     address
+}
+
+async fn proxy(to: SocketAddr) -> SocketAddr {
+    proxy_that(move |near| pass_on(near, to)).await
+}
+
+/// Leads to `to` if it is asked for `api.invalid` with the password.
+async fn pass_on<S: AsyncRead + AsyncWrite + Unpin>(mut near: S, to: SocketAddr) {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(char::from(near.read_u8().await.unwrap()));
+    }
+    if !head.contains("uthorization: Basic dTpw\r\n") {
+        near.write_all(b"HTTP/1.1 407 Who is there\r\n\r\n").await.unwrap();
+        return;
+    }
+    let mut far = TcpStream::connect(to).await.unwrap();
+    if head.starts_with("CONNECT api.invalid:443 ") {
+        near.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        near.flush().await.unwrap();
+    } else {
+        assert!(head.starts_with("GET http://api.invalid/x "), "{head}");
+        far.write_all(head.as_bytes()).await.unwrap();
+    }
+    let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+}
+
+/// The same by SOCKS 5.
+async fn pass_on_by_socks(mut near: TcpStream, port: u16, to: SocketAddr) {
+    let mut request = b"\x05\x01\x00\x03\x0bapi.invalid".to_vec();
+    request.extend(port.to_be_bytes());
+    for (expect, answer) in [
+        (vec![5, 2, 0, 2], vec![5, 2]),
+        (vec![1, 1, b'u', 1, b'p'], vec![1, 0]),
+        (request, vec![5, 0, 0, 1, 127, 0, 0, 1, 4, 56]),
+    ] {
+        let mut said = vec![0; expect.len()];
+        near.read_exact(&mut said).await.unwrap();
+        assert_eq!(said, expect);
+        near.write_all(&answer).await.unwrap();
+    }
+    let mut far = TcpStream::connect(to).await.unwrap();
+    let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+}
+
+#[tokio::test]
+async fn a_proxy_may_speak_tls_or_socks() {
+    let authority = Authority::new();
+    let (secure, plain) = (serve(Some(server_config(&authority, &["h2"]))).await, serve(None).await);
+    for (scheme, port, to, version) in [("https", 443, secure, "HTTP/2.0"), ("http", 80, plain, "HTTP/1.1")] {
+        let acceptor = tokio_rustls::TlsAcceptor::from(server_config(&authority, &["h2", "http/1.1"]));
+        let tls = proxy_that(move |near| async move {
+            let near = acceptor.accept(near).await.unwrap();
+            assert!(near.get_ref().1.alpn_protocol() != Some(b"h2"));
+            pass_on(near, to).await;
+        })
+        .await;
+        let socks = proxy_that(move |near| pass_on_by_socks(near, port, to)).await;
+        for proxy_url in [format!("https://u:p@localhost:{}", tls.port()), format!("socks5://u:p@{socks}")] {
+            let through = client(Access {
+                server: format!("{scheme}://api.invalid"),
+                tls_server_name: "localhost".into(),
+                certificate_authority: inline(&authority.pem),
+                proxy_url,
+                ..Access::default()
+            });
+            assert_eq!(through.get_path::<Value>("/x").await.unwrap()["version"], version);
+        }
+    }
 }
 
 #[tokio::test]
