@@ -1,7 +1,7 @@
 //! Requests to programs outside of the cluster that the administrator names: webhooks of authentication and
 //! authorization, issuers of tokens.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,16 +17,6 @@ const LARGEST: usize = 4 << 20;
 /// each further one (upstream `apiserver/pkg/util/webhook`).
 const TRIES: u32 = 5;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
-
-/// Where Go looks for the authorities that the machine believes.
-const SYSTEM_ROOTS: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// Why there is no answer.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -65,17 +55,11 @@ impl Endpoint {
     /// # Errors
     /// When either does not read.
     pub fn of(url: &str, authorities: Option<&str>) -> Result<Self, Error> {
-        let authorities = match authorities {
-            Some(pem) => Some(Secret::Inline(pem.as_bytes().to_vec())),
-            None => system_roots().map(Secret::File),
-        };
+        let authorities = authorities.map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
         Self::new(Access { server: url.into(), certificate_authority: authorities, ..Access::default() })
     }
 
     fn new(mut access: Access) -> Result<Self, Error> {
-        if access.certificate_authority.is_none() && !access.insecure_skip_tls_verify {
-            access.certificate_authority = system_roots().map(Secret::File);
-        }
         let url = access.server.clone();
         let wrong = |e: &dyn std::fmt::Display| Error::Configuration(format!("{url:?} is not a URL: {e}"));
         let parsed: Uri = url.parse().map_err(|e| wrong(&e))?;
@@ -210,10 +194,6 @@ fn may_pass(failure: &Error) -> bool {
         Error::Transport(text) => text.contains("reset"),
         Error::Code(code, _) => matches!(code, 429 | 500 | 503 | 504),
     }
-}
-
-fn system_roots() -> Option<PathBuf> {
-    SYSTEM_ROOTS.iter().map(PathBuf::from).find(|path| path.exists())
 }
 
 /// An error and what caused it, in one line.

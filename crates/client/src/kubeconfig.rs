@@ -17,7 +17,7 @@ use crate::transport::proxy;
 pub struct Access {
     /// `https://host:port`, perhaps with a path before the API's own.
     pub server: String,
-    /// PEM certificates of those who may sign the server's.
+    /// PEM certificates of those who may sign the server's; none: those whom the machine believes.
     pub certificate_authority: Option<Secret>,
     /// PEM chain of the client.
     pub client_certificate: Option<Secret>,

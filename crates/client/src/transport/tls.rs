@@ -1,5 +1,6 @@
 //! The TLS side of a connection: which server is believed, and how the client proves itself.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -7,8 +8,27 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
-use crate::Access;
 use crate::handshake::AnyServer;
+use crate::{Access, Secret};
+
+/// Where Go looks for the authorities that the machine believes.
+pub(super) const SYSTEM_ROOTS: [&str; 6] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/tls/cacert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Who names no authority believes those in the first of these files that is there.
+pub(super) fn or_authorities(mut access: Access, files: &[&str]) -> Access {
+    if access.certificate_authority.is_none() && !access.insecure_skip_tls_verify {
+        access.certificate_authority =
+            files.iter().map(PathBuf::from).find(|path| path.exists()).map(Secret::File);
+    }
+    access
+}
 
 /// Builds the TLS configuration from certificates as they are now in their files.
 pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportError> {
@@ -49,4 +69,20 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_machines_authorities_count_only_where_none_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let files = ["/no/such/file", file.path().to_str().unwrap()];
+        let believed = |access: Access| or_authorities(access, &files).certificate_authority;
+        assert_eq!(believed(Access::default()), Some(Secret::File(file.path().to_owned())));
+        let own = Some(Secret::Inline(Vec::new()));
+        assert_eq!(believed(Access { certificate_authority: own.clone(), ..Access::default() }), own);
+        assert_eq!(believed(Access { insecure_skip_tls_verify: true, ..Access::default() }), None);
+    }
 }
