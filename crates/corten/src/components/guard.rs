@@ -17,15 +17,11 @@ use client::reviews::{Answers, Lifetimes, Reviews};
 use http::{Request, StatusCode};
 
 use super::request_header::RequestHeaderFlags;
-use super::{client_of, read};
+use super::{client_of, duration, read};
 use crate::wiring::World;
 
-/// How long an answer is believed, a refusal too: upstream's default for all reviews.
+/// How long the cluster's authorities are kept.
 const HOLDS: Duration = Duration::from_secs(10);
-
-fn reviews(client: Client) -> Reviews {
-    Reviews::new(client, Lifetimes { somebody: HOLDS, nobody: HOLDS, allowed: HOLDS, denied: HOLDS })
-}
 
 #[derive(Args, Clone, Debug)]
 pub struct Delegation {
@@ -43,17 +39,36 @@ pub struct Delegation {
     /// Who is asked whether somebody may see the metrics
     #[arg(long, value_name = "FILE")]
     authorization_kubeconfig: Option<PathBuf>,
+    /// How long it is believed whose a token is, or that it is nobody's
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    authentication_token_webhook_cache_ttl: Duration,
+    /// How long it is believed that somebody may see the metrics
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    authorization_webhook_cache_authorized_ttl: Duration,
+    /// How long it is believed that they may not
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    authorization_webhook_cache_unauthorized_ttl: Duration,
 }
 
 impl Delegation {
+    fn reviews(&self, client: Client) -> Reviews {
+        let lifetimes = Lifetimes {
+            somebody: self.authentication_token_webhook_cache_ttl,
+            nobody: self.authentication_token_webhook_cache_ttl,
+            allowed: self.authorization_webhook_cache_authorized_ttl,
+            denied: self.authorization_webhook_cache_unauthorized_ttl,
+        };
+        Reviews::new(client, lifetimes)
+    }
+
     pub fn guard(&self, name: &str, world: &World) -> Result<Guard> {
         let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
         self.authorities()?;
         Ok(Guard {
             flags: self.clone(),
             clock: world.clock.clone(),
-            authentication: ask(&self.authentication_kubeconfig)?.map(reviews),
-            authorization: ask(&self.authorization_kubeconfig)?.map(reviews),
+            authentication: ask(&self.authentication_kubeconfig)?.map(|client| self.reviews(client)),
+            authorization: ask(&self.authorization_kubeconfig)?.map(|client| self.reviews(client)),
             published: Answers::default(),
         })
     }
@@ -240,8 +255,10 @@ mod tests {
     async fn reviews_hold_for_a_while() {
         let server = Arc::new(Counting::default());
         let client = Client::new(server.clone(), "test");
-        let mut guard = Program::parse_from([""]).flags.guard("test", &World::real()).unwrap();
-        (guard.authentication, guard.authorization) = (Some(reviews(client.clone())), Some(reviews(client)));
+        let flags = Program::parse_from(["", "--authorization-webhook-cache-unauthorized-ttl=1m"]).flags;
+        let mut guard = flags.guard("test", &World::real()).unwrap();
+        guard.authentication = Some(flags.reviews(client.clone()));
+        guard.authorization = Some(flags.reviews(client));
         let chain: Arc<[Vec<u8>]> = Vec::new().into();
         let check = async |header: &str, path: &str| {
             let request = Request::get(path).header(http::header::AUTHORIZATION, header).body(()).unwrap();
@@ -253,8 +270,9 @@ mod tests {
         assert_eq!(check("Bearer b", "/metrics").await, (Ok(()), 3));
         assert_eq!(check("Bearer a", "/other").await, (Err(StatusCode::FORBIDDEN), 4));
         assert_eq!(check("Bearer a", "/other").await, (Err(StatusCode::FORBIDDEN), 4));
-        tokio::time::advance(HOLDS).await;
+        tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(check("Bearer a", "/metrics").await, (Ok(()), 6));
+        assert_eq!(check("Bearer a", "/other").await, (Err(StatusCode::FORBIDDEN), 6));
     }
 
     #[tokio::test]
