@@ -1,5 +1,6 @@
 //! Proxies: which one the environment names for a server, by Go's rules, and the way through it.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -7,14 +8,16 @@ use apimachinery::percent;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
+use hyper_util::client::legacy::connect::proxy::SocksV5;
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
+use tower::Service as _;
 
-use super::socks::{self, Login};
 use super::{BoxError, tls};
 use crate::Access;
 
@@ -35,7 +38,8 @@ pub(super) struct Proxy {
 enum Protocol {
     Http,
     Https,
-    Socks(Option<Login>),
+    /// With a name and a password, or without.
+    Socks(Option<(String, String)>),
 }
 
 impl Proxy {
@@ -43,16 +47,13 @@ impl Proxy {
     pub fn parse(url: &str) -> Result<Proxy, BoxError> {
         let url: Uri = if url.contains("://") { url.parse()? } else { format!("http://{url}").parse()? };
         let authority = url.authority().ok_or("it has no host")?;
-        let login = authority.as_str().rsplit_once('@').map(|(user, _)| {
-            let (name, password) = user.split_once(':').unwrap_or((user, ""));
-            Login {
-                name: percent::decode_bytes(name, false),
-                password: percent::decode_bytes(password, false),
-            }
-        });
-        let authorization = match &login {
-            Some(Login { name, password }) => {
-                let pair = STANDARD.encode([name.as_slice(), password.as_slice()].join(&b':'));
+        let user =
+            authority.as_str().rsplit_once('@').map(|(user, _)| user.split_once(':').unwrap_or((user, "")));
+        let login =
+            user.map(|(name, password)| (percent::decode(name, false), percent::decode(password, false)));
+        let authorization = match user {
+            Some((name, password)) => {
+                let pair = STANDARD.encode(percent::decode_bytes(&format!("{name}:{password}"), false));
                 let mut value = HeaderValue::from_str(&format!("Basic {pair}"))?;
                 value.set_sensitive(true);
                 Some(value)
@@ -98,14 +99,10 @@ impl Proxy {
 
     /// A connection through the proxy.
     pub async fn tunnel(&self, access: &Access, host: &str, port: u16) -> Result<Wire, BoxError> {
-        if let Protocol::Socks(login) = &self.protocol {
-            let mut stream = self.dial().await?;
-            socks::connect(&mut stream, login.as_ref(), host, port)
-                .await
-                .map_err(|error| self.failed(&error))?;
-            return Ok(Either::Left(stream));
-        }
         let to = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        if let Protocol::Socks(login) = &self.protocol {
+            return self.by_socks(login.clone(), to.parse()?).await.map(Either::Left);
+        }
         let credentials = match &self.authorization {
             Some(value) => format!("Proxy-Authorization: {}\r\n", value.to_str()?),
             None => String::new(),
@@ -129,6 +126,20 @@ impl Proxy {
             return Err(self.failed(&format!("it answers {line:?}")));
         }
         Ok(stream)
+    }
+
+    /// A name is resolved by the proxy, as with Go.
+    async fn by_socks(&self, login: Option<(String, String)>, to: Uri) -> Result<TcpStream, BoxError> {
+        // Dialled here, because the library does not say why it got no connection.
+        let mut stream = Some(TokioIo::new(self.dial().await?));
+        let dialled = tower::service_fn(move |_: Uri| {
+            std::future::ready(stream.take().ok_or(io::ErrorKind::NotConnected))
+        });
+        let mut socks = SocksV5::new(Uri::default(), dialled);
+        if let Some((name, password)) = login {
+            socks = socks.with_auth(name, password);
+        }
+        socks.call(to).await.map(TokioIo::into_inner).map_err(|error| self.failed(&error))
     }
 
     fn failed(&self, why: &dyn std::fmt::Display) -> BoxError {

@@ -299,7 +299,7 @@ async fn pass_on_by_socks(mut near: TcpStream, port: u16, to: SocketAddr) {
     let mut request = b"\x05\x01\x00\x03\x0bapi.invalid".to_vec();
     request.extend(port.to_be_bytes());
     for (expect, answer) in [
-        (vec![5, 2, 0, 2], vec![5, 2]),
+        (vec![5, 1, 2], vec![5, 2]),
         (vec![1, 1, b'u', 1, b'p'], vec![1, 0]),
         (request, vec![5, 0, 0, 1, 127, 0, 0, 1, 4, 56]),
     ] {
