@@ -15,7 +15,6 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use outbound::{Failure, Http1, Http2, Sender};
-use rustls::pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -224,11 +223,7 @@ impl Inner {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));
         };
-        let name = match self.access.tls_server_name.as_str() {
-            "" => self.host.clone(),
-            name => name.to_owned(),
-        };
-        let stream = tls.connect(ServerName::try_from(name)?, stream).await?;
+        let stream = tls.connect(super::tls::server_name(&self.access, &self.host)?, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));

@@ -10,7 +10,6 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -79,15 +78,17 @@ impl Proxy {
         !matches!(self.protocol, Protocol::Socks(_))
     }
 
-    /// A connection to the proxy itself. As with Go, its TLS has the authorities and the client's certificate of the server's.
+    /// A connection to the proxy itself. Go has one configuration of TLS for proxy and server: the same authorities or none,
+    /// the same certificate of the client, and `tls-server-name`, if there is one, in place of either's host.
     pub async fn connect(&self, access: &Access) -> Result<Wire, BoxError> {
         let stream = self.dial().await?;
         if !matches!(self.protocol, Protocol::Https) {
             return Ok(Either::Left(stream));
         }
         let mut config = tls::client_config(access)?;
+        // Go offers HTTP/2 as well, and then asks for the tunnel in HTTP/1 whatever was agreed.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let name = ServerName::try_from(self.host.clone())?;
+        let name = tls::server_name(access, &self.host)?;
         let connector = TlsConnector::from(Arc::new(config));
         let stream = connector.connect(name, stream).await.map_err(|error| self.failed(&error))?;
         Ok(Either::Right(Box::new(stream)))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
@@ -28,6 +28,12 @@ pub(super) fn or_authorities(mut access: Access, files: &[&str]) -> Access {
             files.iter().map(PathBuf::from).find(|path| path.exists()).map(Secret::File);
     }
     access
+}
+
+/// Whom the certificate of this host must name.
+pub(super) fn server_name(access: &Access, host: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+    let name = if access.tls_server_name.is_empty() { host } else { access.tls_server_name.as_str() };
+    ServerName::try_from(name.to_owned())
 }
 
 /// Builds the TLS configuration from certificates as they are now in their files.

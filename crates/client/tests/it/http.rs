@@ -325,7 +325,8 @@ async fn a_proxy_may_speak_tls_or_socks() {
         })
         .await;
         let socks = proxy_that(move |near| pass_on_by_socks(near, port, to)).await;
-        for proxy_url in [format!("https://u:p@localhost:{}", tls.port()), format!("socks5://u:p@{socks}")] {
+        // The certificate names no address: the proxy too is known by `tls_server_name`.
+        for proxy_url in [format!("https://u:p@{tls}"), format!("socks5://u:p@{socks}")] {
             let through = client(Access {
                 server: format!("{scheme}://api.invalid"),
                 tls_server_name: "localhost".into(),
