@@ -39,6 +39,9 @@ pub struct Delegation {
     /// Who is asked whether somebody may see the metrics
     #[arg(long, value_name = "FILE")]
     authorization_kubeconfig: Option<PathBuf>,
+    /// Pages that anybody may see; a * at the end stands for any rest
+    #[arg(long, value_name = "PATHS", value_delimiter = ',', default_values = ["/healthz", "/readyz", "/livez"], value_parser = open_path)]
+    authorization_always_allow_paths: Vec<String>,
     /// How long it is believed whose a token is, or that it is nobody's
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     authentication_token_webhook_cache_ttl: Duration,
@@ -48,6 +51,22 @@ pub struct Delegation {
     /// How long it is believed that they may not
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     authorization_webhook_cache_unauthorized_ttl: Duration,
+}
+
+fn open_path(text: &str) -> Result<String, String> {
+    if text.strip_suffix('*').unwrap_or(text).contains('*') {
+        return Err("a * may only stand at the end".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// Whether a path is among those that are open. The first slash of either may be left out.
+fn is_open(open: &[String], path: &str) -> bool {
+    let path = path.strip_prefix('/').unwrap_or(path);
+    open.iter().filter(|entry| !entry.is_empty()).any(|entry| {
+        let entry = entry.strip_prefix('/').unwrap_or(entry);
+        entry.strip_suffix('*').map_or(entry == path, |beginning| path.starts_with(beginning))
+    })
 }
 
 impl Delegation {
@@ -121,7 +140,7 @@ impl Authorities {
     }
 }
 
-/// Who may see more than the health: the API server says. Without anybody to ask, nobody.
+/// Who may see more than the open pages: the API server says. Without anybody to ask, nobody.
 pub struct Guard {
     flags: Delegation,
     clock: Arc<dyn Clock>,
@@ -163,6 +182,9 @@ impl Guard {
 
     /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody.
     pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
+        if is_open(&self.flags.authorization_always_allow_paths, request.uri().path()) {
+            return Ok(());
+        }
         let failed = |error: client::Error| {
             tracing::warn!(error = %error.chain(), "asking who may see a page");
             StatusCode::INTERNAL_SERVER_ERROR
@@ -297,5 +319,31 @@ mod tests {
         std::fs::write(&file, new.pem()).unwrap();
         assert_eq!(check(&old, "system:masters").await, Err(StatusCode::UNAUTHORIZED));
         assert_eq!(check(&new, "system:masters").await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn pages_that_are_open() {
+        let check = async |given: Option<&str>, path: &str, expect: bool| {
+            let flag = given.map(|paths| format!("--authorization-always-allow-paths={paths}"));
+            let flags = Program::parse_from([""].into_iter().chain(flag.as_deref())).flags;
+            let guard = flags.guard("test", &World::real()).unwrap();
+            let request = Request::get(path).body(()).unwrap();
+            let answer = guard.check(&request, &Vec::new().into()).await;
+            assert_eq!(answer.is_ok(), expect, "{given:?} {path}");
+        };
+        for (given, path, expect) in [
+            (None, "/livez", true),
+            (None, "/livez/x", false),
+            (None, "/metrics", false),
+            (Some("/healthz,/metrics"), "/metrics", true),
+            (Some("metrics"), "/metrics", true),
+            (Some("/metrics"), "/healthz", false),
+            (Some("/debug/*"), "/debug/explain-pod/a/b", true),
+            (Some("/debug/*"), "/debug", false),
+            (Some(""), "/healthz", false),
+        ] {
+            check(given, path, expect).await;
+        }
+        assert!(Program::try_parse_from(["", "--authorization-always-allow-paths=/*/x"]).is_err());
     }
 }

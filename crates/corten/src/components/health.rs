@@ -279,14 +279,12 @@ async fn answer<B>(
     if guard.is_some() && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Page::error(StatusCode::METHOD_NOT_ALLOWED);
     }
-    let path = request.uri().path();
-    // Upstream's default of --authorization-always-allow-paths.
-    if let Some(guard) = guard.filter(|_| !matches!(path, "/healthz" | "/livez" | "/readyz"))
+    if let Some(guard) = guard
         && let Err(status) = guard.check(request, chain).await
     {
         return Page::error(status);
     }
-    pages(path).unwrap_or_else(|| Page::error(StatusCode::NOT_FOUND))
+    pages(request.uri().path()).unwrap_or_else(|| Page::error(StatusCode::NOT_FOUND))
 }
 
 #[cfg(test)]
