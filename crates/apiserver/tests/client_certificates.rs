@@ -97,7 +97,9 @@ fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Ar
 #[tokio::test]
 async fn version_1_needs_its_key_in_a_handshake() {
     let (chain, other) = Authority::new().certificate();
-    let acceptor = TlsAcceptor::from(tls::server_config(shown(chain, other.clone_key())).unwrap());
+    let acceptor = TlsAcceptor::from(
+        tls::server_config(shown(chain, other.clone_key()), &tls::Agreement::default()).unwrap(),
+    );
     for version in [&TLS12, &TLS13] {
         for (key, good) in [(PrivateKeyDer::from_pem_slice(KEY).unwrap(), true), (other.clone_key(), false)] {
             let config = ClientConfig::builder_with_provider(tls::provider())
@@ -120,7 +122,8 @@ async fn a_client_that_would_resume_its_session_is_asked_again() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let authority = Authority::new();
     let (chain, key) = authority.certificate();
-    let acceptor = TlsAcceptor::from(tls::server_config(shown(chain, key)).unwrap());
+    let acceptor =
+        TlsAcceptor::from(tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap());
     let connector = TlsConnector::from(Arc::new(authority.client(&[])));
     for _ in 0..2 {
         let (near, far) = tokio::io::duplex(64 << 10);

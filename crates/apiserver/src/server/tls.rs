@@ -54,9 +54,12 @@ impl Acceptor {
 /// A server configuration that names no authorities.
 ///
 /// # Errors
-/// When the ring provider lacks the default protocol versions, which would be a build fault.
-pub fn server_config(certificates: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, Error> {
-    config(certificates, &Agreement::default(), &[])
+/// When nothing is left to agree on.
+pub fn server_config(
+    certificates: Arc<dyn ResolvesServerCert>,
+    agreement: &Agreement,
+) -> Result<Arc<ServerConfig>, Error> {
+    config(certificates, agreement, &[])
 }
 
 /// The cipher suites that there are, by the names that upstream's flags use, and whether they are of TLS 1.3.

@@ -29,6 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::guard::{Delegation, Guard};
 use super::read;
+use super::tls_names::HandshakeFlags;
 use crate::certificates::Pair;
 use crate::certificates::issue::{Authority, Subject};
 use crate::certificates::tls::Identity;
@@ -137,10 +138,21 @@ pub struct Serving {
     #[arg(long, value_name = "FILE")]
     tls_private_key_file: Option<PathBuf>,
     #[command(flatten)]
+    handshake: HandshakeFlags,
+    #[command(flatten)]
     delegation: Delegation,
 }
 
 impl Serving {
+    fn tls(&self, world: &World) -> Result<Arc<rustls::ServerConfig>> {
+        let pair = match (&self.tls_cert_file, &self.tls_private_key_file) {
+            (Some(certificate), Some(key)) => Pair { certificate: read(certificate)?, key: read(key)? },
+            (None, None) => self_signed(self.bind_address, world)?,
+            _ => bail!("--tls-cert-file and --tls-private-key-file go together"),
+        };
+        tls::server_config(Identity::new(&pair)?, &self.handshake.agreement()?).context("preparing TLS")
+    }
+
     /// Listens from now on until `shutdown`.
     pub async fn start(
         &self,
@@ -154,12 +166,7 @@ impl Serving {
         if port == 0 {
             return Ok(());
         }
-        let pair = match (&self.tls_cert_file, &self.tls_private_key_file) {
-            (Some(certificate), Some(key)) => Pair { certificate: read(certificate)?, key: read(key)? },
-            (None, None) => self_signed(self.bind_address, world)?,
-            _ => bail!("--tls-cert-file and --tls-private-key-file go together"),
-        };
-        let config = tls::server_config(Identity::new(&pair)?).context("preparing TLS")?;
+        let config = self.tls(world)?;
         let guard = self.delegation.guard(name, world)?;
         listen(SocketAddr::new(self.bind_address, port), Some(config), Some(guard), pages, shutdown).await
     }
@@ -289,6 +296,7 @@ async fn answer<B>(
 
 #[cfg(test)]
 pub(super) mod tests {
+    use clap::FromArgMatches as _;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -326,5 +334,31 @@ pub(super) mod tests {
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert_eq!(ask(silent.remove(0), "GET /").await.unwrap_or_default(), "");
         assert!(ask(silent.remove(0), "GET /").await.unwrap().ends_with("ok"));
+    }
+
+    fn serving(flags: &[&str]) -> Serving {
+        let command = Serving::augment_args(clap::Command::new("x")).no_binary_name(true);
+        Serving::from_arg_matches(&command.get_matches_from(flags)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn what_a_client_of_tls_1_2_gets() {
+        let suite = async |flag: &str| {
+            let acceptor = TlsAcceptor::from(serving(&[flag]).tls(&World::real()).unwrap());
+            let client = rustls::ClientConfig::builder_with_provider(tls::provider())
+                .with_protocol_versions(&[&rustls::version::TLS12])
+                .unwrap()
+                .dangerous()
+                .with_custom_certificate_verifier(tls::any_server())
+                .with_no_client_auth();
+            let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
+            let name = rustls::pki_types::ServerName::try_from("localhost").unwrap();
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let (connected, _) = tokio::join!(connector.connect(name, near), acceptor.accept(far));
+            connected.ok().and_then(|stream| stream.get_ref().1.negotiated_cipher_suite()?.suite().as_str())
+        };
+        let chosen = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
+        assert_eq!(suite(&format!("--tls-cipher-suites={chosen}")).await, Some(chosen));
+        assert_eq!(suite("--tls-min-version=VersionTLS13").await, None);
     }
 }

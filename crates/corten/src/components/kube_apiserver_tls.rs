@@ -10,7 +10,8 @@ use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use super::{read, tls_names};
+use super::read;
+use super::tls_names::HandshakeFlags;
 use crate::certificates::Pair;
 use crate::certificates::issue::{AUTHORITY_DAYS, Authority, Subject};
 use crate::certificates::store::write_file;
@@ -27,12 +28,8 @@ pub struct TlsFlags {
     /// Where they are otherwise; they are made if neither is there
     #[arg(long, value_name = "D", default_value = "/var/run/kubernetes")]
     cert_dir: PathBuf,
-    /// The oldest version of TLS: VersionTLS12 or VersionTLS13
-    #[arg(long, value_name = "VERSION", default_value = "VersionTLS12")]
-    tls_min_version: String,
-    /// Cipher suites of TLS 1.2 [default: all that there are]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    tls_cipher_suites: Vec<String>,
+    #[command(flatten)]
+    handshake: HandshakeFlags,
     /// A certificate and its key for some host names, `certificate,key:names`; without names for those in the
     /// certificate. May be repeated
     #[arg(long, value_name = "FILES")]
@@ -65,10 +62,7 @@ impl TlsFlags {
 
     /// What a handshake may agree on.
     pub fn agreement(&self) -> Result<Agreement> {
-        Ok(Agreement {
-            only_tls13: tls_names::only_tls13("--tls-min-version", &self.tls_min_version)?,
-            suites: tls_names::suites("--tls-cipher-suites", &self.tls_cipher_suites)?,
-        })
+        self.handshake.agreement()
     }
 
     /// The certificates by the names that clients ask for.
@@ -193,6 +187,13 @@ mod tests {
         Ok((shown, client.protocol_version().unwrap(), suite))
     }
 
+    fn handshake(version: &str, suites: &[&str]) -> HandshakeFlags {
+        HandshakeFlags {
+            tls_min_version: version.into(),
+            tls_cipher_suites: suites.iter().map(|name| (*name).into()).collect(),
+        }
+    }
+
     #[test]
     fn handshakes() {
         let directory = tempfile::tempdir().unwrap();
@@ -200,8 +201,7 @@ mod tests {
         let (_, by_certificate, one) = pair(directory.path(), "one", &["one.example.org", "*.b.example.org"]);
         let (_, by_name, two) = pair(directory.path(), "two", &["elsewhere.example.org"]);
         let flags = |version: &str, suite: &[&str]| TlsFlags {
-            tls_min_version: version.into(),
-            tls_cipher_suites: suite.iter().map(|name| (*name).into()).collect(),
+            handshake: handshake(version, suite),
             tls_sni_cert_key: vec![one.clone(), format!("{two}:two.example.org,*.c.example.org")],
             ..TlsFlags::default()
         };
@@ -249,12 +249,8 @@ mod tests {
 
     #[test]
     fn agreements() {
-        let flags = |version: &str, suites: &[&str]| TlsFlags {
-            tls_min_version: version.into(),
-            tls_cipher_suites: suites.iter().map(|name| (*name).into()).collect(),
-            ..TlsFlags::default()
-        };
-        type Row<'a> = (TlsFlags, Result<(bool, usize), &'a str>);
+        let flags = handshake;
+        type Row<'a> = (HandshakeFlags, Result<(bool, usize), &'a str>);
         let table: [Row<'_>; 6] = [
             (flags("", &[]), Ok((false, 0))),
             (flags("VersionTLS13", &[]), Ok((true, 0))),

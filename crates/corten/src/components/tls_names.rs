@@ -1,6 +1,7 @@
-//! Versions and cipher suites of TLS by Go's names, as the API server and the kubelet are given them.
+//! Versions and cipher suites of TLS by Go's names, as the components are given them.
 
 use anyhow::{Result, bail};
+use apiserver::server::tls::Agreement;
 use rustls::CipherSuite;
 
 /// Go has these too. Lists for hardened machines name some of them, and to offer fewer is within what a list allows.
@@ -22,6 +23,26 @@ const UNBUILT: [&str; 16] = [
     "TLS_RSA_WITH_AES_256_GCM_SHA384",
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct HandshakeFlags {
+    /// The oldest version of TLS: VersionTLS12 or VersionTLS13
+    #[arg(long, value_name = "VERSION", default_value = "VersionTLS12")]
+    pub tls_min_version: String,
+    /// Cipher suites of TLS 1.2 [default: all that there are]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub tls_cipher_suites: Vec<String>,
+}
+
+impl HandshakeFlags {
+    /// What a handshake may agree on.
+    pub fn agreement(&self) -> Result<Agreement> {
+        Ok(Agreement {
+            only_tls13: only_tls13("--tls-min-version", &self.tls_min_version)?,
+            suites: suites("--tls-cipher-suites", &self.tls_cipher_suites)?,
+        })
+    }
+}
 
 /// Whether this oldest version is TLS 1.3. `what` is the flag or field, for errors.
 pub fn only_tls13(what: &str, oldest: &str) -> Result<bool> {
