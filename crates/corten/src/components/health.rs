@@ -22,7 +22,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -132,6 +132,9 @@ pub struct Serving {
     /// 0 for none [default: 10257 for the controller manager, 10259 for the scheduler]
     #[arg(long, value_name = "P")]
     secure_port: Option<u16>,
+    /// Listen although another process does, if that permits it too
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    permit_port_sharing: bool,
     /// The server's certificate [default: one that is made at the start]
     #[arg(long, value_name = "FILE")]
     tls_cert_file: Option<PathBuf>,
@@ -168,7 +171,9 @@ impl Serving {
         }
         let config = self.tls(world)?;
         let guard = self.delegation.guard(name, world)?;
-        listen(SocketAddr::new(self.bind_address, port), Some(config), Some(guard), pages, shutdown).await
+        let listener = bind(SocketAddr::new(self.bind_address, port), self.permit_port_sharing).await?;
+        spawn(listener, Some(config), Some(guard), pages, shutdown);
+        Ok(())
     }
 }
 
@@ -177,7 +182,8 @@ pub async fn start_plain(address: SocketAddr, pages: Pages, shutdown: &Cancellat
     if address.port() == 0 {
         return Ok(());
     }
-    listen(address, None, None, pages, shutdown).await
+    spawn(bind(address, false).await?, None, None, pages, shutdown);
+    Ok(())
 }
 
 /// The same on a port that is open already, until this is dropped.
@@ -197,17 +203,28 @@ fn self_signed(address: IpAddr, world: &World) -> Result<Pair> {
         .sign(&Subject::server("localhost", vec!["localhost".to_owned()], addresses), now)
 }
 
-async fn listen(
-    address: SocketAddr,
+async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener> {
+    let bound = if shared { bind_shared(address) } else { TcpListener::bind(address).await };
+    bound.with_context(|| format!("listening on {address}"))
+}
+
+fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    socket.listen(MOST_CONNECTIONS as u32)
+}
+
+fn spawn(
+    listener: TcpListener,
     tls: Option<Arc<rustls::ServerConfig>>,
     guard: Option<Guard>,
     pages: Pages,
     shutdown: &CancellationToken,
-) -> Result<()> {
-    let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
+) {
     let (shutdown, guard) = (shutdown.clone(), guard.map(Arc::new));
     tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, pages)).await });
-    Ok(())
 }
 
 /// Never ends; to drop it closes the port and its connections.
@@ -360,5 +377,16 @@ pub(super) mod tests {
         let chosen = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
         assert_eq!(suite(&format!("--tls-cipher-suites={chosen}")).await, Some(chosen));
         assert_eq!(suite("--tls-min-version=VersionTLS13").await, None);
+    }
+
+    #[tokio::test]
+    async fn a_port_is_shared_only_if_that_is_permitted() {
+        let first = bind(SocketAddr::from(([127, 0, 0, 1], 0)), true).await.unwrap();
+        let port = first.local_addr().unwrap().port();
+        for (flag, expect) in [("--permit-port-sharing=false", false), ("--permit-port-sharing", true)] {
+            let flags = serving(&["--bind-address=127.0.0.1", flag]);
+            let started = flags.start("test", port, ok(), &World::real(), &CancellationToken::new()).await;
+            assert_eq!(started.is_ok(), expect, "{flag}");
+        }
     }
 }
