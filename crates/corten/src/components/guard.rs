@@ -36,6 +36,9 @@ pub struct Delegation {
     /// Do not take the authorities that no flag names from the cluster
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
     authentication_skip_lookup: bool,
+    /// Start although the cluster does not say who signs the certificates of proxies
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    authentication_tolerate_lookup_failure: bool,
     /// Who is asked whether somebody may see the metrics
     #[arg(long, value_name = "FILE")]
     authorization_kubeconfig: Option<PathBuf>,
@@ -161,6 +164,23 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
 }
 
 impl Guard {
+    /// Fails if the flags want an answer of the cluster at the start, and there is none. That it has published nothing is an answer.
+    pub async fn look_up(&self) -> Result<()> {
+        let flags = &self.flags;
+        let spared = flags.authentication_tolerate_lookup_failure
+            || flags.authentication_skip_lookup
+            || flags.proxies.requestheader_client_ca_file.is_some();
+        let Some(asked) = self.authentication.as_ref().filter(|_| !spared) else { return Ok(()) };
+        match Authorities::of_cluster(asked.client(), &self.published).await {
+            Err(error) if !error.downcast_ref::<client::Error>().is_some_and(client::Error::is_not_found) => {
+                Err(error.context(
+                    "asking who signs certificates, with --authentication-tolerate-lookup-failure=false",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// What the files say, and the cluster where no flag names one. The files are read every time.
     async fn authorities(&self) -> Result<Authorities> {
         let given = self.flags.authorities()?;
@@ -345,5 +365,34 @@ mod tests {
             check(given, path, expect).await;
         }
         assert!(Program::try_parse_from(["", "--authorization-always-allow-paths=/*/x"]).is_err());
+    }
+
+    /// An API server that answers everything with this code and reason.
+    struct Refusing(u16, &'static str);
+
+    impl client::Transport for Refusing {
+        fn send(
+            &self,
+            _: Request<bytes::Bytes>,
+        ) -> BoxFuture<'static, Result<http::Response<client::Body>, client::TransportError>> {
+            let status = serde_json::json!({"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": self.0, "reason": self.1});
+            let answer = http::Response::builder().status(self.0).body(client::full_body(status.to_string()));
+            Box::pin(std::future::ready(Ok(answer.unwrap())))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lookup_that_must_succeed() {
+        for (tolerated, server, expect) in [
+            (true, Refusing(403, "Forbidden"), true),
+            (false, Refusing(403, "Forbidden"), false),
+            (false, Refusing(404, "NotFound"), true),
+        ] {
+            let flag = format!("--authentication-tolerate-lookup-failure={tolerated}");
+            let flags = Program::parse_from(["", flag.as_str()]).flags;
+            let mut guard = flags.guard("test", &World::real()).unwrap();
+            guard.authentication = Some(flags.reviews(Client::new(Arc::new(server), "test")));
+            assert_eq!(guard.look_up().await.is_ok(), expect, "{flag}");
+        }
     }
 }

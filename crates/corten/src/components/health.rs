@@ -171,6 +171,7 @@ impl Serving {
         }
         let config = self.tls(world)?;
         let guard = self.delegation.guard(name, world)?;
+        guard.look_up().await?;
         let listener = bind(SocketAddr::new(self.bind_address, port), self.permit_port_sharing).await?;
         spawn(listener, Some(config), Some(guard), pages, shutdown);
         Ok(())
