@@ -27,6 +27,8 @@ pub struct Concurrency {
     pub resourceclaim: usize,
     /// `--concurrent-serviceaccount-token-syncs`
     pub serviceaccount_token: usize,
+    /// `--concurrent-statefulset-syncs`
+    pub statefulset: usize,
     /// `--concurrent-validating-admission-policy-status-syncs`
     pub validating_admission_policy_status: usize,
 }
@@ -46,6 +48,7 @@ impl Default for Concurrency {
             resource_quota: 5,
             resourceclaim: 50,
             serviceaccount_token: 5,
+            statefulset: 5,
             validating_admission_policy_status: 5,
         }
     }

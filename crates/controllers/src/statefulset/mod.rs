@@ -23,8 +23,6 @@ use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, Seen};
 
-const WORKERS: usize = 5;
-
 const MOST: Metric = Metric::gauge(
     "statefulset_controller_statefulset_max_unavailable",
     "How many pods of a StatefulSet may be unavailable during an update.",
@@ -79,7 +77,8 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let queue = controller.queue.clone();
-    context.work("statefulset", &queue, WORKERS, move |key| {
+    let workers = context.config.concurrency.statefulset;
+    context.work("statefulset", &queue, workers, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }
     });

@@ -40,6 +40,8 @@ pub struct Tuning {
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_serviceaccount_token_syncs: usize,
     #[arg(long, value_name = "N", default_value_t = 5)]
+    concurrent_statefulset_syncs: usize,
+    #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_validating_admission_policy_status_syncs: usize,
     /// Delete what nobody owns any more
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
@@ -68,6 +70,7 @@ impl Tuning {
             resource_quota: self.concurrent_resource_quota_syncs,
             resourceclaim: self.concurrent_resourceclaim_syncs,
             serviceaccount_token: self.concurrent_serviceaccount_token_syncs,
+            statefulset: self.concurrent_statefulset_syncs,
             validating_admission_policy_status: self.concurrent_validating_admission_policy_status_syncs,
         };
         config.enable_garbage_collector = self.enable_garbage_collector;
@@ -97,5 +100,7 @@ mod tests {
             .tuning
             .apply(&mut config);
         assert_eq!((config.concurrency.rc, config.enable_garbage_collector), (7, false));
+        Line::parse_from(["x", "--concurrent-statefulset-syncs=15"]).tuning.apply(&mut config);
+        assert_eq!(config.concurrency.statefulset, 15);
     }
 }
