@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
 use clap::{Parser, Subcommand};
+use components::command_line::as_in_go;
 use components::given::WithGiven;
 use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;
@@ -57,19 +58,19 @@ enum Command {
     /// Look into and restore backups of etcd, this one's and upstream's
     Etcdutl(commands::etcdutl::Flags),
     /// The API server with the store, alone
-    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeApiserver(Box<WithGiven<components::kube_apiserver::Flags>>),
     /// The controllers, alone
-    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeControllerManager(Box<components::kube_controller_manager::Flags>),
     /// The scheduler, alone
-    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeScheduler(WithGiven<components::kube_scheduler::Flags>),
     /// The kubelet, alone
-    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     Kubelet(components::kubelet::Flags),
     /// The Service proxy, alone
-    #[command(display_name = KUBERNETES, version = GIT_VERSION)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeProxy(components::kube_proxy::Flags),
     /// The store, alone, as etcd's server
     #[command(disable_help_flag = true)]

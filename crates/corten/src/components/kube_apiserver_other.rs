@@ -2,6 +2,7 @@
 //! value asks for what is done anyway, or taken with a note in the log where they only tune upstream's insides.
 
 use apimachinery::version;
+use apiserver::server::features::boolean;
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 enum Rule {
@@ -126,7 +127,7 @@ impl clap::FromArgMatches for Other {
             let (false, Some(last)) = (given.is_empty(), given.last()) else { continue };
             let why = match rule {
                 Refused(why) => *why,
-                Only(values, _) if values.contains(&last.as_str()) => continue,
+                Only(values, _) if is_among(values, last) => continue,
                 Only(_, why) => why,
                 Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
                 Version(own) => &format!("{EMULATION}; it can only be {own}"),
@@ -144,6 +145,12 @@ impl clap::FromArgMatches for Other {
         *self = Self::from_arg_matches(matches)?;
         Ok(())
     }
+}
+
+/// `true` and `false` stand for all of Go's words for them.
+fn is_among(values: &[&str], given: &str) -> bool {
+    let truth = boolean(given).map(|truth| if truth { "true" } else { "false" });
+    values.iter().any(|value| *value == given || Some(*value) == truth)
 }
 
 /// Whether a list such as `1.36` or `kube=v1.36` has nothing but this version.

@@ -2,6 +2,7 @@
 //! what is not listed is refused.
 
 mod audit_log;
+pub mod command_line;
 mod configuration;
 pub mod etcd;
 pub mod given;

@@ -1,0 +1,55 @@
+//! Command lines as Go reads them, where clap is stricter: installers write `--profiling=False`.
+
+use std::any::TypeId;
+
+use apiserver::server::features::boolean;
+use clap::Arg;
+
+/// Lets a flag that is true or false take all of Go's words for that.
+pub fn as_in_go(flag: Arg) -> Arg {
+    if flag.get_value_parser().type_id() == TypeId::of::<bool>() { flag.value_parser(truth) } else { flag }
+}
+
+fn truth(text: &str) -> Result<bool, &'static str> {
+    boolean(text).ok_or("it is true or false")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory as _, Parser as _};
+
+    use crate::Cli;
+
+    fn words(line: &str) -> impl Iterator<Item = &str> {
+        ["corten"].into_iter().chain(line.split_whitespace())
+    }
+
+    /// `refusal` is a part of what is said; empty if the line is taken.
+    fn check(line: &str, refusal: &str) {
+        let said = Cli::try_parse_from(words(line)).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{line}: {said}");
+    }
+
+    #[test]
+    fn truth_in_any_of_gos_words_and_the_last_counts() {
+        for (flags, expect) in [
+            ("--leader-elect=False", false),
+            ("--leader-elect=1", true),
+            ("--leader-elect --leader-elect=f", false),
+        ] {
+            let line = format!("kube-scheduler --kubeconfig=k {flags}");
+            let matches = Cli::command().try_get_matches_from(words(&line)).unwrap();
+            let (_, given) = matches.subcommand().unwrap();
+            assert_eq!(given.get_one::<bool>("leader_elect"), Some(&expect), "{flags}");
+        }
+        check("kube-scheduler --kubeconfig=k --leader-elect=no", "it is true or false");
+        check(
+            "kube-apiserver --service-account-signing-key-file=k --profiling=False --anonymous-auth=True",
+            "",
+        );
+        check(
+            "kube-apiserver --service-account-signing-key-file=k --profiling=True",
+            "profiling is not built",
+        );
+    }
+}
