@@ -65,7 +65,7 @@ enum Command {
     KubeControllerManager(Box<components::kube_controller_manager::Flags>),
     /// The scheduler, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeScheduler(WithGiven<components::kube_scheduler::Flags>),
+    KubeScheduler(Box<WithGiven<components::kube_scheduler::Flags>>),
     /// The kubelet, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     Kubelet(components::kubelet::Flags),
@@ -97,7 +97,7 @@ fn main() -> ExitCode {
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::kube_apiserver::run(*flags),
         Command::KubeControllerManager(flags) => components::kube_controller_manager::run(*flags),
-        Command::KubeScheduler(flags) => components::kube_scheduler::run(flags),
+        Command::KubeScheduler(flags) => components::kube_scheduler::run(*flags),
         Command::Kubelet(flags) => components::kubelet::run(flags),
         Command::KubeProxy(flags) => components::kube_proxy::run(flags),
         Command::Etcd(flags) => components::etcd::run(flags),

@@ -52,4 +52,37 @@ mod tests {
             "profiling is not built",
         );
     }
+
+    /// What they set besides kubeadm's flags.
+    #[test]
+    fn the_flags_of_installers() {
+        let server = "kube-apiserver --service-account-signing-key-file=k";
+        let (controllers, scheduler) =
+            ("kube-controller-manager --kubeconfig=k", "kube-scheduler --config=c");
+        let hardened = "--profiling=False --bind-address=:: --feature-gates=RotateKubeletServerCertificate=true \
+            --tls-min-version=VersionTLS12 --tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
+        for (program, flags, refusal) in [
+            // kubespray
+            (server, hardened, ""),
+            (controllers, hardened, ""),
+            (scheduler, hardened, ""),
+            (controllers, "--configure-cloud-routes=false --flex-volume-plugin-dir=/d", ""),
+            // Talos
+            (controllers, "--use-service-account-credentials --use-service-account-credentials=true", ""),
+            (scheduler, "--authentication-tolerate-lookup-failure=false", ""),
+            // RKE2
+            (controllers, "--permit-port-sharing=true --controllers=*,-service,-route", ""),
+            // k0s
+            (server, "--shutdown-watch-termination-grace-period=18s", ""),
+            // kOps
+            (server, "--apiserver-count=1", ""),
+            (controllers, "--cloud-provider=external --attach-detach-reconcile-sync-period=1m0s", ""),
+            (controllers, "--cloud-provider=aws", "invalid value 'aws'"),
+            // kind
+            (controllers, "--enable-hostpath-provisioner=true", "host-path is not built"),
+            (controllers, "--enable-hostpath-provisioner=false", ""),
+        ] {
+            check(&format!("{program} {flags}"), refusal);
+        }
+    }
 }

@@ -32,6 +32,7 @@ const TABLE: &[(&str, Rule)] = &[
     ),
     ("allow-metric-labels", Refused("labels of metrics cannot be limited")),
     ("allow-metric-labels-manifest", Refused("labels of metrics cannot be limited")),
+    ("apiserver-count", Idle("API servers are counted by their leases")),
     ("audit-log-batch-max-size", Idle(BATCHES)),
     ("audit-log-batch-max-wait", Idle(BATCHES)),
     ("audit-log-batch-throttle-burst", Idle(BATCHES)),
@@ -92,7 +93,7 @@ const TABLE: &[(&str, Rule)] = &[
     ),
     ("show-hidden-metrics-for-version", Idle("no metrics are hidden")),
     ("shutdown-send-retry-after", Only(&["false"], "requests that come late are answered")),
-    ("shutdown-watch-termination-grace-period", Only(&["0s", "0"], "watches end at once, in order")),
+    ("shutdown-watch-termination-grace-period", Idle("watches end at once, in order")),
     ("storage-backend", Only(&["etcd3", ""], "the store keeps etcd3's data model")),
     ("storage-initialization-timeout", Idle("the store is in this process")),
     (

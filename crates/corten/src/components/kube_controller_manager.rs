@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use controllers::Controllers;
 
+use super::absent::AbsentOfControllers;
 use super::health::{self, Serving};
 use super::kube_controller_manager_signing::Signing;
 use super::kube_controller_manager_tuning::Tuning;
@@ -29,7 +30,7 @@ pub struct Flags {
     #[command(flatten)]
     serving: Serving,
     #[command(flatten)]
-    absent: Absent,
+    absent: AbsentOfControllers,
     #[command(flatten)]
     signing: Signing,
     #[command(flatten)]
@@ -73,55 +74,6 @@ pub struct Flags {
     /// The range of Service addresses, which nodes get no part of
     #[arg(long, value_name = "RANGE", default_value = "")]
     service_cluster_ip_range: String,
-}
-
-/// Flags that have nothing to tune here: taken, so that manifests for upstream's program start, and said aloud.
-#[derive(Args, Clone, Debug)]
-struct Absent {
-    /// Taken, without effect: only clouds ask for it
-    #[arg(long, value_name = "NAME", default_value = "kubernetes")]
-    cluster_name: String,
-    /// Taken, without effect: the API server shares itself out among its clients
-    #[arg(long, value_name = "RATE")]
-    kube_api_qps: Option<f64>,
-    /// Taken, without effect: the API server shares itself out among its clients
-    #[arg(long, value_name = "N")]
-    kube_api_burst: Option<u32>,
-    /// Taken, without effect: what is spoken depends on the request
-    #[arg(long, value_name = "TYPE")]
-    kube_api_content_type: Option<String>,
-    /// Taken, without effect: informers miss nothing that they would have to be told again
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    min_resync_period: Option<Duration>,
-    /// Taken as 0: all controllers start at once
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    controller_start_interval: Option<Duration>,
-    /// Taken as false: profiling is not built
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    profiling: Option<bool>,
-    /// Taken as false: profiling is not built
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    contention_profiling: Option<bool>,
-}
-
-impl Absent {
-    fn say(&self) {
-        if self.cluster_name != "kubernetes" {
-            tracing::warn!("--cluster-name: no cloud is built that would ask for it");
-        }
-        if self.kube_api_qps.is_some() || self.kube_api_burst.is_some() {
-            tracing::info!("--kube-api-qps and --kube-api-burst: requests are not held back here");
-        }
-        if self.kube_api_content_type.is_some() || self.min_resync_period.is_some() {
-            tracing::info!("--kube-api-content-type and --min-resync-period: neither is needed here");
-        }
-        if self.controller_start_interval.is_some_and(|pause| !pause.is_zero()) {
-            tracing::warn!("--controller-start-interval: all controllers start at once");
-        }
-        if self.profiling == Some(true) || self.contention_profiling == Some(true) {
-            tracing::warn!("--profiling and --contention-profiling: profiling is not built");
-        }
-    }
 }
 
 /// The prefix lengths of a node's addresses, from the three flags about them: the one without a family is that of a

@@ -23,6 +23,14 @@ pub struct Features {
     feature_gates: Vec<String>,
 }
 
+impl Features {
+    /// Only those can be changed that controllers can do either way.
+    pub fn gates(&self) -> Result<Gates> {
+        let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
+        Gates::parse_among(&self.feature_gates.join(","), &changeable).context("--feature-gates")
+    }
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {
     #[arg(long, value_name = "N", default_value_t = 5)]
@@ -102,9 +110,7 @@ impl Controllers {
     /// The configuration with what these flags say.
     pub fn apply(&self, config: Config) -> Result<Config> {
         let Controllers { features, autoscaler, endpoints, nodes } = self;
-        let text = features.feature_gates.join(",");
-        let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
-        let gates = Gates::parse_among(&text, &changeable).context("--feature-gates")?;
+        let gates = features.gates()?;
         let workers = [
             (
                 "concurrent-horizontal-pod-autoscaler-syncs",

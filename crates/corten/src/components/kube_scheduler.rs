@@ -10,8 +10,10 @@ use clap::Args;
 use client::{Key, SharedInformers};
 use scheduler::{Scheduler, View};
 
+use super::absent::Absent;
 use super::given::WithGiven;
 use super::health::{self, Page, Serving};
+use super::kube_controller_manager_flags::Features;
 use super::kube_scheduler_configuration::load;
 use super::{Common, Leadership, client_of, execute, measured};
 
@@ -31,10 +33,17 @@ pub struct Flags {
     leadership: Leadership,
     #[command(flatten)]
     serving: Serving,
+    #[command(flatten)]
+    features: Features,
+    #[command(flatten)]
+    absent: Absent,
 }
 
 pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
+        flags.absent.say();
+        // Installers give all components the same gates. None that the controllers can change is about scheduling.
+        flags.features.gates()?;
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {
             let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;

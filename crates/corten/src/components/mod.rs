@@ -1,6 +1,7 @@
 //! One upstream program each, with upstream's flag names. Flags that do not apply are not accepted silently:
 //! what is not listed is refused.
 
+mod absent;
 mod audit_log;
 pub mod command_line;
 mod configuration;
