@@ -73,15 +73,21 @@ const STABLE: [&str; 13] = [
     "kubernetes_healthchecks_total counter name status type",
 ];
 
-#[tokio::test]
-async fn every_stable_family_is_shown_after_use() {
-    let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": true}))).await;
+/// A cluster that asks this webhook about ConfigMaps.
+async fn asking(hooks: &Hooks) -> World {
     let world = cluster(true).await;
     let hook = json!({"name": "w.example.com", "clientConfig": hooks.url("w"), "sideEffects": "None",
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
         "admissionReviewVersions": ["v1"]});
     let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     world.post(configurations, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    world
+}
+
+#[tokio::test]
+async fn every_stable_family_is_shown_after_use() {
+    let hooks = Hooks::new(|_, _| Reply::Response(json!({"allowed": true}))).await;
+    let world = asking(&hooks).await;
     world.post(MAPS, config_map("a", &[])).await.ok();
     world.get("/api/v1/endpoints").await.ok();
     world.get("/livez").await;
@@ -162,6 +168,32 @@ async fn a_request_without_time_is_terminated() {
     assert_eq!(late.code, 504);
     let labels = "code=504 resource=configmaps verb=LIST";
     assert_eq!(count(&world, "apiserver_request_terminations_total", labels).await, 1);
+}
+
+#[tokio::test]
+async fn what_a_client_gives_up_on_is_counted_with_its_webhook() {
+    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let world = asking(&hooks).await;
+    let is_asked = async {
+        while !hooks.asked().iter().any(|(_, request)| request["name"] == "a") {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    let mut request = Box::pin(world.post(MAPS, config_map("a", &[])));
+    tokio::select! {
+        biased;
+        () = is_asked => {}
+        answer = &mut request => panic!("{}", answer.text),
+    }
+    drop(request);
+    for (metric, labels) in [
+        ("apiserver_request_total", "code=504 resource=configmaps verb=POST"),
+        ("apiserver_request_terminations_total", "code=504 resource=configmaps verb=POST"),
+        ("apiserver_admission_webhook_request_total", "code=503 name=w.example.com rejected=true"),
+        ("apiserver_admission_webhook_admission_duration_seconds_count", "name=w.example.com"),
+    ] {
+        assert_eq!(count(&world, metric, labels).await, 1, "{metric}");
+    }
 }
 
 #[tokio::test]

@@ -81,12 +81,42 @@ pub(super) struct Requests {
     hasher: RandomState,
 }
 
-/// A request that has begun.
-pub struct Measured {
+/// A request that has begun. One that is dropped without an answer counts as a 504, as upstream's: clients give up on the slowest.
+pub struct Measured<'a> {
+    server: &'a ApiServer,
+    info: &'a RequestInfo,
+    is_answered: bool,
     began: Instant,
     verb: &'static str,
     dry_run: bool,
     _in_flight: Option<Raised>,
+}
+
+impl Measured<'_> {
+    fn count(&self, code: u16, is_terminated: bool) -> Arc<Counters> {
+        let (server, info) = (self.server, self.info);
+        let all = &server.metrics.requests;
+        let sort = Sort::of(info, self, code);
+        let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
+        counters.requests.inc();
+        if is_terminated {
+            all.terminations.of(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
+        }
+        counters
+    }
+}
+
+impl Drop for Measured<'_> {
+    fn drop(&mut self) {
+        if self.is_answered || self.info.is_long_running() || std::thread::panicking() {
+            return;
+        }
+        // Not for the service level indicator: how much of the time was waiting is not known here.
+        let counters = self.count(504, true);
+        if let Some((durations, _)) = &counters.served {
+            durations.observe(self.began.elapsed().as_secs_f64());
+        }
+    }
 }
 
 /// Counts while it lives.
@@ -106,11 +136,19 @@ impl Drop for Raised {
 }
 
 /// A request begins.
-pub fn start(server: &ApiServer, info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Measured {
+pub fn start<'a>(
+    server: &'a ApiServer,
+    info: &'a RequestInfo,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Measured<'a> {
     let all = &server.metrics.requests;
     let reads = matches!(info.verb.as_str(), "get" | "list" | "watch" | "head");
     let in_flight = if reads { &all.read_only } else { &all.mutating };
     Measured {
+        server,
+        info,
+        is_answered: false,
         began: Instant::now(),
         verb: verb(info, headers),
         dry_run: !reads && query.get("dryRun") == Some("All"),
@@ -120,24 +158,14 @@ pub fn start(server: &ApiServer, info: &RequestInfo, query: &Query, headers: &He
 
 /// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
 /// `waited` is of [`super::with_waits`].
-pub fn finish(
-    server: &ApiServer,
-    measured: Measured,
-    waited: Duration,
-    info: &RequestInfo,
-    response: Response<Body>,
-) -> Response<Body> {
+pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<Body>) -> Response<Body> {
+    measured.is_answered = true;
     if response.extensions().get::<NotLetIn>().is_some() {
         return response;
     }
-    let all = &server.metrics.requests;
-    let sort = Sort::of(info, &measured, &response);
-    let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
-    counters.requests.inc();
-    if response.extensions().get::<Terminated>().is_some() {
-        all.terminations.of(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
-    }
-    if sort.long_running {
+    let is_terminated = response.extensions().get::<Terminated>().is_some();
+    let counters = measured.count(response.status().as_u16(), is_terminated);
+    if counters.served.is_none() {
         let open = Raised::new(&counters.open);
         let keep = move |frame| {
             let _ = &open;
@@ -262,8 +290,8 @@ impl Requests {
 }
 
 impl<'a> Sort<'a> {
-    fn of(info: &'a RequestInfo, measured: &Measured, answer: &Response<Body>) -> Self {
-        let (verb, dry_run, code) = (measured.verb, measured.dry_run, answer.status().as_u16());
+    fn of(info: &'a RequestInfo, measured: &Measured<'_>, code: u16) -> Self {
+        let (verb, dry_run) = (measured.verb, measured.dry_run);
         let any = Sort { code, verb, dry_run, long_running: info.is_long_running(), ..Sort::default() };
         if !info.is_resource_request {
             return Sort { subresource: path(&info.path), ..any };

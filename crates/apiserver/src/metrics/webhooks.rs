@@ -1,9 +1,8 @@
 //! What webhooks of admission are counted by, under upstream's names (`apiserver/pkg/admission/metrics`).
 
-use std::time::Duration;
-
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use prometheus_client::registry::Registry;
+use tokio::time::Instant;
 
 use super::{Durations, Labels};
 
@@ -32,6 +31,33 @@ impl Call<'_> {
             ("operation", self.operation.to_owned()),
         ];
         own.into_iter().chain(more).collect()
+    }
+}
+
+/// A call that is under way. It is counted when it is dropped, so that a webhook which outlasts its request shows, too.
+pub struct Calling<'a> {
+    all: &'a Webhooks,
+    pub call: Call<'a>,
+    began: Instant,
+    rejected: bool,
+    code: u16,
+}
+
+impl Calling<'_> {
+    /// It is over, with the HTTP status that it came to (0 for a fault of ours).
+    pub fn end(mut self, rejected: bool, code: u16) {
+        self.rejected = rejected;
+        self.code = code;
+    }
+}
+
+impl Drop for Calling<'_> {
+    fn drop(&mut self) {
+        let rejected = ("rejected", self.rejected.to_string());
+        let code = ("code", self.code.min(HIGHEST_CODE).to_string());
+        let took = self.began.elapsed().as_secs_f64();
+        self.all.durations.get_or_create(&self.call.labels([rejected.clone()])).observe(took);
+        self.all.requests.get_or_create(&self.call.labels([code, rejected])).inc();
     }
 }
 
@@ -97,12 +123,9 @@ impl Webhooks {
         }
     }
 
-    /// A call is over, with the HTTP status that it came to (0 for a fault of ours).
-    pub fn called(&self, call: Call<'_>, took: Duration, rejected: bool, code: u16) {
-        let rejected = ("rejected", rejected.to_string());
-        let code = ("code", code.min(HIGHEST_CODE).to_string());
-        self.durations.get_or_create(&call.labels([rejected.clone()])).observe(took.as_secs_f64());
-        self.requests.get_or_create(&call.labels([code, rejected])).inc();
+    /// A call begins. Without an end it counts as one that has failed, and as rejected unless it `may_fail`.
+    pub fn calling<'a>(&'a self, call: Call<'a>, may_fail: bool) -> Calling<'a> {
+        Calling { all: self, call, began: Instant::now(), rejected: !may_fail, code: 503 }
     }
 
     /// A request was refused because of it; `error` is `calling_webhook_error`, `apiserver_internal_error` or
@@ -133,7 +156,7 @@ mod tests {
         let mut registry = Registry::default();
         let webhooks = Webhooks::register(&mut registry);
         let call = Call { name: "w", step: "admit", operation: "CREATE" };
-        webhooks.called(call, Duration::from_millis(1), true, 9999);
+        webhooks.calling(call, true).end(true, 9999);
         webhooks.rejected(call, "no_error", 403);
         webhooks.failed_open(call);
         let mut text = String::new();

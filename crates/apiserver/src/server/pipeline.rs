@@ -69,7 +69,7 @@ impl ApiServer {
                 let answer = std::pin::pin!(self.answer(peer, &info, &query, request, output, &audit_id));
                 let (answer, waited) = metrics::with_waits(answer).await;
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
-                metrics::finish(self, measured, waited, &info, response)
+                metrics::finish(measured, waited, response)
             }
             // Before there is anything to negotiate: upstream's `InternalError`.
             Err(why) => {

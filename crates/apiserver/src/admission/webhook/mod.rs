@@ -38,7 +38,10 @@ use super::{
 };
 use crate::{
     apart,
-    metrics::{Wait, Waiting, webhooks::Call},
+    metrics::{
+        Wait, Waiting,
+        webhooks::{Call, Calling},
+    },
     registry::{authentication::user_info, generic::Scope, meta},
     request::UserInfo,
     webhook::{Error as CallError, Limits},
@@ -113,12 +116,12 @@ async fn mutate_in_order(
             continue;
         }
         let Some(wanted) = asking.wanted(hook, object, "admit").await? else { continue };
-        let began = Instant::now();
+        let calling = asking.calling(hook, "admit");
         let turn = Turn { hook, trail: scope.trail, round: rounds.is_second().into(), index };
         let outcome = asking.mutate_by(turn, &wanted, object).await;
         let outcome = outcome.map(|new| new.filter(|new| new != object));
         turn.mutated(matches!(outcome, Ok(Some(_))));
-        asking.observe(hook, "admit", began, outcome.as_ref().err());
+        asking.observe(hook, calling, outcome.as_ref().err());
         match outcome {
             Ok(Some(new)) => {
                 *object = new;
@@ -296,9 +299,9 @@ impl<'a> Asking<'a> {
         object: &Value,
         old: &Value,
     ) -> Result<(), Status> {
-        let began = Instant::now();
+        let calling = self.calling(hook, "validating");
         let outcome = self.call(hook, wanted, object, old, false).await;
-        self.observe(hook, "validating", began, outcome.as_ref().err());
+        self.observe(hook, calling, outcome.as_ref().err());
         outcome.map(drop).or_else(|failure| self.settle(turn, "validating", failure))
     }
 
@@ -426,8 +429,11 @@ impl<'a> Asking<'a> {
         Call { name: &hook.name, step, operation: review::operation(self.a.operation) }
     }
 
-    fn observe(&self, hook: &Hook, step: &'static str, began: Instant, failure: Option<&Failure>) {
-        let (metrics, call) = (&self.scope.server.metrics.webhooks, self.named(hook, step));
+    fn calling<'b>(&'b self, hook: &'b Hook, step: &'static str) -> Calling<'b> {
+        self.scope.server.metrics.webhooks.calling(self.named(hook, step), hook.ignores_failures)
+    }
+
+    fn observe(&self, hook: &Hook, calling: Calling<'_>, failure: Option<&Failure>) {
         let (error, code) = match failure {
             None => (None, 200),
             Some(Failure::Call { code, .. }) if hook.ignores_failures => (None, *code),
@@ -436,9 +442,9 @@ impl<'a> Asking<'a> {
             Some(Failure::Other(_)) => (Some("apiserver_internal_error"), 0),
         };
         if let Some(error) = error {
-            metrics.rejected(call, error, code);
+            self.scope.server.metrics.webhooks.rejected(calling.call, error, code);
         }
-        metrics.called(call, began.elapsed(), error.is_some(), code);
+        calling.end(error.is_some(), code);
     }
 
     /// What a failure comes to: nothing, for a hook that may fail.
