@@ -329,12 +329,12 @@ impl State {
             let Some(limited) = room.limited else { continue };
             // Rounded up, so that a level with shares has a seat.
             room.nominal = (seats * u64::from(limited.shares)).div_ceil(total.max(1)) as u32;
-            room.lendable = (u64::from(room.nominal) * u64::from(limited.lendable_percent) / 100) as u32;
-            let borrowed = |percent: u32| u64::from(room.nominal) * u64::from(percent) / 100;
-            let most = limited
-                .borrowing_percent
-                .map_or(seats, |percent| u64::from(room.nominal) + borrowed(percent));
-            room.most = u32::try_from(most).unwrap_or(u32::MAX).max(room.nominal);
+            let nominal = u64::from(room.nominal);
+            // To the nearest seat (KEP-1040).
+            let part = |percent: u32| (nominal * u64::from(percent) + 50) / 100;
+            room.lendable = part(limited.lendable_percent) as u32;
+            let most = nominal + limited.borrowing_percent.map_or(seats, part);
+            room.most = u32::try_from(most).unwrap_or(u32::MAX);
         }
         self.dispatch();
     }
@@ -435,6 +435,19 @@ mod tests {
         };
         let (_seat, first) = enter().await;
         assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
+    }
+
+    #[test]
+    fn parts_of_a_level_are_rounded() {
+        let levels = Levels::new(3);
+        for (borrowing_percent, most) in [(Some(50), 5), (Some(10), 3), (None, 6)] {
+            let limited = Limited { shares: 1, lendable_percent: 33, borrowing_percent, queue: None };
+            let only = Arc::new(Level { name: "only".into(), uid: None, limited: Some(limited) });
+            levels.set([&only].into_iter());
+            let state = levels.lock();
+            let room = &state.levels["only"];
+            assert_eq!((room.nominal, room.lendable, room.most), (3, 1, most));
+        }
     }
 
     #[test]
