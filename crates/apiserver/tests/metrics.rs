@@ -261,3 +261,14 @@ async fn the_rules_of_a_definition_are_timed() {
     let text = w.get("/metrics").await.text;
     assert!(text.contains("\napiserver_cel_evaluation_duration_seconds_count 2\n"), "{text}");
 }
+
+#[tokio::test]
+async fn a_long_page_is_compressed() {
+    let w = World::new().await;
+    // Each resource brings some kilobytes of series.
+    for resource in api::resources().iter().filter(|it| !it.group.is_empty() && &*it.version == "v1") {
+        w.get(&format!("/apis/{}/v1/{}", resource.group, resource.plural)).await;
+    }
+    let packed = w.raw("GET", "/metrics", &[("accept-encoding", "gzip")], Vec::new()).await;
+    assert_eq!(packed.headers()["content-encoding"], "gzip");
+}

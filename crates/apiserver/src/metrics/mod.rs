@@ -305,7 +305,7 @@ pub fn handle(
     server: &ApiServer,
     info: &RequestInfo,
     _: &Query,
-    _: &Request<Body>,
+    request: &Request<Body>,
 ) -> Option<Response<Body>> {
     const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
     match info.path.as_str() {
@@ -343,7 +343,9 @@ pub fn handle(
     features(server, &mut out);
     build(&mut out);
     process::write(&mut out);
-    Some(response::bytes(200, TEXT, out))
+    let mut answer = response::bytes(200, TEXT, out);
+    response::compress(request.headers(), &mut answer);
+    Some(answer)
 }
 
 /// The older text form, which every reader understands: counters are named with their suffix, bounds are written
