@@ -180,6 +180,37 @@ async fn requests_are_classified() {
     assert_eq!(ask(&world, "/version").await.0, 200);
 }
 
+/// A cluster in which all that jane asks of pods waits in one queue.
+async fn without_seats_for_jane() -> World {
+    let world = cluster(true).await;
+    let group = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 1}});
+    let level = json!({"metadata": {"name": "none"}, "spec": {"type": "Limited",
+        "limited": {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response}}});
+    world.post(&format!("{group}/prioritylevelconfigurations"), level).await.ok();
+    let schema = json!({"metadata": {"name": "janes"}, "spec": {"matchingPrecedence": 10,
+        "priorityLevelConfiguration": {"name": "none"}, "distinguisherMethod": {"type": "ByUser"},
+        "rules": [{"subjects": [{"kind": "User", "user": {"name": "jane"}}],
+            "resourceRules": [{"verbs": ["*"], "apiGroups": [""], "resources": ["pods"], "namespaces": ["*"]}]}]}});
+    world.post(&format!("{group}/flowschemas"), schema).await.ok();
+    world
+}
+
+#[tokio::test]
+async fn what_waits_is_not_in_flight() {
+    let world = without_seats_for_jane().await;
+    let mut waiting = Box::pin(ask(&world, "/api/v1/namespaces/default/pods/a"));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    let text = world.get("/metrics").await.text;
+    for line in [
+        "apiserver_flowcontrol_current_inqueue_requests{flow_schema=\"janes\",priority_level=\"none\"} 1\n",
+        // The one that asks for this page.
+        "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n",
+    ] {
+        assert!(text.contains(line), "{line}{text}");
+    }
+}
+
 #[tokio::test]
 async fn two_limits_without_fairness() {
     let mut config = config(true);

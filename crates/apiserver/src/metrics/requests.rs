@@ -89,7 +89,6 @@ pub struct Measured<'a> {
     began: Instant,
     verb: &'static str,
     dry_run: bool,
-    _in_flight: Option<Raised>,
 }
 
 impl Measured<'_> {
@@ -120,7 +119,7 @@ impl Drop for Measured<'_> {
 }
 
 /// Counts while it lives.
-struct Raised(Gauge);
+pub struct Raised(Gauge);
 
 impl Raised {
     fn new(gauge: &Gauge) -> Raised {
@@ -142,18 +141,24 @@ pub fn start<'a>(
     query: &Query,
     headers: &HeaderMap,
 ) -> Measured<'a> {
-    let all = &server.metrics.requests;
-    let reads = matches!(info.verb.as_str(), "get" | "list" | "watch" | "head");
-    let in_flight = if reads { &all.read_only } else { &all.mutating };
     Measured {
         server,
         info,
         is_answered: false,
         began: Instant::now(),
         verb: verb(info, headers),
-        dry_run: !reads && query.get("dryRun") == Some("All"),
-        _in_flight: (!info.is_long_running()).then(|| Raised::new(in_flight)),
+        dry_run: !reads(info) && query.get("dryRun") == Some("All"),
     }
+}
+
+/// It has been given room, and is in flight while this lives. What waits in a queue is not.
+pub fn in_flight(server: &ApiServer, info: &RequestInfo) -> Option<Raised> {
+    let all = &server.metrics.requests;
+    (!info.is_long_running()).then(|| Raised::new(if reads(info) { &all.read_only } else { &all.mutating }))
+}
+
+fn reads(info: &RequestInfo) -> bool {
+    matches!(info.verb.as_str(), "get" | "list" | "watch" | "head")
 }
 
 /// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.

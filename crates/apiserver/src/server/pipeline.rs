@@ -156,6 +156,7 @@ impl ApiServer {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
         };
+        let _in_flight = metrics::in_flight(self, info);
         // Pinned where it is made: each move would copy it, and take its room once more.
         let answer = std::pin::pin!(self.dispatch(&user, info, query, request, arrived));
         let answer = until(arrived.deadline, answer).await;
