@@ -212,6 +212,24 @@ async fn what_waits_is_not_in_flight() {
 }
 
 #[tokio::test]
+async fn what_waits_is_shown() {
+    let world = without_seats_for_jane().await;
+    let mut waiting = Box::pin(ask(&world, "/api/v1/namespaces/default/pods/a%0Ab"));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    let plain = "none,janes,0,0,jane,1,0,0s,0001-01-01T00:00:00Z";
+    let details = ",jane,get,/api/v1/namespaces/default/pods/ab,default,ab,v1,pods,";
+    for (query, more) in [("", ""), ("?includeRequestDetails=1", details)] {
+        let text = world.get(&format!("/debug/api_priority_and_fairness/dump_requests{query}")).await.text;
+        let cells =
+            |line: usize| text.lines().nth(line).unwrap().split(',').map(str::trim).collect::<Vec<_>>();
+        let (head, mut row) = (cells(0), cells(1));
+        assert_eq!((head.len(), head[5]), (row.len(), "ArriveTime"), "{text}");
+        assert!(row.remove(5).parse::<jiff::Timestamp>().is_ok(), "{text}");
+        assert_eq!(row.join(","), format!("{plain}{more}"));
+    }
+}
+
+#[tokio::test]
 async fn two_limits_without_fairness() {
     let mut config = config(true);
     config.fair = false;

@@ -226,7 +226,7 @@ impl ApiServer {
             .or_else(|| discovery::handle(self, info, query, &request))
             .or_else(|| openapi::handle(self, info, query, &request))
             .or_else(|| zpages::handle(self, info, query, request.headers()))
-            .or_else(|| flow::handle(self, info));
+            .or_else(|| flow::handle(self, info, query));
         match special {
             Some(answer) => Ok(answer),
             // A route was looked for there.

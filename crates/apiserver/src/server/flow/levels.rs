@@ -4,6 +4,7 @@
 //! use. What waits, waits in the level's [`Queues`].
 
 mod metrics;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +17,7 @@ use super::classify::{Level, Limited};
 use super::dump::heads;
 use super::queues::{Queues, Waiter};
 use crate::metrics::{Wait, Waiting};
+use crate::request::{RequestInfo, UserInfo};
 
 /// Why a request was refused; upstream's `reason` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,6 +103,8 @@ pub struct Claim<'a> {
     pub flow: String,
     /// How many seats; a level may give less.
     pub width: u32,
+    /// Who asks for what, to be shown if it has to wait.
+    pub asked: Option<(&'a UserInfo, &'a RequestInfo)>,
 }
 
 impl Levels {
@@ -217,31 +221,6 @@ impl Levels {
                             seats.clone(),
                             seats,
                         ]
-                    })
-                });
-                std::iter::once(heads(&names)).chain(rows).collect()
-            }
-            "dump_requests" => {
-                let names = [
-                    "PriorityLevelName",
-                    "FlowSchemaName",
-                    "QueueIndex",
-                    "RequestIndexInQueue",
-                    "FlowDistingsher",
-                    "InitialSeats",
-                ];
-                let rows = levels().flat_map(|(name, room)| {
-                    room.queues.iter().enumerate().flat_map(move |(at, queue)| {
-                        queue.waiters.iter().enumerate().map(move |(place, waiter)| {
-                            vec![
-                                name.to_string(),
-                                waiter.schema.to_string(),
-                                at.to_string(),
-                                place.to_string(),
-                                waiter.flow.clone(),
-                                waiter.width.to_string(),
-                            ]
-                        })
                     })
                 });
                 std::iter::once(heads(&names)).chain(rows).collect()
@@ -373,7 +352,15 @@ impl State {
             return Err(Refusal::ConcurrencyLimit);
         };
         let (sender, receiver) = oneshot::channel();
-        let waiter = Waiter { schema: schema.clone(), flow: claim.flow, width, turn: sender };
+        let details = claim.asked.map(|(user, info)| waiting::details(user, info)).unwrap_or_default();
+        let waiter = Waiter {
+            schema: schema.clone(),
+            flow: claim.flow,
+            width,
+            since: Instant::now(),
+            details,
+            turn: sender,
+        };
         room.queues.push(&queuing, waiter).map_err(|_| Refusal::QueueFull)?;
         room.waiting += 1;
         // With room for the first of those who waited, it is their turn.
@@ -430,7 +417,8 @@ mod tests {
         let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
         levels.set([&only].into_iter());
         let enter = || {
-            let claim = Claim { level: &only.name, schema: &only.name, flow: String::new(), width: 1 };
+            let claim =
+                Claim { level: &only.name, schema: &only.name, flow: String::new(), width: 1, asked: None };
             crate::metrics::with_waits(levels.enter(claim, PATIENCE))
         };
         let (_seat, first) = enter().await;
@@ -458,7 +446,10 @@ mod tests {
         levels.set(all.iter());
         let ask = |at: usize| {
             let name = &all[at].name;
-            levels.lock().enter(Claim { level: name, schema: name, flow: String::new(), width: 1 }).unwrap()
+            levels
+                .lock()
+                .enter(Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None })
+                .unwrap()
         };
         let _waiting: Vec<_> = [0, 1].into_iter().flat_map(|at| [at; 9]).map(ask).collect();
         assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (5, 1));
@@ -481,7 +472,7 @@ mod tests {
             let (levels, level, schema, flow) =
                 (levels.clone(), Arc::from(name), schema.clone(), flow.to_owned());
             tokio::spawn(async move {
-                let claim = Claim { level: &level, schema: &schema, flow, width: 1 };
+                let claim = Claim { level: &level, schema: &schema, flow, width: 1, asked: None };
                 levels.enter(claim, PATIENCE).await
             })
         };
@@ -547,7 +538,7 @@ mod tests {
         let enter = |width| {
             let (levels, name, schema) = (levels.clone(), name.clone(), schema.clone());
             tokio::spawn(async move {
-                let claim = Claim { level: &name, schema: &schema, flow: String::new(), width };
+                let claim = Claim { level: &name, schema: &schema, flow: String::new(), width, asked: None };
                 levels.enter(claim, PATIENCE).await
             })
         };

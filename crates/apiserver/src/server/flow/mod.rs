@@ -148,7 +148,7 @@ impl FlowControl {
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
-        let claim = Claim { level: &level, schema: &schema, flow, width };
+        let claim = Claim { level: &level, schema: &schema, flow, width, asked: Some((user, info)) };
         match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
@@ -233,10 +233,14 @@ impl FlowControl {
 }
 
 /// Answers `/debug/api_priority_and_fairness/…`; `None` for other paths.
-pub fn handle(server: &super::ApiServer, info: &RequestInfo) -> Option<Response<Body>> {
+pub fn handle(server: &super::ApiServer, info: &RequestInfo, query: &Query) -> Option<Response<Body>> {
     let what = info.path.strip_prefix(dump::PREFIX)?;
-    let control = &server.flow;
-    let rows = control.fair.then(|| control.levels.dump(what)).flatten()?;
+    let levels = server.flow.fair.then_some(&server.flow.levels)?;
+    let with_details = query.get("includeRequestDetails").is_some_and(|value| !value.is_empty());
+    let rows = match what {
+        "dump_requests" => levels.waiting(with_details, server.clock.now()),
+        other => levels.dump(other)?,
+    };
     Some(response::bytes(200, "text/plain; charset=utf-8", dump::table(&rows)))
 }
 

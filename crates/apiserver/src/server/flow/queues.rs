@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::classify::Queuing;
 
@@ -15,6 +16,9 @@ pub struct Waiter {
     pub flow: String,
     /// Seats.
     pub width: u32,
+    pub since: Instant,
+    /// Its last cells in the table of those who wait.
+    pub details: Vec<String>,
     pub turn: oneshot::Sender<()>,
 }
 
@@ -151,7 +155,9 @@ mod tests {
         let mut queues = Queues::default();
         let mut push = |flow: &str, width| {
             let turn = oneshot::channel().0;
-            queues.push(&queuing, Waiter { schema: "s".into(), flow: flow.into(), width, turn }).is_ok()
+            let (since, details) = (Instant::now(), Vec::new());
+            let waiter = Waiter { schema: "s".into(), flow: flow.into(), width, since, details, turn };
+            queues.push(&queuing, waiter).is_ok()
         };
         // Two flows in different queues: one asks for much, the other for little.
         let of = |flow: &str| deal(&queuing, "s", flow).first().copied();

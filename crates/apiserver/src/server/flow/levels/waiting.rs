@@ -1,0 +1,85 @@
+//! `dump_requests`: who waits, in upstream's columns. Those at work are not written down: each request would pay for it.
+
+use jiff::Timestamp;
+
+use super::Levels;
+use crate::request::{RequestInfo, UserInfo};
+use crate::server::flow::dump::heads;
+
+/// The fifth is spelt as upstream's.
+const COLUMNS: [&str; 10] = [
+    "PriorityLevelName",
+    "FlowSchemaName",
+    "QueueIndex",
+    "RequestIndexInQueue",
+    "FlowDistingsher",
+    "ArriveTime",
+    "InitialSeats",
+    "FinalSeats",
+    "AdditionalLatency",
+    "StartTime",
+];
+const DETAILS: [&str; 8] =
+    ["UserName", "Verb", "APIPath", "Namespace", "Name", "APIVersion", "Resource", "SubResource"];
+const NOT_STARTED: &str = "0001-01-01T00:00:00Z";
+/// Characters of a cell. Every line is filled up to the widest.
+const WIDEST: usize = 512;
+
+/// What a client has chosen must neither begin a line nor talk to a terminal.
+fn cell(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(WIDEST).collect()
+}
+
+/// The cells below [`DETAILS`].
+pub(super) fn details(user: &UserInfo, info: &RequestInfo) -> Vec<String> {
+    let version = match info.api_group.as_str() {
+        "" => info.api_version.clone(),
+        group => format!("{group}/{}", info.api_version),
+    };
+    let all = [
+        &user.name,
+        &info.verb,
+        &info.path,
+        &info.namespace,
+        &info.name,
+        &version,
+        &info.resource,
+        &info.subresource,
+    ];
+    all.into_iter().map(|text| cell(text)).collect()
+}
+
+impl Levels {
+    /// The table, with its head.
+    pub fn waiting(&self, with_details: bool, now: Timestamp) -> Vec<Vec<String>> {
+        let mut head = heads(&COLUMNS);
+        if with_details {
+            head.extend(heads(&DETAILS));
+        }
+        let mut rows = vec![head];
+        let state = self.lock();
+        for (level, room) in &state.levels {
+            for (at, queue) in room.queues.iter().enumerate() {
+                for (place, waiter) in queue.waiters.iter().enumerate() {
+                    let mut row = vec![
+                        level.to_string(),
+                        waiter.schema.to_string(),
+                        at.to_string(),
+                        place.to_string(),
+                        cell(&waiter.flow),
+                        now.checked_sub(waiter.since.elapsed()).unwrap_or(now).to_string(),
+                        waiter.width.to_string(),
+                        "0".to_owned(),
+                        "0s".to_owned(),
+                        NOT_STARTED.to_owned(),
+                    ];
+                    if with_details {
+                        row.extend_from_slice(&waiter.details);
+                    }
+                    rows.push(row);
+                }
+            }
+        }
+        rows
+    }
+}
