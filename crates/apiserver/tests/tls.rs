@@ -216,10 +216,14 @@ impl Frames {
     /// The end of the headers and of the request.
     const WHOLE: u8 = 5;
 
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream];
+        [&head[..], payload].concat()
+    }
+
     /// A connection that has ended is noticed by who reads.
     async fn say(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
-        let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream];
-        let _ = self.0.write_all(&[&head[..], payload].concat()).await;
+        let _ = self.0.write_all(&Self::frame(kind, flags, stream, payload)).await;
         let _ = self.0.flush().await;
     }
 
@@ -259,16 +263,8 @@ impl Frames {
     }
 }
 
-#[tokio::test]
-async fn a_connection_without_streams_is_told_to_go() {
-    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
-    let w = World::with(access::config(false));
-    let (address, _) = listen(&w, &authority, &shutdown).await;
-    let mut stream = connect(&authority, address, "h2").await;
-    stream.get_ref().0.set_nodelay(true).unwrap();
-    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-    let mut frames = Frames(stream);
-    frames.say(Frames::SETTINGS, 0, 0, &[]).await;
+/// The headers of a watch.
+fn watch() -> Vec<u8> {
     let mut watch: Vec<u8> = Vec::new();
     for (name, value) in [
         (":method", "GET"),
@@ -284,8 +280,50 @@ async fn a_connection_without_streams_is_told_to_go() {
             watch.extend_from_slice(text.as_bytes());
         }
     }
-    frames.say(Frames::HEADERS, Frames::WHOLE, 1, &watch).await;
+    watch
+}
+
+/// A connection with a watch as its stream 1.
+async fn watching(authority: &Authority, address: SocketAddr) -> Frames {
+    let mut stream = connect(authority, address, "h2").await;
+    stream.get_ref().0.set_nodelay(true).unwrap();
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let mut frames = Frames(stream);
+    frames.say(Frames::SETTINGS, 0, 0, &[]).await;
+    frames.say(Frames::HEADERS, Frames::WHOLE, 1, &watch()).await;
     while frames.hear().await.unwrap().0 != Frames::HEADERS {}
+    frames
+}
+
+#[tokio::test]
+async fn who_is_known_may_take_many_requests_back_at_once() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let mut frames = watching(&authority, address).await;
+    let mut all = Vec::new();
+    for stream in (3..200).step_by(2) {
+        all.extend(Frames::frame(Frames::HEADERS, Frames::WHOLE, stream, &watch()));
+        all.extend(Frames::frame(Frames::RESET, 0, stream, &[0, 0, 0, 8]));
+    }
+    all.extend(Frames::frame(Frames::HEADERS, Frames::WHOLE, 201, &watch()));
+    frames.0.write_all(&all).await.unwrap();
+    frames.0.flush().await.unwrap();
+    loop {
+        let (kind, _) = frames.hear().await.expect("the connection stays");
+        assert_ne!(kind, Frames::GOAWAY);
+        if kind == Frames::HEADERS {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_without_streams_is_told_to_go() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let mut frames = watching(&authority, address).await;
     assert_eq!(frames.goaway_within(200).await, None, "a watch is open, however quiet");
 
     // CANCEL.

@@ -39,6 +39,9 @@ const SILENCE: Duration = Duration::from_secs(90);
 /// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
 /// several connections; here a watch costs little.
 const MAX_STREAMS: u32 = 1024;
+/// Requests that are taken back before they were looked at; more end the connection, with its watches. A client that cancels
+/// its work while the server is busy soon has hyper's twenty. Upstream lets 400 requests wait.
+const MAX_TAKEN_BACK: usize = 400;
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Windows that let a 3 MiB body through without waiting for the client at every 64 KiB.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -189,6 +192,7 @@ async fn connection(
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
+        .max_pending_accept_reset_streams(MAX_TAKEN_BACK)
         .max_header_list_size(MAX_HEADER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
