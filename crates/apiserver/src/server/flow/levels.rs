@@ -91,6 +91,9 @@ impl Drop for Seat {
         let mut state = self.levels.lock();
         if let Some(room) = state.levels.get_mut(&self.level) {
             room.leave(&self.schema, self.width);
+            if !room.stays() {
+                state.levels.remove(&self.level);
+            }
         }
         state.dispatch();
     }
@@ -262,6 +265,10 @@ impl Drop for Abandoned<'_> {
 }
 
 impl Room {
+    fn stays(&self) -> bool {
+        self.current || self.executing > 0 || self.waiting > 0
+    }
+
     fn leave(&mut self, schema: &str, width: u32) {
         self.executing = self.executing.saturating_sub(width);
         self.requests = self.requests.saturating_sub(1);
@@ -302,7 +309,7 @@ impl State {
             (room.current, room.limited) = (true, level.limited);
             total += level.limited.map_or(0, |limited| u64::from(limited.shares));
         }
-        self.levels.retain(|_, room| room.current || room.executing > 0 || room.waiting > 0);
+        self.levels.retain(|_, room| room.stays());
         let seats = u64::from(self.seats);
         for room in self.levels.values_mut().filter(|room| room.current) {
             let Some(limited) = room.limited else { continue };
@@ -423,6 +430,20 @@ mod tests {
         };
         let (_seat, first) = enter().await;
         assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
+    }
+
+    #[tokio::test]
+    async fn a_deleted_level_goes_with_its_last_request() {
+        let levels = Levels::new(1);
+        let only = level("only", 1, 0, None);
+        levels.set([&only].into_iter());
+        let name = &only.name;
+        let claim = Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None };
+        let seat = levels.enter(claim, PATIENCE).await.ok().unwrap();
+        levels.set([].into_iter());
+        assert_eq!(counts(&levels, "only"), (1, 0));
+        drop(seat);
+        assert!(levels.lock().levels.is_empty());
     }
 
     #[test]
