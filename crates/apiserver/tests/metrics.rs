@@ -149,9 +149,10 @@ async fn what_a_client_makes_up_is_no_label() {
 
 #[tokio::test]
 async fn who_is_not_let_in_has_only_tried() {
-    let world = cluster(true).await;
+    let world = cluster(false).await;
     for (token, code, attempts, result) in [
-        ("wrong", 401, "authentication_attempts", "result=failure"),
+        ("wrong", 401, "authentication_attempts", "result=error"),
+        ("", 401, "authentication_attempts", "result=failure"),
         ("jane-token", 403, "authorization_attempts_total", "result=no-opinion"),
     ] {
         assert_eq!(get(&world, MAPS, token).await.code, code);

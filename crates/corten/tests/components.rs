@@ -336,6 +336,7 @@ impl Machine {
         let let_in = counts.filter(refused).filter(|line| !line.contains("subresource=\"exec\""));
         // Who was not let in is only among the attempts.
         let failed = [
+            "authentication_attempts{result=\"error\"} ",
             "authentication_attempts{result=\"failure\"} ",
             "authorization_attempts_total{result=\"no-opinion\"} ",
         ]

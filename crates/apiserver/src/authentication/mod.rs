@@ -83,12 +83,14 @@ pub struct Sender {
     /// 401 with upstream's body if what they offer is not good, or if they offer nothing and anonymous requests are off
     /// there. Why a credential failed is logged and not told.
     pub user: Result<Arc<UserInfo>, Status>,
+    /// Neither a good credential nor a bad one.
+    pub offers_nothing: bool,
     pub remarks: Vec<Remark>,
 }
 
 impl From<Status> for Sender {
     fn from(refusal: Status) -> Self {
-        Self { user: Err(refusal), remarks: Vec::new() }
+        Self { user: Err(refusal), offers_nothing: false, remarks: Vec::new() }
     }
 }
 
@@ -167,11 +169,15 @@ impl Authenticator {
         }
         let unauthorized = || Status::unauthorized("Unauthorized");
         match found {
-            Ok(Some(found)) => Sender { user: Ok(found.user), remarks: found.remarks },
+            Ok(Some(found)) => Sender { user: Ok(found.user), offers_nothing: false, remarks: found.remarks },
             Ok(None) => {
                 let anonymous = || Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED]));
                 let user = self.anonymous.load().allows(path).then(anonymous).ok_or_else(unauthorized);
-                Sender { user, remarks: Vec::from_iter(has_blank(headers).then_some(Remark::Blank)) }
+                Sender {
+                    user,
+                    offers_nothing: true,
+                    remarks: Vec::from_iter(has_blank(headers).then_some(Remark::Blank)),
+                }
             }
             Err(why) => {
                 tracing::warn!(error = %why, "could not authenticate a request");

@@ -35,7 +35,8 @@ pub use self::series::forget_gone;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 pub use self::waits::{Wait, Waiting, latencies, with_waits};
-use crate::request::{Query, RequestInfo, UserInfo};
+use crate::authentication::Sender;
+use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
 
@@ -66,7 +67,7 @@ pub struct Metrics {
     translated: Family<Labels, Counter>,
     tunnelled: Family<Labels, Counter>,
     websockets: Family<Labels, Counter>,
-    authentications: [Counter; 2],
+    authentications: [Counter; 3],
     users: Family<Labels, Counter>,
     authorizations: [Counter; 2],
     store: StoreTimes,
@@ -81,6 +82,18 @@ pub struct Metrics {
     pub authorization_config: Reloads,
     /// By page and check: how it went last, and how often well and badly.
     checks: Mutex<BTreeMap<(String, String), Checked>>,
+}
+
+/// A counter for each of these values of the label `result`.
+fn results<const N: usize>(
+    name: &str,
+    help: &str,
+    results: [&str; N],
+    registry: &mut Registry,
+) -> [Counter; N] {
+    let family = Family::<Labels, Counter>::default();
+    registry.register(name, help, family.clone());
+    results.map(|result| family.get_or_create(&vec![("result", result.to_owned())]).clone())
 }
 
 impl Default for Metrics {
@@ -117,15 +130,10 @@ impl Default for Metrics {
             registry.register(name, help, family.clone());
             family
         });
-        let results = |name: &str, help: &str, results: [&str; 2], registry: &mut Registry| {
-            let family = Family::<Labels, Counter>::default();
-            registry.register(name, help, family.clone());
-            results.map(|result| family.get_or_create(&vec![("result", result.to_owned())]).clone())
-        };
         let authentications = results(
             "authentication_attempts",
             "Tries to say who one is",
-            ["success", "failure"],
+            ["success", "failure", "error"],
             &mut registry,
         );
         let authorizations = results(
@@ -239,10 +247,10 @@ impl Metrics {
     }
 
     /// Somebody proved who they are, or could not.
-    pub fn authenticated(&self, user: Option<&UserInfo>) {
-        let [good, bad] = &self.authentications;
-        match user {
-            Some(user) => {
+    pub fn authenticated(&self, sender: &Sender) {
+        let [good, nothing, bad] = &self.authentications;
+        match &sender.user {
+            Ok(user) => {
                 good.inc();
                 // Upstream's values of the label.
                 let name = match user.name.as_str() {
@@ -256,7 +264,8 @@ impl Metrics {
                 };
                 self.users.get_or_create(&vec![("username", name.to_owned())]).inc();
             }
-            None => drop(bad.inc()),
+            Err(_) if sender.offers_nothing => drop(nothing.inc()),
+            Err(_) => drop(bad.inc()),
         }
     }
 

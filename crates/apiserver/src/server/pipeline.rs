@@ -102,7 +102,7 @@ impl ApiServer {
             Peer::Tls { address, .. } => Some(address.ip()),
             Peer::Identity(_) | Peer::Plain => None,
         };
-        let (arrived, Sender { user: sender, remarks }) = match patience.transpose() {
+        let (arrived, Sender { user: sender, remarks, .. }) = match patience.transpose() {
             Ok(patience) => {
                 let deadline = patience.and_then(|patience| began.checked_add(patience));
                 let sender = std::pin::pin!(self.authenticate(&peer, info, request.headers()));
@@ -271,7 +271,7 @@ impl ApiServer {
         };
         let lookup = self.lookup();
         let found = self.authenticator.identify(peer, headers, &info.path, &lookup, catch_up, now).await;
-        self.metrics.authenticated(found.user.as_deref().ok());
+        self.metrics.authenticated(&found);
         found
     }
 
