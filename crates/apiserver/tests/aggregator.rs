@@ -61,6 +61,8 @@ enum Mode {
     Good,
     /// Knows nothing of OpenAPI v3.
     Older,
+    /// Answers 503 to who asks for its discovery.
+    Starting,
     /// Answers 503 to everything.
     Down,
     /// Never answers.
@@ -141,7 +143,7 @@ async fn answer(mut request: Request<Incoming>, mode: Mode) -> Response<Content>
     };
     let json = |value: Value| text(200, "application/json", value.to_string());
     match (mode, path.as_str()) {
-        (Mode::Down, _) => return text(503, "text/plain", "not now"),
+        (Mode::Down, _) | (Mode::Starting, "/apis") => return text(503, "text/plain", "not now"),
         (Mode::Older, "/openapi/v3") => return text(404, "text/plain", "none of mine"),
         (Mode::Hangs, _) => std::future::pending().await,
         (Mode::Lies, "/apis") => return text(200, AGGREGATED, "{\"items\": 7}"),
@@ -365,6 +367,12 @@ impl Extension {
         seen.iter().rfind(|(line, _)| line.starts_with(beginning)).unwrap().1.clone()
     }
 
+    /// How often it has been asked for this.
+    fn asked_for(&self, path: &str) -> usize {
+        let wanted = format!("GET {path}");
+        self.seen.lock().unwrap().iter().filter(|(line, _)| *line == wanted).count()
+    }
+
     /// One request on a connection of its own.
     async fn connection(&self, request: Request<Empty<Bytes>>) -> Response<Incoming> {
         let (near, far) = tokio::io::duplex(64 << 10);
@@ -581,6 +589,28 @@ async fn an_older_server() {
     let packed = e.raw("GET", &url, &forms, Vec::new()).await;
     let packed = packed.into_body().collect().await.unwrap().to_bytes();
     assert!(packed.windows(14).any(|w| w == b"test.ext.Thing"));
+}
+
+#[tokio::test]
+async fn discovery_is_read_until_it_comes_and_again_after_an_absence() {
+    let e = Extension::new().await;
+    *e.mode.lock().unwrap() = Mode::Starting;
+    e.register().await;
+    while e.asked_for(V1) < 4 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(e.asked_for("/apis") >= 3);
+    e.be(Mode::Good).await;
+    while e.discovery().await.0["versions"][0]["freshness"] != "Current" {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    e.be(Mode::Down).await;
+    e.until("FailedDiscoveryCheck").await;
+    let before = e.asked_for("/apis");
+    e.be(Mode::Good).await;
+    e.until("Passed").await;
+    assert!(e.asked_for("/apis") > before);
 }
 
 #[tokio::test]

@@ -31,7 +31,8 @@ const RETRY: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(30);
 /// How long its documents are good.
 const FRESH: Duration = Duration::from_secs(60);
-/// A server that is not there is asked again after this, and then after twice as long each time, up to [`LOOK`].
+/// A server that is not there, or gives no discovery, is asked again after this, and then after twice as long each time, up
+/// to [`LOOK`].
 const SOON: Duration = Duration::from_millis(50);
 /// How long it may take to answer, and how often it is asked before it counts as gone.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -199,12 +200,18 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
         let mut streams = changes(&server, &remote.reference);
         let mut delay = SOON;
         let mut read: Option<Instant> = None;
+        // Every client that discovers is told of an error for as long as this lasts.
+        let unread = || !remote.documents().fresh;
         loop {
             let Some(service) = server.aggregator.service(server.storage.store(), &name) else { return };
             let seen = behind(&server, &remote.reference, true);
             let verdict = verdict(&server, &service, &remote, &seen).await;
+            if !verdict.available {
+                // What comes back may be another release.
+                read = None;
+            }
             let stale = read.is_none_or(|read| read.elapsed() >= FRESH);
-            if verdict.available && stale {
+            if verdict.available && (stale || unread()) {
                 // Before anybody hears that it is there.
                 documents::refresh(&server, &service).await;
             }
@@ -215,7 +222,7 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
             }
             let mut pause = LOOK;
             match (&written, verdict.available) {
-                (Ok(()), true) => delay = SOON,
+                (Ok(()), true) if !unread() => delay = SOON,
                 (Ok(()), false) if verdict.reason != "FailedDiscoveryCheck" => delay = SOON,
                 _ => (pause, delay) = (delay, (delay * 2).min(LOOK)),
             }
