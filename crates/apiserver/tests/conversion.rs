@@ -1,5 +1,7 @@
 //! Custom kinds whose versions a webhook converts.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tree::{Value, json};
 
 use crate::hooks::{Hooks, Reply};
@@ -265,4 +267,22 @@ async fn a_long_list_is_converted_in_parts_and_selected_afterwards() {
     assert!(
         w.get("/apis/example.com/v2/widgets/odd").await.fault().2.contains("metadata.labels: Invalid value")
     );
+}
+
+#[tokio::test]
+async fn a_webhook_that_says_when_to_come_back_is_asked_again() {
+    let was_asked = AtomicBool::new(false);
+    let hooks = Hooks::new(move |_, asked| match asked["objects"][0]["metadata"]["name"].as_str() {
+        Some("once") if was_asked.swap(true, Ordering::Relaxed) => convert(asked),
+        Some("failing") => Reply::Raw(503, "text/plain", Vec::new()),
+        _ => Reply::Raw(429, "text/plain", Vec::new()),
+    })
+    .await;
+    let w = serving(&hooks).await;
+    for (name, expect) in [("once", (200, 2)), ("always", (500, 11)), ("failing", (500, 1))] {
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}});
+        w.post("/apis/example.com/v1/widgets", widget).await.ok();
+        let code = w.get(&format!("/apis/example.com/v2/widgets/{name}")).await.code;
+        assert_eq!((code, hooks.asked().len()), expect, "{name}");
+    }
 }

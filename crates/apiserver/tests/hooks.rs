@@ -165,6 +165,7 @@ async fn respond(
     };
     let answer = Response::builder().status(code).header(header::CONTENT_TYPE, kind);
     let answer = if code == 302 { answer.header(header::LOCATION, "/elsewhere") } else { answer };
+    let answer = if code == 429 { answer.header(header::RETRY_AFTER, "0") } else { answer };
     let answer = if is_older { answer.header(header::TRANSFER_ENCODING, "chunked") } else { answer };
     answer.body(body).map_err(std::io::Error::other)
 }

@@ -119,6 +119,9 @@ pub struct Client {
 /// How long a target is remembered that nobody keeps.
 const FORGET: Duration = Duration::from_secs(300);
 
+/// How often a busy server is asked again, as by client-go.
+const RETRIES: usize = 10;
+
 /// Authority, bundle, and the credential by its address.
 type Key = (String, Vec<u8>, usize);
 
@@ -222,7 +225,7 @@ impl Client {
     pub async fn post(&self, target: &Target, content: Bytes, limits: Limits) -> Result<Bytes, Error> {
         let query = format!("{}?timeout={}s", target.path, limits.timeout.as_secs().max(1));
         let url = format!("https://{}{query}", target.peer.authority);
-        let asking = apart(|| self.ask(target, &query, content, limits.bytes));
+        let asking = apart(|| self.ask_until_heard(target, &query, content, limits.bytes));
         let answer = tokio::time::timeout(limits.timeout, asking).await;
         let answer = answer.unwrap_or_else(|_| Err(Fault::Before("context deadline exceeded".to_owned())));
         match answer {
@@ -231,6 +234,24 @@ impl Client {
             Err(Fault::Within(why)) => Err(Error::Answer(format!(
                 "unexpected error when reading response body. Please retry. Original error: {why}"
             ))),
+        }
+    }
+
+    /// [`Client::ask`], and again where a busy server says when to come back.
+    async fn ask_until_heard(
+        &self,
+        target: &Target,
+        path_and_query: &str,
+        content: Bytes,
+        largest: usize,
+    ) -> Result<Response<Bytes>, Fault> {
+        let mut retries = 0..RETRIES;
+        loop {
+            let answer = self.ask(target, path_and_query, content.clone(), largest).await?;
+            match retry_after(&answer) {
+                Some(pause) if retries.next().is_some() => tokio::time::sleep(pause).await,
+                _ => return Ok(answer),
+            }
         }
     }
 
@@ -311,6 +332,15 @@ impl Client {
 /// As Go cleans it: one slash before, none behind.
 fn path(path: &str) -> String {
     format!("/{}", path.trim_matches('/'))
+}
+
+/// How long a server that is busy or failing wants to be left alone, if it says so.
+fn retry_after(answer: &Response<Bytes>) -> Option<Duration> {
+    if answer.status() != StatusCode::TOO_MANY_REQUESTS && !answer.status().is_server_error() {
+        return None;
+    }
+    let seconds: u32 = answer.headers().get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds.into()))
 }
 
 /// The body of a success, whatever it calls itself: upstream reads all of it as JSON, and many a server written in Go
