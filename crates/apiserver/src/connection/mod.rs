@@ -333,5 +333,22 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    cause.to_string()
+    // The text of rustls for a server that has died sends people to its manual.
+    match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
+        Some(std::io::ErrorKind::UnexpectedEof) => "unexpected EOF".to_owned(),
+        _ => cause.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use super::why;
+
+    #[test]
+    fn an_end_without_a_word() {
+        assert_eq!(why(&Error::new(ErrorKind::UnexpectedEof, "see the manual")), "unexpected EOF");
+        assert_eq!(why(&Error::other("no")), "no");
+    }
 }
