@@ -46,6 +46,22 @@ async fn events_follow_the_list() {
 }
 
 #[tokio::test]
+async fn a_creation_is_one_also_after_its_deletion_was_shown() {
+    let w = World::new().await;
+    w.post(MAPS, config_map("first", &[])).await.ok();
+    let from_now = || format!("{MAPS}?watch=true&resourceVersion={}", w.store.revision());
+    let early = from_now();
+    // So that nobody has had its JSON.
+    let headers = [("content-type", "application/json"), ("accept", "application/vnd.kubernetes.protobuf")];
+    let made = w.raw("POST", MAPS, &headers, config_map("a", &[]).to_string().into_bytes()).await;
+    assert_eq!(made.status(), 201);
+    let late = from_now();
+    w.delete(&format!("{MAPS}/a")).await.ok();
+    assert_eq!(w.watch(&late).await.brief().await, pair("DELETED", "a"));
+    assert_eq!(w.watch(&early).await.brief().await, pair("ADDED", "a"));
+}
+
+#[tokio::test]
 async fn objects_come_to_match_and_cease_to() {
     let w = World::new().await;
     let mut labels = w.watch(&format!("{MAPS}?watch=true&labelSelector=x%3D1")).await;

@@ -38,9 +38,11 @@ impl Storage {
     ) -> Result<Frame, Status> {
         let tag = kept_as(resource);
         let last_frame = || {
+            // It is kept, and is what a watcher who comes later gets for that version.
+            let make = || self.make(resource, last, usual_event(last));
             let frame = match tag {
-                Some(tag) => self.encodings.frame(last, tag, || self.make(resource, last, "MODIFIED"))?,
-                None => self.make(resource, last, "MODIFIED")?.frame,
+                Some(tag) => self.encodings.frame(last, tag, make)?,
+                None => make()?.frame,
             };
             Ok(frame.derive("DELETED", Some(tombstone.mod_revision)))
         };
