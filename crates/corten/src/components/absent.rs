@@ -1,110 +1,143 @@
-//! Flags of the scheduler and the controller manager that have nothing to tune here: taken, so that manifests for upstream's
-//! programs start, and said aloud.
+//! Flags of upstream's programs that have nothing to set here: refused with the reason, taken where the value asks for
+//! what is done anyway, or taken with a note in the log, so that manifests for upstream's programs start.
 
-use std::time::Duration;
+use std::marker::PhantomData;
 
 use apiserver::server::features::boolean;
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
-use super::duration;
-
-/// Those of both.
-#[derive(Args, Clone, Debug)]
-pub struct Absent {
-    /// Taken, without effect: the API server shares itself out among its clients
-    #[arg(long, value_name = "RATE")]
-    kube_api_qps: Option<f64>,
-    /// Taken, without effect: the API server shares itself out among its clients
-    #[arg(long, value_name = "N")]
-    kube_api_burst: Option<u32>,
-    /// Taken, without effect: what is spoken depends on the request
-    #[arg(long, value_name = "TYPE")]
-    kube_api_content_type: Option<String>,
-    /// Taken as false: profiling is not built
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    profiling: Option<bool>,
-    /// Taken as false: profiling is not built
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    contention_profiling: Option<bool>,
+pub enum Rule {
+    /// Whatever the value, this is why not.
+    Refused(&'static str),
+    /// One of these values asks for what is done anyway; for others, this is why not.
+    Only(&'static [&'static str], &'static str),
+    /// Has no effect: this is why.
+    Idle(&'static str),
+    /// The same, but one of these values asks for what is done anyway, and needs no note.
+    IdleUnless(&'static [&'static str], &'static str),
+    /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
+    Version(&'static str),
 }
 
-impl Absent {
-    pub fn say(&self) {
-        if self.kube_api_qps.is_some() || self.kube_api_burst.is_some() {
-            tracing::info!("--kube-api-qps and --kube-api-burst: requests are not held back here");
-        }
-        if self.kube_api_content_type.is_some() {
-            tracing::info!("--kube-api-content-type: what is spoken depends on the request");
-        }
-        if self.profiling == Some(true) || self.contention_profiling == Some(true) {
-            tracing::warn!("--profiling and --contention-profiling: profiling is not built");
+use Rule::{Idle, IdleUnless, Only, Refused, Version};
+
+/// By the flag's name. A flag that takes no value upstream may come without one.
+pub type Rules = &'static [(&'static str, Rule)];
+
+/// The rules of one program.
+pub trait Table {
+    const PARTS: &'static [Rules];
+}
+
+pub const EMULATION: &str = "no older version is emulated";
+const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
+const CLOUD: &str = "a cloud has a controller manager of its own";
+
+const OF_BOTH: Rules = &[
+    ("contention-profiling", IdleUnless(&["false"], "profiling is not built")),
+    ("kube-api-burst", Idle(RATES)),
+    ("kube-api-content-type", Idle("what is spoken depends on the request")),
+    ("kube-api-qps", Idle(RATES)),
+    ("profiling", IdleUnless(&["false"], "profiling is not built")),
+];
+
+const OF_CONTROLLERS: Rules = &[
+    ("attach-detach-reconcile-sync-period", Idle("attachments are watched")),
+    ("cloud-config", Idle(CLOUD)),
+    ("cloud-provider", Only(&["", "external"], CLOUD)),
+    ("cluster-name", IdleUnless(&["kubernetes"], CLOUD)),
+    ("configure-cloud-routes", IdleUnless(&["false"], CLOUD)),
+    ("controller-start-interval", IdleUnless(&["0s", "0"], "all controllers start at once")),
+    ("enable-hostpath-provisioner", Only(&["false"], "the provisioner kubernetes.io/host-path is not built")),
+    ("flex-volume-plugin-dir", Idle("FlexVolume drivers are not built, and their volumes are not attached")),
+    ("min-resync-period", Idle("changes are seen as they come")),
+];
+
+pub enum OfScheduler {}
+
+impl Table for OfScheduler {
+    const PARTS: &'static [Rules] = &[OF_BOTH];
+}
+
+pub enum OfControllers {}
+
+impl Table for OfControllers {
+    const PARTS: &'static [Rules] = &[OF_BOTH, OF_CONTROLLERS];
+}
+
+/// The flags of a [`Table`], hidden from the help.
+pub struct Absent<T> {
+    /// What was given and has no effect: flag and why.
+    pub idle: Vec<(&'static str, &'static str)>,
+    table: PhantomData<T>,
+}
+
+impl<T> Absent<T> {
+    /// Says so in the log.
+    pub fn note(&self) {
+        for (flag, why) in &self.idle {
+            tracing::warn!("--{flag} has no effect: {why}");
         }
     }
 }
 
-#[derive(Args, Clone, Debug)]
-pub struct AbsentOfControllers {
-    #[command(flatten)]
-    of_both: Absent,
-    /// Taken, without effect: only clouds ask for it
-    #[arg(long, value_name = "NAME", default_value = "kubernetes")]
-    cluster_name: String,
-    /// Only external: as upstream, a cloud has a controller manager of its own
-    #[arg(long, value_name = "NAME", value_parser = ["", "external"])]
-    cloud_provider: Option<String>,
-    /// Taken, without effect, as upstream
-    #[arg(long, value_name = "FILE")]
-    cloud_config: Option<String>,
-    /// Taken, without effect, as upstream
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    configure_cloud_routes: Option<bool>,
-    /// Taken, without effect: informers miss nothing that they would have to be told again
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    min_resync_period: Option<Duration>,
-    /// Taken, without effect: attachments are watched
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    attach_detach_reconcile_sync_period: Option<Duration>,
-    /// Taken as 0: all controllers start at once
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    controller_start_interval: Option<Duration>,
-    /// Taken, without effect: FlexVolume drivers are not built
-    #[arg(long, value_name = "D")]
-    flex_volume_plugin_dir: Option<String>,
-    /// Only false: no volumes are made here
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = no_provisioner)]
-    enable_hostpath_provisioner: Option<String>,
-}
+impl<T: Table> clap::FromArgMatches for Absent<T> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut idle = Vec::new();
+        for (flag, rule) in T::PARTS.iter().copied().flatten() {
+            let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
+            let (false, Some(last)) = (given.is_empty(), given.last()) else { continue };
+            let why = match rule {
+                Refused(why) => *why,
+                Only(values, _) | IdleUnless(values, _) if is_among(values, last) => continue,
+                Only(_, why) => why,
+                Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
+                Version(own) => &format!("{EMULATION}; it can only be {own}"),
+                Idle(why) | IdleUnless(_, why) => {
+                    idle.push((*flag, *why));
+                    continue;
+                }
+            };
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--{flag}: {why}\n")));
+        }
+        Ok(Self { idle, table: PhantomData })
+    }
 
-fn no_provisioner(text: &str) -> Result<String, &'static str> {
-    match boolean(text) {
-        Some(false) => Ok(text.to_owned()),
-        _ => Err("the provisioner kubernetes.io/host-path is not built"),
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
-impl AbsentOfControllers {
-    pub fn say(&self) {
-        self.of_both.say();
-        if self.cluster_name != "kubernetes" {
-            tracing::warn!("--cluster-name: no cloud is built that would ask for it");
-        }
-        if self.cloud_config.is_some() || self.configure_cloud_routes == Some(true) {
-            tracing::warn!(
-                "--cloud-config and --configure-cloud-routes: these are for a cloud's own controller manager"
-            );
-        }
-        if self.min_resync_period.is_some() || self.attach_detach_reconcile_sync_period.is_some() {
-            tracing::info!(
-                "--min-resync-period and --attach-detach-reconcile-sync-period: changes are seen as they come"
-            );
-        }
-        if self.controller_start_interval.is_some_and(|pause| !pause.is_zero()) {
-            tracing::warn!("--controller-start-interval: all controllers start at once");
-        }
-        if self.flex_volume_plugin_dir.is_some() {
-            tracing::warn!(
-                "--flex-volume-plugin-dir: FlexVolume drivers are not built, and their volumes are not attached"
-            );
-        }
+/// `true` and `false` stand for all of Go's words for them.
+fn is_among(values: &[&str], given: &str) -> bool {
+    let truth = boolean(given).map(|truth| if truth { "true" } else { "false" });
+    values.iter().any(|value| *value == given || Some(*value) == truth)
+}
+
+/// Whether a list such as `1.36` or `kube=v1.36` has nothing but this version.
+fn names_only(list: &str, own: &str) -> bool {
+    list.split(',').filter(|entry| !entry.is_empty()).all(|entry| {
+        let version = entry.strip_prefix("kube=").unwrap_or(entry);
+        version.strip_prefix('v').unwrap_or(version) == own
+    })
+}
+
+impl<T: Table> clap::Args for Absent<T> {
+    fn augment_args(command: Command) -> Command {
+        T::PARTS.iter().copied().flatten().fold(command, |command, (flag, _)| {
+            let flag = Arg::new(*flag)
+                .long(*flag)
+                .hide(true)
+                .action(ArgAction::Append)
+                .num_args(0..=1)
+                .require_equals(false)
+                .default_missing_value("true");
+            command.arg(flag)
+        })
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
     }
 }

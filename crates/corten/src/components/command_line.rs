@@ -77,7 +77,7 @@ mod tests {
             // kOps
             (server, "--apiserver-count=1", ""),
             (controllers, "--cloud-provider=external --attach-detach-reconcile-sync-period=1m0s", ""),
-            (controllers, "--cloud-provider=aws", "invalid value 'aws'"),
+            (controllers, "--cloud-provider=aws", "a cloud has a controller manager of its own"),
             // kind
             (controllers, "--enable-hostpath-provisioner=true", "host-path is not built"),
             (controllers, "--enable-hostpath-provisioner=false", ""),

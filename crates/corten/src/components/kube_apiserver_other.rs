@@ -1,31 +1,25 @@
-//! Flags of upstream's kube-apiserver that have nothing to set here: refused with the reason, taken where the
-//! value asks for what is done anyway, or taken with a note in the log where they only tune upstream's insides.
+//! Flags of upstream's kube-apiserver that have nothing to set here, each with its rule.
 
 use apimachinery::version;
-use apiserver::server::features::boolean;
-use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
-enum Rule {
-    /// Whatever the value, this is why not.
-    Refused(&'static str),
-    /// One of these values asks for what is done anyway; for others, this is why not.
-    Only(&'static [&'static str], &'static str),
-    /// Says nothing about what the server does: this is why.
-    Idle(&'static str),
-    /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
-    Version(&'static str),
+use super::absent::Rule::{Idle, Only, Refused, Version};
+use super::absent::{Absent, EMULATION, Rules, Table};
+
+pub type Other = Absent<OfServer>;
+
+pub enum OfServer {}
+
+impl Table for OfServer {
+    const PARTS: &'static [Rules] = &[TABLE];
 }
-
-use Rule::{Idle, Only, Refused, Version};
 
 const STORE: &str = "all resources are in one store (--etcd-servers)";
 const BATCHES: &str = "events are delivered as they come";
 const TRUNCATION: &str = "events are not cut";
-const EMULATION: &str = "no older version is emulated";
 const CACHE: &str = "the store itself is the watch cache, and holds every object once";
 
-/// Sorted by name. A flag that takes no value upstream may come without one.
-const TABLE: &[(&str, Rule)] = &[
+/// Sorted by name.
+const TABLE: Rules = &[
     (
         "admission-control",
         Refused("--enable-admission-plugins and --disable-admission-plugins choose plugins"),
@@ -107,83 +101,9 @@ const TABLE: &[(&str, Rule)] = &[
     ("watch-cache-sizes", Idle(CACHE)),
 ];
 
-/// What was given of [`TABLE`] and has no effect: flag and why.
-#[derive(Clone, Debug, Default)]
-pub struct Other(Vec<(&'static str, &'static str)>);
-
-impl Other {
-    /// Says so in the log.
-    pub fn note(&self) {
-        for (flag, why) in &self.0 {
-            tracing::warn!("--{flag} has no effect: {why}");
-        }
-    }
-}
-
-impl clap::FromArgMatches for Other {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut idle = Vec::new();
-        for (flag, rule) in TABLE {
-            let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
-            let (false, Some(last)) = (given.is_empty(), given.last()) else { continue };
-            let why = match rule {
-                Refused(why) => *why,
-                Only(values, _) if is_among(values, last) => continue,
-                Only(_, why) => why,
-                Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
-                Version(own) => &format!("{EMULATION}; it can only be {own}"),
-                Idle(why) => {
-                    idle.push((*flag, *why));
-                    continue;
-                }
-            };
-            return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--{flag}: {why}\n")));
-        }
-        Ok(Self(idle))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-/// `true` and `false` stand for all of Go's words for them.
-fn is_among(values: &[&str], given: &str) -> bool {
-    let truth = boolean(given).map(|truth| if truth { "true" } else { "false" });
-    values.iter().any(|value| *value == given || Some(*value) == truth)
-}
-
-/// Whether a list such as `1.36` or `kube=v1.36` has nothing but this version.
-fn names_only(list: &str, own: &str) -> bool {
-    list.split(',').filter(|entry| !entry.is_empty()).all(|entry| {
-        let version = entry.strip_prefix("kube=").unwrap_or(entry);
-        version.strip_prefix('v').unwrap_or(version) == own
-    })
-}
-
-impl clap::Args for Other {
-    fn augment_args(command: Command) -> Command {
-        TABLE.iter().fold(command, |command, (flag, _)| {
-            let flag = Arg::new(*flag)
-                .long(*flag)
-                .hide(true)
-                .action(ArgAction::Append)
-                .num_args(0..=1)
-                .require_equals(false)
-                .default_missing_value("true");
-            command.arg(flag)
-        })
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, FromArgMatches as _};
+    use clap::{Args as _, Command, FromArgMatches as _};
 
     use super::*;
 
@@ -210,12 +130,12 @@ mod tests {
             let command = Other::augment_args(Command::new("x"));
             let parsed = command.try_get_matches_from(["x"].iter().chain(arguments.iter()));
             match (parsed.and_then(|matches| Other::from_arg_matches(&matches)), expect) {
-                (Ok(other), Ok(idle)) => assert_eq!(other.0.len(), idle, "{arguments:?}"),
+                (Ok(other), Ok(idle)) => assert_eq!(other.idle.len(), idle, "{arguments:?}"),
                 (Err(error), Err(why)) => {
                     let text = error.to_string();
                     assert!(text.contains(why), "{arguments:?}: {text}");
                 }
-                (got, expect) => panic!("{arguments:?}: {:?} for {expect:?}", got.map(|o| o.0)),
+                (got, expect) => panic!("{arguments:?}: {:?} for {expect:?}", got.map(|o| o.idle)),
             }
         }
     }

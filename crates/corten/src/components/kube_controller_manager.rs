@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use controllers::Controllers;
 
-use super::absent::AbsentOfControllers;
+use super::absent::{Absent, OfControllers};
 use super::health::{self, Serving};
 use super::kube_controller_manager_signing::Signing;
 use super::kube_controller_manager_tuning::Tuning;
@@ -30,7 +30,7 @@ pub struct Flags {
     #[command(flatten)]
     serving: Serving,
     #[command(flatten)]
-    absent: AbsentOfControllers,
+    absent: Absent<OfControllers>,
     #[command(flatten)]
     signing: Signing,
     #[command(flatten)]
@@ -87,7 +87,7 @@ fn mask_sizes(ranges: &str, one: Option<u8>, [v4, v6]: [Option<u8>; 2]) -> Resul
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.absent.say();
+        flags.absent.note();
         let (client, registry) = measured(flags.kubeconfig.client(NAME)?, &flags.kubeconfig.kubeconfig)?;
         let authority = match &flags.root_ca_file {
             Some(file) => read(file)?,

@@ -10,7 +10,7 @@ use clap::Args;
 use client::{Key, SharedInformers};
 use scheduler::{Scheduler, View};
 
-use super::absent::Absent;
+use super::absent::{Absent, OfScheduler};
 use super::given::WithGiven;
 use super::health::{self, Page, Serving};
 use super::kube_controller_manager_flags::Features;
@@ -36,12 +36,12 @@ pub struct Flags {
     #[command(flatten)]
     features: Features,
     #[command(flatten)]
-    absent: Absent,
+    absent: Absent<OfScheduler>,
 }
 
 pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.absent.say();
+        flags.absent.note();
         // Installers give all components the same gates. None that the controllers can change is about scheduling.
         flags.features.gates()?;
         let mut config = scheduler::Config::default();
