@@ -15,11 +15,13 @@ pub enum Rule {
     Idle(&'static str),
     /// The same, but one of these values asks for what is done anyway, and needs no note.
     IdleUnless(&'static [&'static str], &'static str),
+    /// A list with commas. Of each entry this says why it has no effect, or why it is refused.
+    Entries(fn(&str) -> Result<&'static str, &'static str>),
     /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
     Version(&'static str),
 }
 
-use Rule::{Idle, IdleUnless, Only, Refused, Version};
+use Rule::{Entries, Idle, IdleUnless, Only, Refused, Version};
 
 /// By the flag's name. A flag that takes no value upstream may come without one.
 pub type Rules = &'static [(&'static str, Rule)];
@@ -91,6 +93,17 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
                 Refused(why) => *why,
                 Only(values, _) | IdleUnless(values, _) if is_among(values, last) => continue,
                 Only(_, why) => why,
+                Entries(judge) => {
+                    let entries =
+                        given.iter().flat_map(|list| list.split(',')).filter(|entry| !entry.is_empty());
+                    match entries.map(*judge).collect::<Result<Vec<_>, _>>() {
+                        Ok(whys) => {
+                            idle.extend(whys.first().map(|why| (*flag, *why)));
+                            continue;
+                        }
+                        Err(why) => why,
+                    }
+                }
                 Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
                 Version(own) => &format!("{EMULATION}; it can only be {own}"),
                 Idle(why) | IdleUnless(_, why) => {

@@ -76,6 +76,15 @@ mod tests {
             (server, "--shutdown-watch-termination-grace-period=18s", ""),
             // kOps
             (server, "--apiserver-count=1", ""),
+            (server, "--etcd-servers-overrides=/events#https://127.0.0.1:4002", ""),
+            (server, "--etcd-servers-overrides=/events#a;b,events.k8s.io/events#a", ""),
+            (server, "--etcd-servers-overrides=/events#a,coordination.k8s.io/leases#b", "only events"),
+            (server, "--etcd-servers-overrides=/pods#a --etcd-servers-overrides=/events#a", "only events"),
+            (server, "--etcd-servers-overrides=example.com/events#a", "only events"),
+            (server, "--etcd-servers-overrides=/events", "group/resource#servers"),
+            (server, "--etcd-servers-overrides=events#a", "group/resource#servers"),
+            (server, "--etcd-servers-overrides=/events#a;", "group/resource#servers"),
+            (server, "--etcd-servers-overrides=/events#a#b", "group/resource#servers"),
             (controllers, "--cloud-provider=external --attach-detach-reconcile-sync-period=1m0s", ""),
             (controllers, "--cloud-provider=aws", "a cloud has a controller manager of its own"),
             // kind

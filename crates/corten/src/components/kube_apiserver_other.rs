@@ -2,7 +2,7 @@
 
 use apimachinery::version;
 
-use super::absent::Rule::{Idle, Only, Refused, Version};
+use super::absent::Rule::{Entries, Idle, Only, Refused, Version};
 use super::absent::{Absent, EMULATION, Rules, Table};
 
 pub type Other = Absent<OfServer>;
@@ -13,7 +13,6 @@ impl Table for OfServer {
     const PARTS: &'static [Rules] = &[TABLE];
 }
 
-const STORE: &str = "all resources are in one store (--etcd-servers)";
 const BATCHES: &str = "events are delivered as they come";
 const TRUNCATION: &str = "events are not cut";
 const CACHE: &str = "the store itself is the watch cache, and holds every object once";
@@ -56,7 +55,7 @@ const TABLE: Rules = &[
     ("etcd-db-metric-poll-interval", Idle("the store is measured when somebody asks")),
     ("etcd-healthcheck-timeout", Idle("a store elsewhere has two seconds for an answer")),
     ("etcd-readycheck-timeout", Idle("a store elsewhere has two seconds for an answer")),
-    ("etcd-servers-overrides", Refused(STORE)),
+    ("etcd-servers-overrides", Entries(other_store)),
     (
         "http2-max-streams-per-connection",
         Idle("a connection takes as many streams as the server is built for"),
@@ -101,6 +100,22 @@ const TABLE: Rules = &[
     ("watch-cache-sizes", Idle(CACHE)),
 ];
 
+/// An entry of `--etcd-servers-overrides`. The events that another store has would soon expire anyway; the objects of
+/// any other resource would seem lost.
+fn other_store(entry: &str) -> Result<&'static str, &'static str> {
+    const FORM: &str = "an entry is group/resource#servers, with semicolons between the servers";
+    let (resource, servers) = entry.split_once('#').ok_or(FORM)?;
+    if resource.matches('/').count() != 1 || servers.contains('#') || servers.split(';').any(str::is_empty) {
+        return Err(FORM);
+    }
+    match resource {
+        "/events" | "events.k8s.io/events" => {
+            Ok("events are kept in the main store, and those of the other are not read")
+        }
+        _ => Err("all resources are in one store (--etcd-servers), and only events may be named"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, Command, FromArgMatches as _};
@@ -110,15 +125,13 @@ mod tests {
     #[test]
     fn nothing_is_ignored_in_silence() {
         assert!(TABLE.is_sorted_by_key(|(flag, _)| *flag));
-        let table: [(&[&str], Result<usize, &str>); 11] = [
+        let table: [(&[&str], Result<usize, &str>); 12] = [
             (&[], Ok(0)),
             (&["--profiling=false", "--storage-backend", "etcd3", "--watch-cache"], Ok(0)),
             (&["--watch-cache-sizes=pods#100", "--kubelet-timeout", "5s"], Ok(2)),
             (&["--profiling"], Err("--profiling: profiling is not built, and off")),
-            (
-                &["--etcd-servers-overrides=/events#https://127.0.0.1:2379"],
-                Err("--etcd-servers-overrides: all resources are in one store"),
-            ),
+            (&["--etcd-servers-overrides=/events#https://127.0.0.1:2379"], Ok(1)),
+            (&["--etcd-servers-overrides="], Ok(0)),
             (&["--audit-log-truncate-enabled"], Err("--audit-log-truncate-enabled: events are not cut")),
             (&["--emulated-version=kube=1.36", "--min-compatibility-version", "v1.35"], Ok(0)),
             (&["--emulated-version=1.35"], Err("no older version is emulated; it can only be 1.36")),
