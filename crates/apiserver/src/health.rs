@@ -64,6 +64,11 @@ fn names(server: &ApiServer, root: &str) -> Vec<String> {
     first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
 }
 
+/// A restart would not make a slow start any faster.
+fn is_in_grace(server: &ApiServer) -> bool {
+    server.clock.now().duration_since(server.started).unsigned_abs() < server.settings.livez_grace
+}
+
 fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) -> Result<(), String> {
     // The step that registers the built-in groups ends only when all of them are.
     let hook =
@@ -71,6 +76,7 @@ fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) 
     let result = match hook {
         None if matches!(name, "etcd" | "etcd-readiness") => etcd.clone(),
         Some(hook) if server.hook_is_finished(hook) => Ok(()),
+        Some(_) if root == "livez" && is_in_grace(server) => Ok(()),
         Some(_) => Err("not finished".into()),
         None => {
             let found = FIRST.iter().chain(&READY).chain([&KMS]).find(|(known, _)| *known == name);

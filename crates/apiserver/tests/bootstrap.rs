@@ -209,6 +209,19 @@ async fn ready_only_when_all_is_there() {
 }
 
 #[tokio::test]
+async fn alive_in_the_grace_period_though_the_start_is_unfinished() {
+    let mut config = config(true);
+    config.livez_grace = std::time::Duration::from_secs(60);
+    let world = World::with(config);
+    world.advance(59);
+    for (page, code) in [("/livez", 200), ("/readyz", 500), ("/healthz", 500)] {
+        assert_eq!(world.get(page).await.code, code, "{page}");
+    }
+    world.advance(2);
+    assert_eq!(world.get("/livez").await.code, 500);
+}
+
+#[tokio::test]
 async fn what_the_server_says_of_itself() {
     let world = cluster(true).await;
     let version = world.get("/version").await.ok();

@@ -123,6 +123,8 @@ pub struct Config {
     pub gates: features::Gates,
     /// `--coordinated-leadership-*`: how the servers choose the one that holds elections. Each makes its own identity.
     pub coordinator: LeaderConfig,
+    /// `--livez-grace-period`: for so long `/livez` does not mind that the start is unfinished.
+    pub livez_grace: Duration,
     /// `--service-account-jwks-uri`: where relying parties find the keys, if not at this server.
     pub jwks_uri: Option<String>,
     /// `--cors-allowed-origins` and `--strict-transport-security-directives`.
@@ -173,6 +175,7 @@ impl Config {
             served: Served::default(),
             gates: features::Gates::default(),
             coordinator: LeaderConfig::new("kube-system", "leader-election-controller", ""),
+            livez_grace: Duration::ZERO,
             jwks_uri: None,
             headers: headers::Extra::default(),
             allow_privileged: true,
@@ -240,6 +243,7 @@ pub struct Settings {
     pub min_watch: Duration,
     pub max_body: usize,
     pub coordinator: LeaderConfig,
+    pub livez_grace: Duration,
     pub jwks_uri: Option<String>,
     pub headers: headers::Extra,
     pub allow_privileged: bool,
@@ -312,6 +316,7 @@ impl ApiServer {
                 min_watch: config.min_watch,
                 max_body: config.max_body,
                 coordinator: config.coordinator,
+                livez_grace: config.livez_grace,
                 jwks_uri: config.jwks_uri,
                 headers: config.headers,
                 allow_privileged: config.allow_privileged,

@@ -87,6 +87,9 @@ mod tests {
             (server, "--etcd-servers-overrides=/events#a#b", "group/resource#servers"),
             (controllers, "--cloud-provider=external --attach-detach-reconcile-sync-period=1m0s", ""),
             (controllers, "--cloud-provider=aws", "a cloud has a controller manager of its own"),
+            // Gardener
+            (server, "--livez-grace-period=1m", ""),
+            (server, "--livez-grace-period=-1m", "invalid value"),
             // kind
             (controllers, "--enable-hostpath-provisioner=true", "host-path is not built"),
             (controllers, "--enable-hostpath-provisioner=false", ""),

@@ -171,6 +171,9 @@ struct LoadFlags {
     /// The part of requests after which an HTTP/2 client is asked to connect again, 0 to 0.02
     #[arg(long, value_name = "PART", default_value_t = 0.0)]
     goaway_chance: f64,
+    /// For how long after the start /livez says yes though steps of the start are unfinished
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    livez_grace_period: Duration,
     /// For how long after the end was asked for requests are still served, while /readyz says no
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     shutdown_delay_duration: Duration,
@@ -448,6 +451,7 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
             "with priority and fairness, --max-requests-inflight and --max-mutating-requests-inflight cannot both be 0"
         );
     }
+    config.livez_grace = load.livez_grace_period;
     config.request_timeout = load.request_timeout;
     config.min_watch = Duration::from_secs(load.min_request_timeout);
     config.event_ttl = load.event_ttl;

@@ -64,7 +64,6 @@ const TABLE: Rules = &[
     ("kubelet-timeout", Idle("connections to kubelets last as long as their requests")),
     ("kubernetes-service-node-port", Only(&["0"], "the kubernetes Service has no node port")),
     ("lease-reuse-duration-seconds", Idle("leases of the store are used for 60 seconds")),
-    ("livez-grace-period", Only(&["0s", "0"], "/livez waits for nobody")),
     ("log-flush-frequency", Idle("log lines are written at once")),
     ("log-json-info-buffer-size", Refused("logs are text")),
     ("log-json-split-stream", Refused("logs are text")),
