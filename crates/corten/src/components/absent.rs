@@ -50,7 +50,10 @@ const OF_CONTROLLERS: Rules = &[
     ("cluster-name", IdleUnless(&["kubernetes"], CLOUD)),
     ("configure-cloud-routes", IdleUnless(&["false"], CLOUD)),
     ("controller-start-interval", IdleUnless(&["0s", "0"], "all controllers start at once")),
-    ("enable-hostpath-provisioner", Only(&["false"], "the provisioner kubernetes.io/host-path is not built")),
+    (
+        "enable-hostpath-provisioner",
+        IdleUnless(&["false"], "the provisioner kubernetes.io/host-path is not built"),
+    ),
     ("flex-volume-plugin-dir", Idle("FlexVolume drivers are not built, and their volumes are not attached")),
     ("min-resync-period", Idle("changes are seen as they come")),
 ];

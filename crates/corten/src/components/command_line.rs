@@ -91,7 +91,7 @@ mod tests {
             (server, "--livez-grace-period=1m", ""),
             (server, "--livez-grace-period=-1m", "invalid value"),
             // kind
-            (controllers, "--enable-hostpath-provisioner=true", "host-path is not built"),
+            (controllers, "--enable-hostpath-provisioner=true", ""),
             (controllers, "--enable-hostpath-provisioner=false", ""),
         ] {
             check(&format!("{program} {flags}"), refusal);

@@ -121,7 +121,7 @@ fn provision(class_name: &str, class: Option<&StorageClass>) -> Plan {
     match provisioner.strip_prefix("kubernetes.io/") {
         None => Plan::Provision(provisioner.to_owned()),
         Some("host-path") => failed(format!(
-            "Failed to create provisioner: provisioning in volume plugin {provisioner:?} is disabled"
+            "Failed to create provisioner: provisioning in volume plugin {provisioner:?} is disabled: it is not built"
         )),
         Some("nfs" | "fc" | "iscsi" | "csi") => failed("no provisionable volume plugin matched".into()),
         Some(_) => failed(format!("no volume plugin matched name: {provisioner}")),

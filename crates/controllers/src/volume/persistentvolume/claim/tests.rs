@@ -103,7 +103,7 @@ fn claims_without_a_volume_of_their_choice() {
         (
             "kubernetes.io/host-path",
             "!ProvisioningFailed: Failed to create provisioner: provisioning in volume plugin \
-             \"kubernetes.io/host-path\" is disabled",
+             \"kubernetes.io/host-path\" is disabled: it is not built",
         ),
     ] {
         check(&gold, &[], Some(&class(provisioner, "Immediate")), &[], expect);
