@@ -1,5 +1,6 @@
 //! `--feature-gates`: the names that v1.36 knows, with their stages and defaults, and which of them can be
-//! changed here. A gate that we cannot change is refused with the reason, unless it is set to what it is anyway.
+//! changed here. A gate that we cannot change is refused with the reason, unless it is set to what it is anyway
+//! or only switches insides of upstream.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -24,6 +25,15 @@ const CHANGEABLE: [&str; 13] = [
     "PodCertificateRequest",
     "StorageVersionAPI",
     "StorageVersionMigrator",
+];
+
+/// Gates that only choose how upstream's watch cache does its work. Here the store is that cache, and clients are promised
+/// the same either way. Every component takes them, as installers give all the same list.
+const IDLE: [&str; 4] = [
+    "ConcurrentWatchObjectDecode",
+    "DetectCacheInconsistency",
+    "ListFromCacheSnapshot",
+    "SizeBasedListCostEstimate",
 ];
 
 /// A feature as the table says.
@@ -99,7 +109,7 @@ impl Gates {
                 gates.0.remove(feature.name);
             } else if feature.locked {
                 return Err(Error::Locked(feature.name, wanted, feature.default));
-            } else if !changeable.contains(&feature.name) {
+            } else if !changeable.contains(&feature.name) && !IDLE.contains(&feature.name) {
                 return Err(Error::NotBuilt(name.to_owned(), wanted, feature.default));
             } else {
                 gates.0.insert(feature.name, wanted);
@@ -109,6 +119,11 @@ impl Gates {
             return Err(Error::NoBundles);
         }
         Ok(gates)
+    }
+
+    /// Those that were changed to no effect.
+    pub fn idle(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied().filter(|name| IDLE.contains(name))
     }
 
     /// Whether a feature is on. Unknown ones are off.
@@ -140,7 +155,14 @@ mod tests {
         assert!(names.is_sorted(), "sorted");
         assert!(all().all(|f| matches!(f.stage, "alpha" | "beta" | "ga" | "deprecated")));
         assert!(all().filter(|f| f.stage == "alpha").all(|f| !f.default));
-        assert!(CHANGEABLE.iter().all(|name| all().any(|f| f.name == *name && !f.locked)));
+        assert!(CHANGEABLE.iter().chain(&IDLE).all(|name| all().any(|f| f.name == *name && !f.locked)));
+    }
+
+    #[test]
+    fn gates_of_the_watch_cache_are_taken_and_named() {
+        let text = "ListFromCacheSnapshot=false,SizeBasedListCostEstimate=false,DetectCacheInconsistency=true,HPAScaleToZero=true";
+        let gates = Gates::parse_among(text, &["HPAScaleToZero"]).unwrap();
+        assert_eq!(gates.idle().collect::<Vec<_>>(), ["ListFromCacheSnapshot", "SizeBasedListCostEstimate"]);
     }
 
     #[test]
@@ -149,6 +171,7 @@ mod tests {
             ("", Ok(false)),
             ("ClusterTrustBundle=true", Ok(true)),
             ("ClusterTrustBundle=true,ClusterTrustBundle=false", Ok(false)),
+            ("DetectCacheInconsistency=false", Ok(false)),
             ("WatchList=true, AllAlpha=false", Ok(false)),
             ("ClusterTrustBundle", Err("missing bool value for ClusterTrustBundle")),
             ("Nonsense=true", Err("unrecognized feature gate: Nonsense")),

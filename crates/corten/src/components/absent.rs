@@ -3,7 +3,7 @@
 
 use std::marker::PhantomData;
 
-use apiserver::server::features::boolean;
+use apiserver::server::features::{Gates, boolean};
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 pub enum Rule {
@@ -83,6 +83,13 @@ impl<T> Absent<T> {
         for (flag, why) in &self.idle {
             tracing::warn!("--{flag} has no effect: {why}");
         }
+    }
+}
+
+/// Says in the log which gates have no effect.
+pub fn note_gates(gates: &Gates) {
+    for name in gates.idle() {
+        tracing::warn!("the feature gate {name} has no effect: the store itself is the watch cache");
     }
 }
 

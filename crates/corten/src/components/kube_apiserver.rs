@@ -408,6 +408,7 @@ fn configuration(
 fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
+    super::absent::note_gates(&gates);
     config.gates = gates;
     config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;
     config.coordinator.renew_deadline = flags.coordinated_leadership_renew_deadline;

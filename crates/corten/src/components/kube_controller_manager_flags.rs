@@ -27,7 +27,9 @@ impl Features {
     /// Only those can be changed that controllers can do either way.
     pub fn gates(&self) -> Result<Gates> {
         let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
-        Gates::parse_among(&self.feature_gates.join(","), &changeable).context("--feature-gates")
+        Gates::parse_among(&self.feature_gates.join(","), &changeable)
+            .inspect(super::absent::note_gates)
+            .context("--feature-gates")
     }
 }
 
