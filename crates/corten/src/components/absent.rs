@@ -32,7 +32,7 @@ pub trait Table {
 }
 
 pub const EMULATION: &str = "no older version is emulated";
-const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
+pub const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
 const CLOUD: &str = "a cloud has a controller manager of its own";
 
 const OF_BOTH: Rules = &[

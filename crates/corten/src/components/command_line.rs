@@ -90,6 +90,8 @@ mod tests {
             // Gardener
             (server, "--livez-grace-period=1m", ""),
             (server, "--livez-grace-period=-1m", "invalid value"),
+            (server, "--vmodule=httplog=3", ""),
+            (controllers, "--vmodule=graph_builder=3,garbage*=2", ""),
             // kind
             (controllers, "--enable-hostpath-provisioner=true", ""),
             (controllers, "--enable-hostpath-provisioner=false", ""),

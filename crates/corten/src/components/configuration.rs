@@ -6,6 +6,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
+use super::absent::RATES;
+
 /// Decodes a file of this version and kind. `unbuilt` are upstream's other fields: tools write them without a value
 /// (`null`, `""`, `0s`, objects of nothing else), which asks for nothing; with a value they are an error, as every
 /// field is that neither `T` nor upstream knows.
@@ -77,8 +79,11 @@ impl ClientConnection {
                 bail!("clientConnection: {text:?} is not built, only application/json");
             }
         }
+        if self.burst < 0 {
+            bail!("clientConnection.burst: Invalid value: {}: must be non-negative", self.burst);
+        }
         if self.qps != 0.0 || self.burst != 0 {
-            bail!("clientConnection: qps and burst are not built");
+            tracing::warn!("clientConnection: qps and burst have no effect: {RATES}");
         }
         Ok(())
     }
@@ -106,7 +111,9 @@ mod tests {
         check("tracing: 0", Err("tracing is not built"));
         check("kubeconfg: /a", Err("kubeconfg"));
         assert!(decode::<ClientConnection>("kind: K\napiVersion: w\n", "v", "K", &[]).is_err());
-        let limited = ClientConnection { qps: 5.0, ..ClientConnection::default() };
-        assert!(limited.check().is_err());
+        for (burst, is_taken) in [(10, true), (-1, false)] {
+            let limited = ClientConnection { qps: 5.0, burst, ..ClientConnection::default() };
+            assert_eq!(limited.check().is_ok(), is_taken, "{burst}");
+        }
     }
 }

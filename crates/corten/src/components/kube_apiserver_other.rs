@@ -94,7 +94,6 @@ const TABLE: Rules = &[
     ),
     ("tls-curve-preferences", Refused("the TLS library's own list is used")),
     ("tracing-config-file", Refused("tracing is not built")),
-    ("vmodule", Refused("-v sets how much is logged")),
     ("watch-cache", Only(&["true"], CACHE)),
     ("watch-cache-sizes", Idle(CACHE)),
 ];

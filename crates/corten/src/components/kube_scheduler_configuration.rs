@@ -145,7 +145,7 @@ mod tests {
             anyhow::Ok((config, leadership, kubeconfig))
         };
         let (config, leadership, kubeconfig) = read(
-            "clientConnection: {kubeconfig: s.conf}\nleaderElection: {leaderElect: false, retryPeriod: 3s}\n\
+            "clientConnection: {kubeconfig: s.conf, qps: 50, burst: 100}\nleaderElection: {leaderElect: false, retryPeriod: 3s}\n\
              percentageOfNodesToScore: 40\npodMaxBackoffSeconds: 5\nparallelism: 16\n\
              profiles: [{schedulerName: mine}, {schedulerName: yours, plugins: {score: {disabled: [{name: '*'}]}}}]\n\
              extenders: [{urlPrefix: 'http://x', filterVerb: filter, httpTimeout: 3s, enableHTTPS: false}]\n",

@@ -58,6 +58,9 @@ pub struct Common {
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
+    /// Taken, without effect: it names files of upstream's source
+    #[arg(long, hide = true)]
+    vmodule: Option<String>,
 }
 
 /// How a component finds the API server.
@@ -198,6 +201,9 @@ where
     F: Future<Output = Result<()>>,
 {
     logging::start(logging::level(common.v), None)?;
+    if common.vmodule.is_some() {
+        tracing::warn!("--vmodule has no effect: -v sets how much is logged");
+    }
     let runtime = crate::wiring::runtime()?;
     let ended = runtime.block_on(async {
         let shutdown = CancellationToken::new();
