@@ -274,6 +274,8 @@ fn ensure_tree(context: &Context) -> Result<(), String> {
     let all = Resources {
         cpu_shares: Some(resources::shares(cpu)),
         memory_limit: Some(memory),
+        pids_limit: linux::sysinfo::most_tasks()
+            .and_then(|most| node::allocatable_tasks(&context.config, most)),
         ..Resources::default()
     };
     cgroups.create(&context.tree.kubepods(), &all).map_err(|e| text(&e))?;

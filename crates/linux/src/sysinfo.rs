@@ -101,6 +101,12 @@ fn parse_meminfo(text: &str) -> Memory {
     }
 }
 
+/// How many processes and threads there can be.
+pub fn most_tasks() -> Option<u64> {
+    let number = |name: &str| -> Option<u64> { crate::sysctl::read(name).ok()?.parse().ok() };
+    Some(number("kernel/pid_max")?.min(number("kernel/threads-max").unwrap_or(u64::MAX)))
+}
+
 /// Processors that are switched on, whatever this process may use of them.
 pub fn cpu_count() -> usize {
     let online = nix::unistd::sysconf(nix::unistd::SysconfVar::_NPROCESSORS_ONLN);

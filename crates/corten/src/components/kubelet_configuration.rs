@@ -13,7 +13,7 @@ use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
 use super::configuration::decode_with;
-use super::{duration, read, tls_names};
+use super::{duration, kubelet_reserved, read, tls_names};
 
 /// Upstream's other fields.
 const UNBUILT: &[&str] = &[
@@ -65,13 +65,10 @@ const UNBUILT: &[&str] = &[
     "memorySwap",
     "containerLogMaxWorkers",
     "configMapAndSecretChangeDetectionStrategy",
-    "systemReserved",
-    "kubeReserved",
     "reservedSystemCPUs",
     "showHiddenMetricsForVersion",
     "systemReservedCgroup",
     "kubeReservedCgroup",
-    "enforceNodeAllocatable",
     "volumePluginDir",
     "kernelMemcgNotification",
     "logging",
@@ -186,6 +183,9 @@ struct File {
     node_status_max_images: Option<usize>,
     sync_frequency: Option<String>,
     file_check_frequency: Option<String>,
+    kube_reserved: Option<BTreeMap<String, String>>,
+    system_reserved: Option<BTreeMap<String, String>>,
+    enforce_node_allocatable: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -387,6 +387,13 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.node_lease_duration = Duration::from_secs(seconds);
     }
     set(&mut config.node_status_max_images, file.node_status_max_images);
+    config.reserved =
+        kubelet_reserved::sum(file.kube_reserved.into_iter().chain(file.system_reserved).flatten())
+            .context("kubeReserved and systemReserved")?;
+    kubelet_reserved::check_enforced(
+        &file.enforce_node_allocatable.unwrap_or_default(),
+        config.cgroups_per_qos,
+    )?;
     Ok(Asked {
         rotate_certificates: file.rotate_certificates.unwrap_or(false),
         systemd,
@@ -464,6 +471,25 @@ volumeStatsAggPeriod: 0s
         }
         check("readOnlyPort: 10255", Err("readOnlyPort is not built: it can only be 0"));
         check("enableServer: false", Err("enableServer is not built"));
+    }
+
+    #[test]
+    fn what_is_reserved_adds_up() {
+        fn amount(config: &Config, name: &str) -> i64 {
+            apimachinery::quantity::Quantity::parse(&config.reserved[name]).unwrap().milli_value()
+        }
+        check(
+            "kubeReserved: {cpu: 100m, memory: 256Mi}\nsystemReserved: {cpu: '1', memory: 1Gi, pid: '1000'}",
+            Ok(|c| {
+                ["cpu", "memory", "pid"].map(|name| amount(c, name)) == [1100, 1_280_000 << 20, 1_000_000]
+            }),
+        );
+        check("kubeReserved: {pods: '1'}", Err("pods cannot be reserved"));
+        check("systemReserved: {cpu: '-1'}", Err("is negative"));
+        check("systemReserved: {cpu: much}", Err("cpu \"much\""));
+        check("enforceNodeAllocatable: [pods]", Ok(|c| c.reserved.is_empty()));
+        check("enforceNodeAllocatable: [pods, kube-reserved]", Err("only pods is built"));
+        check("enforceNodeAllocatable: [pods]\ncgroupsPerQOS: false", Err("needs cgroupsPerQOS"));
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod kubelet_certificates;
 mod kubelet_configuration;
 pub mod kubelet_eviction;
 mod kubelet_kernel;
+mod kubelet_reserved;
 mod request_header;
 mod service_accounts;
 mod tls_names;

@@ -69,8 +69,7 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
                 let text = std::fs::read_to_string(path).ok()?;
                 text.split([' ', '/', '\n']).nth(field)?.parse().ok()
             };
-            let threads = number("/proc/sys/kernel/threads-max", 0).unwrap_or(u64::MAX);
-            left(number("/proc/sys/kernel/pid_max", 0)?.min(threads), number("/proc/loadavg", 4)?)
+            left(linux::sysinfo::most_tasks()?, number("/proc/loadavg", 4)?)
         }
     };
     // Some file systems do not count inodes.

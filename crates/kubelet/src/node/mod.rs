@@ -65,6 +65,12 @@ pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     ]
 }
 
+/// How many of the `most` tasks pods may have; `None` if none are reserved.
+pub fn allocatable_tasks(config: &Config, most: u64) -> Option<i64> {
+    let reserved = Quantity::parse(config.reserved.get("pid")?).ok()?.value();
+    Some(i64::try_from(most).ok()?.saturating_sub(reserved).max(0))
+}
+
 /// Registers the node and keeps status and lease fresh until `shutdown`.
 pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
     let mut readiness = context.readiness.clone();
@@ -192,6 +198,15 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reserved_tasks_are_not_for_pods() {
+        let mut config = Config::new("n");
+        assert_eq!(allocatable_tasks(&config, 4000), None);
+        config.reserved.insert("pid".to_owned(), "1k".to_owned());
+        assert_eq!(allocatable_tasks(&config, 4000), Some(3000));
+        assert_eq!(allocatable_tasks(&config, 400), Some(0));
+    }
 
     #[test]
     fn only_counters_that_are_there_are_named() {
