@@ -15,10 +15,8 @@ use crate::v1;
 use crate::v1::image_service_client::ImageServiceClient;
 use crate::v1::runtime_service_client::RuntimeServiceClient;
 
-/// Upstream's `--runtime-request-timeout`.
+/// The default of upstream's `--runtime-request-timeout`.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Setting up a sandbox includes the network plugins: upstream grants it twice the usual time.
-const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 /// Upstream's limit for one message.
 const MAX_MESSAGE: usize = 16 << 20;
 
@@ -77,6 +75,7 @@ impl Error {
 #[derive(Debug, Clone)]
 pub struct Client {
     path: PathBuf,
+    timeout: Duration,
     runtime: RuntimeServiceClient<Channel>,
     image: ImageServiceClient<Channel>,
     events: EventsClient<Channel>,
@@ -146,6 +145,7 @@ impl Client {
             .connect_with_connector_lazy(connector);
         Ok(Client {
             path,
+            timeout: TIMEOUT,
             runtime: RuntimeServiceClient::new(channel.clone())
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
@@ -161,6 +161,11 @@ impl Client {
         let client = Client::lazy(endpoint)?;
         client.version().await?;
         Ok(client)
+    }
+
+    /// The same, with so much time for a usual call. A sandbox, which includes the network plugins, gets twice that, as upstream.
+    pub fn with_timeout(self, timeout: Duration) -> Client {
+        Client { timeout, ..self }
     }
 
     /// The path of the socket.
@@ -220,13 +225,13 @@ impl Client {
     /// The runtime's conditions (`RuntimeReady`, `NetworkReady`) and handlers.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
         let request = v1::StatusRequest { verbose: false };
-        self.call("Status", TIMEOUT, self.runtime().status(request)).await
+        self.call("Status", self.timeout, self.runtime().status(request)).await
     }
 
     /// What else the runtime tells of itself; containerd has its configuration as JSON under `config`.
     pub async fn info(&self) -> Result<BTreeMap<String, String>, Error> {
         let request = v1::StatusRequest { verbose: true };
-        Ok(self.call("Status", TIMEOUT, self.runtime().status(request)).await?.info)
+        Ok(self.call("Status", self.timeout, self.runtime().status(request)).await?.info)
     }
 
     /// Whether one condition of the runtime's status holds, with its message when it does not.
@@ -241,7 +246,8 @@ impl Client {
 
     /// The cgroup driver that the runtime wants; older runtimes do not offer the call.
     pub async fn runtime_config(&self) -> Result<v1::RuntimeConfigResponse, Error> {
-        self.call("RuntimeConfig", TIMEOUT, self.runtime().runtime_config(v1::RuntimeConfigRequest {})).await
+        self.call("RuntimeConfig", self.timeout, self.runtime().runtime_config(v1::RuntimeConfigRequest {}))
+            .await
     }
 
     /// Tells the runtime the node's pod address range.
@@ -249,7 +255,7 @@ impl Client {
         let network_config = Some(v1::NetworkConfig { pod_cidr: pod_cidr.to_owned() });
         let request =
             v1::UpdateRuntimeConfigRequest { runtime_config: Some(v1::RuntimeConfig { network_config }) };
-        self.call("UpdateRuntimeConfig", TIMEOUT, self.runtime().update_runtime_config(request)).await?;
+        self.call("UpdateRuntimeConfig", self.timeout, self.runtime().update_runtime_config(request)).await?;
         Ok(())
     }
 
@@ -261,22 +267,23 @@ impl Client {
     ) -> Result<String, Error> {
         let request =
             v1::RunPodSandboxRequest { config: Some(config), runtime_handler: runtime_handler.to_owned() };
-        let answer =
-            self.call("RunPodSandbox", SANDBOX_TIMEOUT, self.runtime().run_pod_sandbox(request)).await?;
+        let answer = self
+            .call("RunPodSandbox", self.timeout.saturating_mul(2), self.runtime().run_pod_sandbox(request))
+            .await?;
         Ok(answer.pod_sandbox_id)
     }
 
     /// Stops a sandbox with everything in it; a second call is harmless.
     pub async fn stop_pod_sandbox(&self, id: &str) -> Result<(), Error> {
         let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        self.call("StopPodSandbox", TIMEOUT, self.runtime().stop_pod_sandbox(request)).await?;
+        self.call("StopPodSandbox", self.timeout, self.runtime().stop_pod_sandbox(request)).await?;
         Ok(())
     }
 
     /// Removes a sandbox and its containers; a second call is harmless.
     pub async fn remove_pod_sandbox(&self, id: &str) -> Result<(), Error> {
         let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        self.call("RemovePodSandbox", TIMEOUT, self.runtime().remove_pod_sandbox(request)).await?;
+        self.call("RemovePodSandbox", self.timeout, self.runtime().remove_pod_sandbox(request)).await?;
         Ok(())
     }
 
@@ -284,7 +291,7 @@ impl Client {
     pub async fn pod_sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus, Error> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
         let call = "PodSandboxStatus";
-        let answer = self.call(call, TIMEOUT, self.runtime().pod_sandbox_status(request)).await?;
+        let answer = self.call(call, self.timeout, self.runtime().pod_sandbox_status(request)).await?;
         answer.status.ok_or(Error::Incomplete { call, what: "the status" })
     }
 
@@ -294,7 +301,8 @@ impl Client {
         filter: Option<v1::PodSandboxFilter>,
     ) -> Result<Vec<v1::PodSandbox>, Error> {
         let request = v1::ListPodSandboxRequest { filter };
-        let answer = self.call("ListPodSandbox", TIMEOUT, self.runtime().list_pod_sandbox(request)).await?;
+        let answer =
+            self.call("ListPodSandbox", self.timeout, self.runtime().list_pod_sandbox(request)).await?;
         Ok(answer.items)
     }
 
@@ -310,14 +318,15 @@ impl Client {
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         };
-        let answer = self.call("CreateContainer", TIMEOUT, self.runtime().create_container(request)).await?;
+        let answer =
+            self.call("CreateContainer", self.timeout, self.runtime().create_container(request)).await?;
         Ok(answer.container_id)
     }
 
     /// Starts a created container.
     pub async fn start_container(&self, id: &str) -> Result<(), Error> {
         let request = v1::StartContainerRequest { container_id: id.to_owned() };
-        self.call("StartContainer", TIMEOUT, self.runtime().start_container(request)).await?;
+        self.call("StartContainer", self.timeout, self.runtime().start_container(request)).await?;
         Ok(())
     }
 
@@ -325,7 +334,7 @@ impl Client {
     pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Error> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let request = v1::StopContainerRequest { container_id: id.to_owned(), timeout };
-        let deadline = TIMEOUT.saturating_add(grace);
+        let deadline = self.timeout.saturating_add(grace);
         self.call("StopContainer", deadline, self.runtime().stop_container(request)).await?;
         Ok(())
     }
@@ -333,7 +342,7 @@ impl Client {
     /// Removes a container, by force if it runs; a second call is harmless.
     pub async fn remove_container(&self, id: &str) -> Result<(), Error> {
         let request = v1::RemoveContainerRequest { container_id: id.to_owned() };
-        self.call("RemoveContainer", TIMEOUT, self.runtime().remove_container(request)).await?;
+        self.call("RemoveContainer", self.timeout, self.runtime().remove_container(request)).await?;
         Ok(())
     }
 
@@ -343,7 +352,8 @@ impl Client {
         filter: Option<v1::ContainerFilter>,
     ) -> Result<Vec<v1::Container>, Error> {
         let request = v1::ListContainersRequest { filter };
-        let answer = self.call("ListContainers", TIMEOUT, self.runtime().list_containers(request)).await?;
+        let answer =
+            self.call("ListContainers", self.timeout, self.runtime().list_containers(request)).await?;
         Ok(answer.containers)
     }
 
@@ -351,7 +361,7 @@ impl Client {
     pub async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus, Error> {
         let request = v1::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let call = "ContainerStatus";
-        let answer = self.call(call, TIMEOUT, self.runtime().container_status(request)).await?;
+        let answer = self.call(call, self.timeout, self.runtime().container_status(request)).await?;
         answer.status.ok_or(Error::Incomplete { call, what: "the status" })
     }
 
@@ -366,15 +376,19 @@ impl Client {
             linux: Some(linux),
             annotations: Default::default(),
         };
-        self.call("UpdateContainerResources", TIMEOUT, self.runtime().update_container_resources(request))
-            .await?;
+        self.call(
+            "UpdateContainerResources",
+            self.timeout,
+            self.runtime().update_container_resources(request),
+        )
+        .await?;
         Ok(())
     }
 
     /// Makes the runtime open a container's log file anew, after it was renamed.
     pub async fn reopen_container_log(&self, id: &str) -> Result<(), Error> {
         let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
-        self.call("ReopenContainerLog", TIMEOUT, self.runtime().reopen_container_log(request)).await?;
+        self.call("ReopenContainerLog", self.timeout, self.runtime().reopen_container_log(request)).await?;
         Ok(())
     }
 
@@ -389,30 +403,34 @@ impl Client {
         let seconds = i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX);
         let request =
             v1::ExecSyncRequest { container_id: id.to_owned(), cmd: cmd.to_vec(), timeout: seconds };
-        let deadline = if timeout.is_zero() { Duration::from_secs(24 * 3600) } else { TIMEOUT + timeout };
+        let deadline = if timeout.is_zero() {
+            Duration::from_secs(24 * 3600)
+        } else {
+            self.timeout.saturating_add(timeout)
+        };
         self.call("ExecSync", deadline, self.runtime().exec_sync(request)).await
     }
 
     /// Prepares an exec session; the answer is the address to stream to.
     pub async fn exec(&self, request: v1::ExecRequest) -> Result<String, Error> {
-        Ok(self.call("Exec", TIMEOUT, self.runtime().exec(request)).await?.url)
+        Ok(self.call("Exec", self.timeout, self.runtime().exec(request)).await?.url)
     }
 
     /// Prepares an attach session; the answer is the address to stream to.
     pub async fn attach(&self, request: v1::AttachRequest) -> Result<String, Error> {
-        Ok(self.call("Attach", TIMEOUT, self.runtime().attach(request)).await?.url)
+        Ok(self.call("Attach", self.timeout, self.runtime().attach(request)).await?.url)
     }
 
     /// Prepares a port forwarding session; the answer is the address to stream to.
     pub async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String, Error> {
-        Ok(self.call("PortForward", TIMEOUT, self.runtime().port_forward(request)).await?.url)
+        Ok(self.call("PortForward", self.timeout, self.runtime().port_forward(request)).await?.url)
     }
 
     /// Usage of all containers.
     pub async fn list_container_stats(&self) -> Result<Vec<v1::ContainerStats>, Error> {
         let request = v1::ListContainerStatsRequest { filter: None };
         Ok(self
-            .call("ListContainerStats", TIMEOUT, self.runtime().list_container_stats(request))
+            .call("ListContainerStats", self.timeout, self.runtime().list_container_stats(request))
             .await?
             .stats)
     }
@@ -425,7 +443,7 @@ impl Client {
         let filter = v1::ContainerStatsFilter { label_selector, ..Default::default() };
         let request = v1::ListContainerStatsRequest { filter: Some(filter) };
         Ok(self
-            .call("ListContainerStats", TIMEOUT, self.runtime().list_container_stats(request))
+            .call("ListContainerStats", self.timeout, self.runtime().list_container_stats(request))
             .await?
             .stats)
     }
@@ -433,8 +451,9 @@ impl Client {
     /// The stream of container events; [`Error::is_unimplemented`] with runtimes older than containerd 1.7.
     pub async fn events(&self) -> Result<Events, Error> {
         let request = v1::GetEventsRequest {};
-        let stream =
-            self.call("GetContainerEvents", TIMEOUT, self.runtime().get_container_events(request)).await?;
+        let stream = self
+            .call("GetContainerEvents", self.timeout, self.runtime().get_container_events(request))
+            .await?;
         Ok(Events(stream))
     }
 
@@ -443,19 +462,19 @@ impl Client {
         let filters = vec!["topic==\"/tasks/exit\",namespace==\"k8s.io\"".to_owned()];
         let mut events = self.events.clone();
         let rpc = events.subscribe(events_v1::SubscribeRequest { filters });
-        Ok(Exits(self.call("Subscribe", TIMEOUT, rpc).await?))
+        Ok(Exits(self.call("Subscribe", self.timeout, rpc).await?))
     }
 
     /// The images that the runtime holds.
     pub async fn list_images(&self) -> Result<Vec<v1::Image>, Error> {
         let request = v1::ListImagesRequest { filter: None };
-        Ok(self.call("ListImages", TIMEOUT, self.image().list_images(request)).await?.images)
+        Ok(self.call("ListImages", self.timeout, self.image().list_images(request)).await?.images)
     }
 
     /// One image, by name or id; `None` when the runtime does not hold it.
     pub async fn image_status(&self, image: &str) -> Result<Option<v1::Image>, Error> {
         let request = v1::ImageStatusRequest { image: Some(spec(image)), verbose: false };
-        Ok(self.call("ImageStatus", TIMEOUT, self.image().image_status(request)).await?.image)
+        Ok(self.call("ImageStatus", self.timeout, self.image().image_status(request)).await?.image)
     }
 
     /// Pulls an image and answers with its reference. There is no deadline: drop the future to give up.
@@ -475,13 +494,13 @@ impl Client {
     /// Removes an image; a second call is harmless.
     pub async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let request = v1::RemoveImageRequest { image: Some(spec(image)) };
-        self.call("RemoveImage", TIMEOUT, self.image().remove_image(request)).await?;
+        self.call("RemoveImage", self.timeout, self.image().remove_image(request)).await?;
         Ok(())
     }
 
     /// The file systems that hold images.
     pub async fn image_fs_info(&self) -> Result<v1::ImageFsInfoResponse, Error> {
-        self.call("ImageFsInfo", TIMEOUT, self.image().image_fs_info(v1::ImageFsInfoRequest {})).await
+        self.call("ImageFsInfo", self.timeout, self.image().image_fs_info(v1::ImageFsInfoRequest {})).await
     }
 }
 
@@ -508,6 +527,17 @@ mod tests {
             assert!(error.contains(expect), "{endpoint}: {error}");
         }
         assert_eq!(Client::lazy("/run/c.sock").expect("a path").path(), Path::new("/run/c.sock"));
+    }
+
+    #[tokio::test]
+    async fn a_silent_runtime_has_the_time_that_is_set() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let path = dir.path().join("silent.sock");
+        let _silent = tokio::net::UnixListener::bind(&path).expect("bind");
+        let client =
+            Client::lazy(&path.to_string_lossy()).expect("a path").with_timeout(Duration::from_millis(10));
+        let error = client.runtime_config().await.expect_err("no answer");
+        assert!(matches!(error, Error::Timeout { seconds: 0, .. }), "{error:?}");
     }
 
     #[tokio::test]

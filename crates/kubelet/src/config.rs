@@ -32,6 +32,8 @@ pub struct Config {
     pub system_log_dir: Option<PathBuf>,
     /// `unix:///…` (`containerRuntimeEndpoint`).
     pub container_runtime_endpoint: String,
+    /// How long a call to the runtime may take, but for pulls and streams.
+    pub runtime_request_timeout: Duration,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
     /// The resolv.conf that pods inherit from; empty for none.
@@ -108,6 +110,7 @@ impl Config {
             log_rotation: LogRotation::default(),
             system_log_dir: Some("/var/log".into()),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
+            runtime_request_timeout: Duration::from_secs(120),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
             resolver_config: "/etc/resolv.conf".into(),

@@ -107,7 +107,8 @@ impl Kubelet {
             None => None,
         };
 
-        let cri = cri::Client::lazy(&config.container_runtime_endpoint)?;
+        let cri = cri::Client::lazy(&config.container_runtime_endpoint)?
+            .with_timeout(config.runtime_request_timeout);
         let stop = CancellationToken::new();
         let recorder =
             Recorder::start(client.clone(), "kubelet", &config.node_name, clock.clone(), stop.clone());

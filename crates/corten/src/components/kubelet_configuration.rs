@@ -44,7 +44,6 @@ const UNBUILT: &[&str] = &[
     "topologyManagerScope",
     "topologyManagerPolicyOptions",
     "qosReserved",
-    "runtimeRequestTimeout",
     "hairpinMode",
     "podCIDR",
     "podPidsLimit",
@@ -183,6 +182,7 @@ struct File {
     node_status_max_images: Option<usize>,
     sync_frequency: Option<String>,
     file_check_frequency: Option<String>,
+    runtime_request_timeout: Option<String>,
     kube_reserved: Option<BTreeMap<String, String>>,
     system_reserved: Option<BTreeMap<String, String>>,
     enforce_node_allocatable: Option<Vec<String>>,
@@ -387,6 +387,11 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.node_lease_duration = Duration::from_secs(seconds);
     }
     set(&mut config.node_status_max_images, file.node_status_max_images);
+    set_duration(
+        &mut config.runtime_request_timeout,
+        file.runtime_request_timeout.as_deref(),
+        "runtimeRequestTimeout",
+    )?;
     config.reserved =
         kubelet_reserved::sum(file.kube_reserved.into_iter().chain(file.system_reserved).flatten())
             .context("kubeReserved and systemReserved")?;
@@ -577,6 +582,7 @@ volumeStatsAggPeriod: 0s
         );
         check("evictionPressureTransitionPeriod: 30s", Ok(|c| c.eviction.transition.as_secs() == 30));
         check("syncFrequency: 1m30s", Ok(|c| c.sync_frequency == Duration::from_secs(90)));
+        check("runtimeRequestTimeout: 15m", Ok(|c| c.runtime_request_timeout.as_secs() == 900));
         check("syncFrequency: 0s", Ok(|c| c.sync_frequency == Duration::from_secs(60)));
         // What kubeadm writes without meaning anything.
         check(
