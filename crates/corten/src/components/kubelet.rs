@@ -13,7 +13,9 @@ use kubelet::{Config, Kubelet};
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
-use super::{Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, tls_names};
+use super::{
+    Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, oom_score, tls_names,
+};
 use crate::certificates::requested::{Purpose, Requested};
 
 #[derive(Args)]
@@ -217,6 +219,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if asked.protect_kernel_defaults {
             kubelet_kernel::check(|name| Ok(linux::sysctl::read(name)?))?;
         }
+        if asked.fail_swap_on {
+            kubelet_kernel::check_swap(linux::sysinfo::memory()?.swap_total)?;
+        }
+        oom_score::adjust(asked.oom_score_adj)?;
         check_cgroup_driver(&config.container_runtime_endpoint, asked.systemd).await?;
 
         let own = Requested::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());

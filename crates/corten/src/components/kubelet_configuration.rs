@@ -30,7 +30,6 @@ const UNBUILT: &[&str] = &[
     "eventBurst",
     "enableDebuggingHandlers",
     "enableContentionProfiling",
-    "oomScoreAdj",
     "streamingConnectionIdleTimeout",
     "volumeStatsAggPeriod",
     "kubeletCgroups",
@@ -60,7 +59,6 @@ const UNBUILT: &[&str] = &[
     "iptablesMasqueradeBit",
     "iptablesDropBit",
     "featureGates",
-    "failSwapOn",
     "memorySwap",
     "containerLogMaxWorkers",
     "configMapAndSecretChangeDetectionStrategy",
@@ -106,7 +104,6 @@ const ANYWAY: &[(&str, &str)] = &[
     ("podPidsLimit", "-1"),
     ("podsPerCore", "0"),
     ("runOnce", "false"),
-    ("failSwapOn", "false"),
     ("containerLogMaxWorkers", "1"),
 ];
 
@@ -117,6 +114,8 @@ pub struct Asked {
     /// Control groups through systemd.
     pub systemd: bool,
     pub protect_kernel_defaults: bool,
+    pub fail_swap_on: bool,
+    pub oom_score_adj: Option<i32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -182,6 +181,8 @@ struct File {
     node_status_max_images: Option<usize>,
     sync_frequency: Option<String>,
     file_check_frequency: Option<String>,
+    fail_swap_on: Option<bool>,
+    oom_score_adj: Option<i32>,
     runtime_request_timeout: Option<String>,
     kube_reserved: Option<BTreeMap<String, String>>,
     system_reserved: Option<BTreeMap<String, String>>,
@@ -403,6 +404,8 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         rotate_certificates: file.rotate_certificates.unwrap_or(false),
         systemd,
         protect_kernel_defaults: file.protect_kernel_defaults.unwrap_or(false),
+        fail_swap_on: file.fail_swap_on.unwrap_or(false),
+        oom_score_adj: file.oom_score_adj,
     })
 }
 
@@ -604,6 +607,8 @@ volumeStatsAggPeriod: 0s
             |body: &str| apply(&format!("{HEAD}{body}"), Path::new(""), &mut Config::new("n")).unwrap();
         assert_eq!(asked("cgroupDriver: cgroupfs"), Asked::default());
         assert!(asked("protectKernelDefaults: true").protect_kernel_defaults);
+        assert!(asked("failSwapOn: true").fail_swap_on);
+        assert_eq!(asked("oomScoreAdj: -450").oom_score_adj, Some(-450));
         let both = Asked { rotate_certificates: true, systemd: true, ..Asked::default() };
         assert_eq!(asked("rotateCertificates: true\ncgroupDriver: systemd"), both);
         assert!(apply("kind: Pod\napiVersion: v1\n", Path::new(""), &mut config).is_err());

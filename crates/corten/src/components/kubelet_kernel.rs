@@ -1,4 +1,4 @@
-//! `protectKernelDefaults`: the kubelet does not start on a kernel that is set otherwise than upstream's wants it.
+//! `protectKernelDefaults` and `failSwapOn`: the kubelet does not start on a kernel that is set otherwise than upstream's wants it.
 
 use anyhow::{Result, bail};
 
@@ -27,9 +27,23 @@ pub fn check(read: impl Fn(&str) -> Result<String>) -> Result<()> {
     Ok(())
 }
 
+/// # Errors
+/// If the machine has any `bytes` of swap.
+pub fn check_swap(bytes: u64) -> Result<()> {
+    if bytes > 0 {
+        bail!("failSwapOn: this machine has {bytes} bytes of swap: switch it off, or set failSwapOn: false");
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_swap_is_too_much() {
+        assert!(check_swap(0).is_ok() && check_swap(4096).is_err());
+    }
 
     #[test]
     fn every_setting_that_differs_is_told() {

@@ -33,6 +33,7 @@ mod kubelet_configuration;
 pub mod kubelet_eviction;
 mod kubelet_kernel;
 mod kubelet_reserved;
+mod oom_score;
 mod request_header;
 mod service_accounts;
 mod tls_names;
