@@ -1,5 +1,5 @@
 //! `KubeletConfiguration`, as far as its fields are built; any other field is an error, since what it asks for would
-//! not happen.
+//! not happen, unless it only tunes what is not there (`kubelet_idle`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,12 +13,11 @@ use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
 use super::configuration::decode_with;
-use super::{duration, kubelet_reserved, read, tls_names};
+use super::{duration, kubelet_idle, kubelet_reserved, read, tls_names};
 
 /// Upstream's other fields.
 const UNBUILT: &[&str] = &[
     "enableServer",
-    "httpCheckFrequency",
     "staticPodURL",
     "staticPodURLHeader",
     "readOnlyPort",
@@ -26,32 +25,23 @@ const UNBUILT: &[&str] = &[
     "serverTLSBootstrap",
     "registryPullQPS",
     "registryBurst",
-    "eventRecordQPS",
-    "eventBurst",
     "enableDebuggingHandlers",
     "enableContentionProfiling",
-    "streamingConnectionIdleTimeout",
-    "volumeStatsAggPeriod",
     "kubeletCgroups",
     "systemCgroups",
     "cpuManagerPolicy",
     "singleProcessOOMKill",
     "cpuManagerPolicyOptions",
-    "cpuManagerReconcilePeriod",
     "memoryManagerPolicy",
     "topologyManagerPolicy",
     "topologyManagerScope",
     "topologyManagerPolicyOptions",
     "qosReserved",
-    "hairpinMode",
     "podCIDR",
     "podPidsLimit",
     "runOnce",
     "cpuCFSQuotaPeriod",
-    "maxOpenFiles",
     "contentType",
-    "kubeAPIQPS",
-    "kubeAPIBurst",
     "maxParallelImagePulls",
     "podsPerCore",
     "enableControllerAttachDetach",
@@ -64,9 +54,6 @@ const UNBUILT: &[&str] = &[
     "configMapAndSecretChangeDetectionStrategy",
     "reservedSystemCPUs",
     "showHiddenMetricsForVersion",
-    "systemReservedCgroup",
-    "kubeReservedCgroup",
-    "volumePluginDir",
     "kernelMemcgNotification",
     "logging",
     "enableSystemLogQuery",
@@ -258,8 +245,10 @@ fn set_duration(field: &mut Duration, given: Option<&str>, name: &str) -> Result
 }
 
 fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
-    let file: File =
+    let mut file: tree::Value =
         decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY)?;
+    kubelet_idle::take(&mut file);
+    let file: File = tree::from_value(file).context("decoding it")?;
     let systemd = match file.cgroup_driver.as_deref() {
         None | Some("" | "cgroupfs") => false,
         Some("systemd") => true,
@@ -498,6 +487,23 @@ volumeStatsAggPeriod: 0s
         check("enforceNodeAllocatable: [pods]", Ok(|c| c.reserved.is_empty()));
         check("enforceNodeAllocatable: [pods, kube-reserved]", Err("only pods is built"));
         check("enforceNodeAllocatable: [pods]\ncgroupsPerQOS: false", Err("needs cgroupsPerQOS"));
+    }
+
+    #[test]
+    fn what_installers_tune_is_taken() {
+        for body in [
+            // minikube
+            "hairpinMode: hairpin-veth\nfailSwapOn: false",
+            // Gardener
+            "cpuManagerReconcilePeriod: 10s\neventBurst: 50\neventRecordQPS: 50\nhttpCheckFrequency: 20s\n\
+             kubeAPIBurst: 50\nkubeAPIQPS: 50\nmaxOpenFiles: 1000000\nstreamingConnectionIdleTimeout: 5m0s\n\
+             volumeStatsAggPeriod: 1m0s\nvolumePluginDir: /d",
+            // EKS
+            "kubeReservedCgroup: /runtime\nsystemReservedCgroup: /system",
+        ] {
+            check(body, Ok(|_| true));
+        }
+        check("shutdownGracePeriod: 30s", Err("shutdownGracePeriod is not built"));
     }
 
     #[test]

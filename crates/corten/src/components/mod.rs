@@ -31,6 +31,7 @@ pub mod kubelet;
 mod kubelet_certificates;
 mod kubelet_configuration;
 pub mod kubelet_eviction;
+mod kubelet_idle;
 mod kubelet_kernel;
 mod kubelet_reserved;
 mod oom_score;
