@@ -13,6 +13,7 @@ use kubelet::{Config, Kubelet};
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
+use super::kubelet_installers::InstallerFlags;
 use super::{
     Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, oom_score, tls_names,
 };
@@ -26,6 +27,8 @@ pub struct Flags {
     kubeconfig: Kubeconfig,
     #[command(flatten)]
     eviction: EvictionFlags,
+    #[command(flatten)]
+    installers: Box<InstallerFlags>,
     /// Who asks for the first client certificate when --kubeconfig is not there yet, or has run out
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
@@ -113,7 +116,12 @@ pub struct Flags {
 
 fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    if key.is_empty() { Err("KEY=VALUE is wanted".to_owned()) } else { Ok((key.into(), value.into())) }
+    // kind gives the flag with nothing in it.
+    if key.is_empty() && !text.is_empty() {
+        Err("KEY=VALUE is wanted".to_owned())
+    } else {
+        Ok((key.into(), value.into()))
+    }
 }
 
 /// Flags come before the file, the file before upstream's defaults.
@@ -126,6 +134,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
     asked.protect_kernel_defaults = flags.protect_kernel_defaults.unwrap_or(asked.protect_kernel_defaults);
     flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
+    flags.installers.apply(&mut config)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
             *field = given;
@@ -174,7 +183,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     images.min_age = flags.minimum_image_ttl_duration.unwrap_or(images.min_age);
     images.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
-    config.node_labels = flags.node_labels.into_iter().collect();
+    config.node_labels = flags.node_labels.into_iter().filter(|(key, _)| !key.is_empty()).collect();
     Ok((config, asked))
 }
 
@@ -250,4 +259,45 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         kubelet.run(shutdown).await;
         Ok(())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    fn parse(line: &str) -> Result<Config> {
+        let words =
+            ["kubelet", "--kubeconfig=k", "--hostname-override=n"].into_iter().chain(line.split_whitespace());
+        Ok(configure(Line::try_parse_from(words)?.flags)?.0)
+    }
+
+    #[test]
+    fn the_flags_of_installers() {
+        let kind = parse("--node-labels= --provider-id=kind://docker/a/b --runtime-cgroups=/system.slice/c")
+            .unwrap();
+        assert!(kind.node_labels.is_empty());
+        assert_eq!(kind.provider_id, "kind://docker/a/b");
+        let kops = parse("--resolv-conf=/r --runtime-request-timeout=15m --volume-plugin-dir=/d").unwrap();
+        assert_eq!((kops.resolver_config.as_str(), kops.runtime_request_timeout.as_secs()), ("/r", 900));
+        assert!(parse("--node-labels==a").is_err());
+    }
+
+    #[test]
+    fn taints() {
+        let given = parse("--register-with-taints=a=b:NoSchedule,c=:NoExecute").unwrap().register_with_taints;
+        let parts: Vec<_> =
+            given.iter().map(|t| (t.key.as_str(), t.value.as_deref(), t.effect.as_str())).collect();
+        assert_eq!(parts, [("a", Some("b"), "NoSchedule"), ("c", None, "NoExecute")]);
+        for bad in ["a=b", "a:Never", ":NoSchedule"] {
+            assert!(parse(&format!("--register-with-taints={bad}")).is_err(), "{bad}");
+        }
+    }
 }

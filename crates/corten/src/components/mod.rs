@@ -32,6 +32,7 @@ mod kubelet_certificates;
 mod kubelet_configuration;
 pub mod kubelet_eviction;
 mod kubelet_idle;
+mod kubelet_installers;
 mod kubelet_kernel;
 mod kubelet_reserved;
 mod oom_score;

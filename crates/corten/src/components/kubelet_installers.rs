@@ -1,0 +1,72 @@
+//! Flags that installers give the kubelet beside its file.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use api::core::v1::Taint;
+use clap::Args;
+use kubelet::Config;
+
+use super::duration;
+
+#[derive(Args)]
+pub struct InstallerFlags {
+    /// What the machine is called where it was made
+    #[arg(long, value_name = "ID")]
+    provider_id: Option<String>,
+    /// Taints of the node when it is made
+    #[arg(long, value_name = "KEY=VALUE:EFFECT")]
+    register_with_taints: Option<String>,
+    /// The resolv.conf that pods inherit from; empty for none [default: /etc/resolv.conf]
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<String>,
+    /// How long a call to the container runtime may take, but for pulls and streams [default: 2m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    runtime_request_timeout: Option<Duration>,
+    /// Taken, without effect: what the runtime itself uses is not measured
+    #[arg(long, value_name = "GROUP")]
+    runtime_cgroups: Option<String>,
+    /// Taken, without effect: FlexVolume drivers are not built
+    #[arg(long, value_name = "D")]
+    volume_plugin_dir: Option<String>,
+}
+
+impl InstallerFlags {
+    pub fn apply(&self, config: &mut Config) -> Result<()> {
+        if let Some(id) = &self.provider_id {
+            config.provider_id.clone_from(id);
+        }
+        if let Some(list) = &self.register_with_taints {
+            config.register_with_taints =
+                list.split(',').filter(|text| !text.is_empty()).map(taint).collect::<Result<_>>()?;
+        }
+        if let Some(file) = &self.resolv_conf {
+            config.resolver_config.clone_from(file);
+        }
+        if let Some(timeout) = self.runtime_request_timeout.filter(|timeout| !timeout.is_zero()) {
+            config.runtime_request_timeout = timeout;
+        }
+        if self.runtime_cgroups.is_some() {
+            tracing::warn!("--runtime-cgroups has no effect: what the runtime itself uses is not measured");
+        }
+        if self.volume_plugin_dir.is_some() {
+            tracing::warn!("--volume-plugin-dir has no effect: FlexVolume drivers are not built");
+        }
+        Ok(())
+    }
+}
+
+fn taint(text: &str) -> Result<Taint> {
+    let wanted = || format!("--register-with-taints {text:?}: KEY=VALUE:EFFECT is wanted");
+    let (pair, effect) = text.split_once(':').with_context(wanted)?;
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    if key.is_empty() || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
+        bail!("{}", wanted());
+    }
+    Ok(Taint {
+        key: key.to_owned(),
+        value: (!value.is_empty()).then(|| value.to_owned()),
+        effect: effect.to_owned(),
+        ..Taint::default()
+    })
+}
