@@ -12,7 +12,7 @@ use network::proxy::{Config, NodePortAddresses, Proxy};
 
 use super::kube_proxy_configuration::load;
 use super::kube_proxy_pages as pages;
-use super::{Common, client_of, execute, health, kube_proxy_checks, node_name};
+use super::{Common, client_of, execute, health, kube_proxy_checks, node_name, oom_score};
 
 #[derive(Args)]
 pub struct Flags {
@@ -44,6 +44,12 @@ pub struct Flags {
     /// Where the metrics are; port 0 for nowhere [default: 127.0.0.1:10249]
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics_bind_address: Option<SocketAddr>,
+    /// How many connections the kernel follows for each processor; 0 leaves that alone [default: 0]
+    #[arg(long, value_name = "N")]
+    conntrack_max_per_core: Option<u32>,
+    /// How eagerly the kernel kills this process for memory: -1000 to 1000
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    oom_score_adj: Option<i32>,
     /// Remove this proxy's rules and leave
     #[arg(long)]
     cleanup: bool,
@@ -88,6 +94,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let kubeconfig = flags.kubeconfig.or(said.kubeconfig);
         let kubeconfig = kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;
+        oom_score::adjust(flags.oom_score_adj.or(said.oom_score_adj))?;
+        let mut conntrack = said.conntrack.unwrap_or_default();
+        conntrack.max_per_core = flags.conntrack_max_per_core.or(conntrack.max_per_core);
+        conntrack.apply().context("conntrack")?;
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let node = config.node_name.clone();
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
@@ -104,6 +114,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_flags_of_installers() {
+        use clap::Parser as _;
+        let talos = "corten kube-proxy --cluster-cidr=10.244.0.0/16 --conntrack-max-per-core=0 --kubeconfig=k --proxy-mode=nftables";
+        assert!(crate::Cli::try_parse_from(talos.split(' ').chain(["--oom-score-adj=-998"])).is_ok());
+    }
 
     #[test]
     fn where_node_ports_answer() {

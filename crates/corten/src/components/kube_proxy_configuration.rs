@@ -7,18 +7,17 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
 use super::configuration::{ClientConnection, decode};
+use super::kube_proxy_conntrack::Conntrack;
 use super::{duration, read};
 
 /// Upstream's fields of other modes and of what is not built.
 const UNBUILT: &[&str] = &[
     "bindAddressHardFail",
-    "conntrack",
     "detectLocal",
     "featureGates",
     "ipvs",
     "iptables",
     "logging",
-    "oomScoreAdj",
     "portRange",
     "showHiddenMetricsForVersion",
     "windowsRunAsService",
@@ -38,6 +37,8 @@ pub struct Said {
     pub metrics: Option<SocketAddr>,
     pub sync_period: Option<std::time::Duration>,
     pub min_sync_period: Option<std::time::Duration>,
+    pub conntrack: Option<Conntrack>,
+    pub oom_score_adj: Option<i32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -56,6 +57,8 @@ struct File {
     cluster_cidr: String,
     node_port_addresses: Option<Vec<String>>,
     config_sync_period: String,
+    conntrack: Option<Conntrack>,
+    oom_score_adj: Option<i32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -117,6 +120,8 @@ fn parse(text: &str, directory: &Path) -> Result<Said> {
         metrics: address(file.metrics_bind_address, 10249).context("metricsBindAddress")?,
         sync_period: period(file.nftables.sync_period).context("nftables.syncPeriod")?,
         min_sync_period: period(file.nftables.min_sync_period).context("nftables.minSyncPeriod")?,
+        conntrack: file.conntrack,
+        oom_score_adj: file.oom_score_adj,
     })
 }
 
@@ -164,6 +169,11 @@ mod tests {
             Ok(|s| s.node_port_addresses == Some(vec!["primary".to_owned()])),
         );
         check("iptables: {masqueradeAll: true}", Err("iptables is not built"));
+        check(
+            "conntrack: {maxPerCore: 7}",
+            Ok(|s| s.conntrack.as_ref().is_some_and(|c| c.max_per_core == Some(7))),
+        );
+        check("oomScoreAdj: -999", Ok(|s| s.oom_score_adj == Some(-999)));
         check("detectLocalMode: NodeCIDR", Err("only ClusterCIDR"));
         check("metricsBindAdress: ''", Err("metricsBindAdress"));
     }
