@@ -5,18 +5,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
+use tree::Value;
 
 use super::configuration::{ClientConnection, decode};
 use super::kube_proxy_conntrack::Conntrack;
 use super::{duration, read};
 
-/// Upstream's fields of other modes and of what is not built.
+/// A file that names the mode nftables says nothing by these, as upstream. Without a mode they are meant.
+const OTHER_MODES: &[&str] = &["ipvs", "iptables"];
+
+/// Upstream's fields of what is not built.
 const UNBUILT: &[&str] = &[
     "bindAddressHardFail",
     "detectLocal",
     "featureGates",
-    "ipvs",
-    "iptables",
     "logging",
     "portRange",
     "showHiddenMetricsForVersion",
@@ -52,6 +54,10 @@ struct File {
     enable_profiling: bool,
     mode: String,
     nftables: Nftables,
+    #[serde(rename = "iptables")]
+    _iptables: Option<Value>,
+    #[serde(rename = "ipvs")]
+    _ipvs: Option<Value>,
     detect_local_mode: String,
     #[serde(rename = "clusterCIDR")]
     cluster_cidr: String,
@@ -92,7 +98,13 @@ fn period(text: String) -> Result<Option<std::time::Duration>> {
 }
 
 fn parse(text: &str, directory: &Path) -> Result<Said> {
-    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNBUILT)?;
+    let whole: Value = serde_saphyr::from_str(text).context("decoding it")?;
+    let unbuilt = if whole["mode"].as_str() == Some("nftables") {
+        UNBUILT.to_vec()
+    } else {
+        [UNBUILT, OTHER_MODES].concat()
+    };
+    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", &unbuilt)?;
     file.client_connection.check()?;
     if file.enable_profiling {
         bail!("enableProfiling is not built");
@@ -174,6 +186,10 @@ mod tests {
             Ok(|s| s.conntrack.as_ref().is_some_and(|c| c.max_per_core == Some(7))),
         );
         check("oomScoreAdj: -999", Ok(|s| s.oom_score_adj == Some(-999)));
+        check(
+            "mode: nftables\niptables: {minSyncPeriod: 1s}\nipvs: {scheduler: rr}",
+            Ok(|s| s.min_sync_period.is_none()),
+        );
         check("detectLocalMode: NodeCIDR", Err("only ClusterCIDR"));
         check("metricsBindAdress: ''", Err("metricsBindAdress"));
     }
