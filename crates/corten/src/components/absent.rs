@@ -33,14 +33,16 @@ pub trait Table {
 
 pub const EMULATION: &str = "no older version is emulated";
 pub const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
+pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not built";
+const PROFILING: &str = "profiling is not built";
 const CLOUD: &str = "a cloud has a controller manager of its own";
 
 const OF_BOTH: Rules = &[
-    ("contention-profiling", IdleUnless(&["false"], "profiling is not built")),
+    ("contention-profiling", IdleUnless(&["false"], PROFILING)),
     ("kube-api-burst", Idle(RATES)),
     ("kube-api-content-type", Idle("what is spoken depends on the request")),
     ("kube-api-qps", Idle(RATES)),
-    ("profiling", IdleUnless(&["false"], "profiling is not built")),
+    ("profiling", IdleUnless(&["false"], PROFILING)),
 ];
 
 const OF_CONTROLLERS: Rules = &[
@@ -54,9 +56,20 @@ const OF_CONTROLLERS: Rules = &[
         "enable-hostpath-provisioner",
         IdleUnless(&["false"], "the provisioner kubernetes.io/host-path is not built"),
     ),
-    ("flex-volume-plugin-dir", Idle("FlexVolume drivers are not built, and their volumes are not attached")),
+    ("flex-volume-plugin-dir", Idle(FLEX_VOLUMES)),
     ("min-resync-period", Idle("changes are seen as they come")),
 ];
+
+const OF_KUBELET: Rules = &[
+    ("runtime-cgroups", Idle("what the runtime itself uses is not measured")),
+    ("volume-plugin-dir", Idle(FLEX_VOLUMES)),
+];
+
+pub enum OfKubelet {}
+
+impl Table for OfKubelet {
+    const PARTS: &'static [Rules] = &[OF_KUBELET];
+}
 
 pub enum OfScheduler {}
 
@@ -98,7 +111,7 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
         let mut idle = Vec::new();
         for (flag, rule) in T::PARTS.iter().copied().flatten() {
             let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
-            let (false, Some(last)) = (given.is_empty(), given.last()) else { continue };
+            let Some(last) = given.last() else { continue };
             let why = match rule {
                 Refused(why) => *why,
                 Only(values, _) | IdleUnless(values, _) if is_among(values, last) => continue,

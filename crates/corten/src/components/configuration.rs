@@ -37,7 +37,7 @@ pub fn decode_with<T: DeserializeOwned>(
     }
     for field in unbuilt {
         if let Some(given) = object.remove(*field)
-            && !unset(&given, false)
+            && asks(&given)
         {
             match anyway.iter().find(|(name, _)| name == field) {
                 Some((_, only)) if serde_json::to_string(&given)? == *only => {}
@@ -47,6 +47,11 @@ pub fn decode_with<T: DeserializeOwned>(
         }
     }
     tree::from_value(value).context("decoding it")
+}
+
+/// Whether a field says anything: tools write some without meaning it.
+pub fn asks(value: &Value) -> bool {
+    !unset(value, false)
 }
 
 /// Fields of numbers and truth values within others have no other way to say nothing than zero and false.

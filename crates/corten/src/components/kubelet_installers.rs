@@ -7,6 +7,7 @@ use api::core::v1::Taint;
 use clap::Args;
 use kubelet::Config;
 
+use super::absent::{Absent, OfKubelet};
 use super::duration;
 
 #[derive(Args)]
@@ -23,12 +24,8 @@ pub struct InstallerFlags {
     /// How long a call to the container runtime may take, but for pulls and streams [default: 2m]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     runtime_request_timeout: Option<Duration>,
-    /// Taken, without effect: what the runtime itself uses is not measured
-    #[arg(long, value_name = "GROUP")]
-    runtime_cgroups: Option<String>,
-    /// Taken, without effect: FlexVolume drivers are not built
-    #[arg(long, value_name = "D")]
-    volume_plugin_dir: Option<String>,
+    #[command(flatten)]
+    absent: Absent<OfKubelet>,
 }
 
 impl InstallerFlags {
@@ -46,12 +43,7 @@ impl InstallerFlags {
         if let Some(timeout) = self.runtime_request_timeout.filter(|timeout| !timeout.is_zero()) {
             config.runtime_request_timeout = timeout;
         }
-        if self.runtime_cgroups.is_some() {
-            tracing::warn!("--runtime-cgroups has no effect: what the runtime itself uses is not measured");
-        }
-        if self.volume_plugin_dir.is_some() {
-            tracing::warn!("--volume-plugin-dir has no effect: FlexVolume drivers are not built");
-        }
+        self.absent.note();
         Ok(())
     }
 }
