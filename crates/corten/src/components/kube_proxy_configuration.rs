@@ -7,12 +7,9 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 use tree::Value;
 
-use super::configuration::{ClientConnection, decode};
+use super::configuration::{ClientConnection, asks, decode};
 use super::kube_proxy_conntrack::Conntrack;
 use super::{duration, read};
-
-/// A file that names the mode nftables says nothing by these, as upstream. Without a mode they are meant.
-const OTHER_MODES: &[&str] = &["ipvs", "iptables"];
 
 /// Upstream's fields of what is not built.
 const UNBUILT: &[&str] = &[
@@ -54,10 +51,8 @@ struct File {
     enable_profiling: bool,
     mode: String,
     nftables: Nftables,
-    #[serde(rename = "iptables")]
-    _iptables: Option<Value>,
-    #[serde(rename = "ipvs")]
-    _ipvs: Option<Value>,
+    iptables: Option<Value>,
+    ipvs: Option<Value>,
     detect_local_mode: String,
     #[serde(rename = "clusterCIDR")]
     cluster_cidr: String,
@@ -98,13 +93,13 @@ fn period(text: String) -> Result<Option<std::time::Duration>> {
 }
 
 fn parse(text: &str, directory: &Path) -> Result<Said> {
-    let whole: Value = serde_saphyr::from_str(text).context("decoding it")?;
-    let unbuilt = if whole["mode"].as_str() == Some("nftables") {
-        UNBUILT.to_vec()
-    } else {
-        [UNBUILT, OTHER_MODES].concat()
-    };
-    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", &unbuilt)?;
+    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNBUILT)?;
+    // A file that names the mode nftables says nothing by these, as upstream. Without a mode they are meant.
+    for (name, section) in [("ipvs", &file.ipvs), ("iptables", &file.iptables)] {
+        if file.mode != "nftables" && section.as_ref().is_some_and(asks) {
+            bail!("{name} is not built");
+        }
+    }
     file.client_connection.check()?;
     if file.enable_profiling {
         bail!("enableProfiling is not built");
