@@ -296,7 +296,7 @@ mod tests {
         let parts: Vec<_> =
             given.iter().map(|t| (t.key.as_str(), t.value.as_deref(), t.effect.as_str())).collect();
         assert_eq!(parts, [("a", Some("b"), "NoSchedule"), ("c", None, "NoExecute")]);
-        for bad in ["a=b", "a:Never", ":NoSchedule"] {
+        for bad in ["a=b", "a:Never", ":NoSchedule", "a/b/c:NoSchedule", "a=b=c:NoSchedule"] {
             assert!(parse(&format!("--register-with-taints={bad}")).is_err(), "{bad}");
         }
     }

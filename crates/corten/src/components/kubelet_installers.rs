@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
+use apimachinery::names;
 use clap::Args;
+use kinds::core::pod::TAINT_EFFECTS;
 use kubelet::Config;
 
 use super::absent::{Absent, OfKubelet};
@@ -52,8 +54,13 @@ fn taint(text: &str) -> Result<Taint> {
     let wanted = || format!("--register-with-taints {text:?}: KEY=VALUE:EFFECT is wanted");
     let (pair, effect) = text.split_once(':').with_context(wanted)?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-    if key.is_empty() || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
+    if !TAINT_EFFECTS.contains(&effect) {
         bail!("{}", wanted());
+    }
+    // The API server would refuse the node, again and again.
+    let faults = [names::is_qualified_name(key), names::is_label_value(value)].concat();
+    if !faults.is_empty() {
+        bail!("--register-with-taints {text:?}: {}", faults.join("; "));
     }
     Ok(Taint {
         key: key.to_owned(),
