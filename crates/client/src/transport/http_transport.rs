@@ -223,7 +223,7 @@ impl Inner {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));
         };
-        let stream = tls.connect(super::tls::server_name(&self.access, &self.host)?, stream).await?;
+        let stream = tls.connect(tls::server_name(&self.access, &self.host)?, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));
