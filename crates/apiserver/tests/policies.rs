@@ -704,3 +704,20 @@ async fn a_namespace_is_its_own_to_a_policy() {
         assert_eq!(w.post("/api/v1/namespaces", json!({"metadata": {"name": name}})).await.code, code);
     }
 }
+
+#[tokio::test]
+async fn parameters_are_in_the_version_that_each_policy_names() {
+    let w = World::new().await;
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+    let scaler = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 2, "scaleTargetRef": target}});
+    w.post("/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers", scaler).await.ok();
+    for version in ["v1", "v2"] {
+        let api_version = format!("autoscaling/{version}");
+        let expression = format!("params.apiVersion == '{api_version}'");
+        let spec = json!({"paramKind": {"apiVersion": api_version, "kind": "HorizontalPodAutoscaler"},
+            "validations": [{"expression": expression}]});
+        let binding = json!({"paramRef": {"name": "h", "parameterNotFoundAction": "Deny"}});
+        policy(&w, "validating", version, spec, binding).await;
+        w.post(MAPS, map(version, json!({}))).await.ok();
+    }
+}

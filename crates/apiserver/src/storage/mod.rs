@@ -170,11 +170,16 @@ impl Storage {
 
     /// [`Storage::kept`] of a version at hand.
     pub fn keep(&self, resource: &Resource, kv: &KeyValue) -> Option<Arc<Value>> {
-        self.encodings.object(kv, || {
+        let make = || {
             let mut object = self.decode(resource, kv).ok()?;
             meta::set(&mut object, "managedFields", None);
             Some(object)
-        })
+        };
+        let kept = self.encodings.object(kv, make)?;
+        // It is in the API version of who asked first, and a policy may name any for its parameters.
+        let named = kept["apiVersion"].as_str().and_then(|api_version| gvk::split(api_version).ok());
+        let fits = named == Some((&*resource.group, &*resource.version));
+        if fits { Some(kept) } else { make().map(Arc::new) }
     }
 
     /// What an apply was warned of that changed nothing about this version; `None`: it may change something. The

@@ -70,7 +70,7 @@ impl Request<'_> {
             (name, _) if custom::of(kind).is_none() => {
                 storage.kept(kind, namespace, name).into_iter().collect()
             }
-            // What is kept is of one version, and policies may want another.
+            // What is kept would not follow a change of the definition.
             (name, _) => match storage.read(kind, namespace, name) {
                 Ok(found) => found.into_iter().map(Arc::new).collect(),
                 Err(status) => return Err(status.message),
