@@ -356,3 +356,20 @@ async fn an_object_is_recorded_as_it_is_understood_or_else_as_it_was_sent() {
     assert_eq!(w.post(secrets, unreadable.clone()).await.code, 400);
     assert_eq!(next(&mut entries)["requestObject"], unreadable);
 }
+
+#[tokio::test]
+async fn who_is_unknown_makes_no_series_by_hanging_up() {
+    let policy = "rules: [{level: Metadata, verbs: [list]}]";
+    let (config, mut stuck) = audited(crate::access::config(false), policy, Mode::Blocking);
+    let w = World::with(config);
+    for (token, counted) in [("wrong", 0), ("root-token", 1)] {
+        let _held = tokio::select! {
+            biased;
+            _ = crate::access::get(&w, MAPS, token) => panic!("it did not wait"),
+            entry = stuck.recv() => entry.unwrap(),
+        };
+        assert_eq!(next(&mut stuck)["stage"], "ResponseComplete");
+        let sum = crate::metrics::sum(&w, "apiserver_request_total", "code=504").await;
+        assert_eq!(sum as u64, counted, "{token}");
+    }
+}

@@ -29,7 +29,7 @@ use prometheus_client::registry::Registry;
 
 pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
-pub use self::requests::{NotLetIn, Terminated, finish, in_flight, start};
+pub use self::requests::{Measured, NotLetIn, Terminated, finish, in_flight, start};
 use self::series::Series;
 pub use self::series::forget_gone;
 pub use self::store::StoreTimes;

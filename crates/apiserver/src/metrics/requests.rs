@@ -84,8 +84,9 @@ pub(super) struct Requests {
 /// A request that has begun. One that is dropped without an answer counts as a 504, as upstream's: clients give up on the slowest.
 pub struct Measured<'a> {
     server: &'a ApiServer,
-    info: &'a RequestInfo,
-    is_answered: bool,
+    pub info: &'a RequestInfo,
+    /// Its sender has been let in, and has no answer yet. Who is not let in makes no series, not by hanging up either.
+    pub is_owed: bool,
     began: Instant,
     verb: &'static str,
     dry_run: bool,
@@ -107,7 +108,7 @@ impl Measured<'_> {
 
 impl Drop for Measured<'_> {
     fn drop(&mut self) {
-        if self.is_answered || self.info.is_long_running() || std::thread::panicking() {
+        if !self.is_owed || self.info.is_long_running() || std::thread::panicking() {
             return;
         }
         // Not for the service level indicator: how much of the time was waiting is not known here.
@@ -144,7 +145,7 @@ pub fn start<'a>(
     Measured {
         server,
         info,
-        is_answered: false,
+        is_owed: false,
         began: Instant::now(),
         verb: verb(info, headers),
         dry_run: !reads(info) && query.get("dryRun") == Some("All"),
@@ -164,7 +165,7 @@ fn reads(info: &RequestInfo) -> bool {
 /// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
 /// `waited` is of [`super::with_waits`].
 pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<Body>) -> Response<Body> {
-    measured.is_answered = true;
+    measured.is_owed = false;
     if response.extensions().get::<NotLetIn>().is_some() {
         return response;
     }

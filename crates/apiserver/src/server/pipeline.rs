@@ -65,9 +65,12 @@ impl ApiServer {
         let output = negotiation::for_error(request.headers(), &query);
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) => {
-                let measured = metrics::start(self, &info, &query, request.headers());
-                let answer = std::pin::pin!(self.answer(peer, &info, &query, request, output, &audit_id));
-                let (answer, waited) = metrics::with_waits(answer).await;
+                let mut measured = metrics::start(self, &info, &query, request.headers());
+                let (answer, waited) = {
+                    let answer =
+                        std::pin::pin!(self.answer(peer, &mut measured, &query, request, output, &audit_id));
+                    metrics::with_waits(answer).await
+                };
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
                 metrics::finish(measured, waited, response)
             }
@@ -90,13 +93,13 @@ impl ApiServer {
     async fn answer(
         self: &Arc<Self>,
         peer: Peer,
-        info: &RequestInfo,
+        measured: &mut metrics::Measured<'_>,
         query: &Query,
         mut request: Request<Body>,
         output: negotiation::Output,
         audit_id: &HeaderValue,
     ) -> Result<Response<Body>, Status> {
-        let began = Instant::now();
+        let (began, info) = (Instant::now(), measured.info);
         let patience = (!info.is_long_running()).then(|| patience(query, self.settings.request_timeout));
         let address = match &peer {
             Peer::Tls { address, .. } => Some(address.ip()),
@@ -111,6 +114,7 @@ impl ApiServer {
             }
             Err(status) => (Arrived { address, audit_id, patience: None, deadline: None }, status.into()),
         };
+        measured.is_owed = sender.is_ok();
         let is_stranger = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
         let trail = self.auditor.as_ref().and_then(|auditor| {
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());
