@@ -23,6 +23,27 @@ const NEEDED: [(&str, &str, &str, &str); 2] = [
     ("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions"),
 ];
 
+/// Versions that upstream knows and has no resource in, by group. Flags from older releases still name them, to no effect.
+const EMPTY: [(&str, &[&str]); 17] = [
+    ("admission.k8s.io", &["v1", "v1beta1"]),
+    ("apiextensions.k8s.io", &["v1beta1"]),
+    ("apiregistration.k8s.io", &["v1beta1"]),
+    ("apps", &["v1beta1", "v1beta2"]),
+    ("authentication.k8s.io", &["v1alpha1", "v1beta1"]),
+    ("authorization.k8s.io", &["v1beta1"]),
+    ("batch", &["v1beta1"]),
+    ("discovery.k8s.io", &["v1beta1"]),
+    ("events.k8s.io", &["v1beta1"]),
+    ("extensions", &["v1beta1"]),
+    ("flowcontrol.apiserver.k8s.io", &["v1beta1", "v1beta2", "v1beta3"]),
+    ("imagepolicy.k8s.io", &["v1alpha1"]),
+    ("node.k8s.io", &["v1alpha1", "v1beta1"]),
+    ("policy", &["v1beta1"]),
+    ("rbac.authorization.k8s.io", &["v1alpha1", "v1beta1"]),
+    ("scheduling.k8s.io", &["v1beta1"]),
+    ("storage.k8s.io", &["v1alpha1"]),
+];
+
 /// A key, and the versions that it is about.
 type Class = (&'static str, fn(&str) -> bool);
 
@@ -151,10 +172,12 @@ impl<'a> Rule<'a> {
             [group, version, resource] => (group, version, Some(resource)),
             _ => return Err(Error::Key(key.to_owned())),
         };
-        if !api::resources().iter().any(|r| r.group == group) {
+        let empty = EMPTY.iter().find(|(other, _)| *other == group).map(|(_, versions)| *versions);
+        if empty.is_none() && !api::resources().iter().any(|r| r.group == group) {
             return Err(Error::Group(group.to_owned()));
         }
-        if !api::resources().iter().any(|r| r.group == group && r.version == version) {
+        let is_empty = empty.is_some_and(|versions| versions.contains(&version));
+        if !is_empty && !api::resources().iter().any(|r| r.group == group && r.version == version) {
             return Err(Error::Version(gvk::api_version(group, version)));
         }
         let on = match value {
@@ -207,6 +230,12 @@ mod tests {
             ),
             ("/v1=false", "", Ok("v1")),
             ("api/v1,v1=true,api/legacy=false", "", Ok("v1")),
+            (
+                "batch/v1beta1=true,extensions/v1beta1/ingresses=false,imagepolicy.k8s.io/v1alpha1",
+                "",
+                Ok("v1"),
+            ),
+            ("extensions/v1", "", Err("group version extensions/v1 that has not been registered")),
             ("api/all=false", "", Err("invalid key with only api/all=false")),
             ("api/alpha=true", "StorageVersionAPI=true", Ok("v1")),
             (
