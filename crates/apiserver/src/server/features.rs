@@ -94,6 +94,8 @@ impl Gates {
     pub fn parse_among(text: &str, changeable: &[&str]) -> Result<Self, Error> {
         let mut gates = Self::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+            // Gates may be given with their component, and `kube` is the only one.
+            let pair = pair.strip_prefix("kube:").unwrap_or(pair);
             let (name, value) = pair.split_once('=').ok_or_else(|| Error::NoValue(pair.to_owned()))?;
             let (name, value) = (name.trim(), value.trim());
             let wanted = boolean(value).ok_or_else(|| Error::NoBool(name.to_owned(), value.to_owned()))?;
@@ -172,6 +174,7 @@ mod tests {
             ("ClusterTrustBundle=true", Ok(true)),
             ("ClusterTrustBundle=true,ClusterTrustBundle=false", Ok(false)),
             ("DetectCacheInconsistency=false", Ok(false)),
+            ("kube:WatchList=true,kube:ClusterTrustBundle=true", Ok(true)),
             ("WatchList=true, AllAlpha=false", Ok(false)),
             ("ClusterTrustBundle", Err("missing bool value for ClusterTrustBundle")),
             ("Nonsense=true", Err("unrecognized feature gate: Nonsense")),
