@@ -79,6 +79,10 @@ async fn features_that_change_rules() {
         let set = world.post("/apis/apps/v1/namespaces/default/statefulsets", set).await.ok();
         let kept = &set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"];
         assert_eq!(*kept, if on { json!(2) } else { json!(null) });
+        let unsaid = json!({"spec": {"updateStrategy": {"rollingUpdate": {"maxUnavailable": null}}}});
+        let set = world.patch("merge", "/apis/apps/v1/namespaces/default/statefulsets/s", unsaid).await.ok();
+        let default = &set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"];
+        assert_eq!(*default, if on { json!(1) } else { json!(null) });
     }
 }
 

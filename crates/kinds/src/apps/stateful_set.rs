@@ -35,7 +35,7 @@ const SEVERAL: Strategy = Strategy {
 };
 
 /// `several` is the feature MaxUnavailableStatefulSet, off by default in v1.36: without it its field stays only where it
-/// already is.
+/// already is. With it the field has a default, but in a set from before, whose next write would make a generation of that.
 fn prepare(new: &mut Value, old: &Value, several: bool) {
     const ROLLING: &str = "/spec/updateStrategy/rollingUpdate";
     let has =
@@ -45,6 +45,13 @@ fn prepare(new: &mut Value, old: &Value, several: bool) {
         && let Some(rolling) = new.pointer_mut(ROLLING).and_then(Value::as_object_mut)
     {
         rolling.remove("maxUnavailable");
+    }
+    if several
+        && (has(old) || old.pointer(ROLLING).is_none())
+        && new["spec"]["updateStrategy"]["type"] == "RollingUpdate"
+        && let Some(rolling) = new.pointer_mut(ROLLING).and_then(Value::as_object_mut)
+    {
+        rolling.entry("maxUnavailable").or_insert(json!(1));
     }
     complete(new);
 }
