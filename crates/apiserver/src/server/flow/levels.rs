@@ -256,10 +256,15 @@ impl Drop for Abandoned<'_> {
         if given {
             // It got its seats in the same moment.
             room.leave(self.schema, self.width);
-            state.dispatch();
         } else {
             room.queues.forget_the_gone();
             room.waiting = room.queues.waiting();
+        }
+        if !room.stays() {
+            state.levels.remove(self.level);
+        }
+        if given {
+            state.dispatch();
         }
     }
 }
@@ -443,6 +448,23 @@ mod tests {
         levels.set([].into_iter());
         assert_eq!(counts(&levels, "only"), (1, 0));
         drop(seat);
+        assert!(levels.lock().levels.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_level_goes_with_its_last_waiter() {
+        let levels = Levels::new(1);
+        let seatless = level("seatless", 0, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
+        levels.set([&seatless].into_iter());
+        let name = &seatless.name;
+        let claim = Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None };
+        let delete = async {
+            tokio::time::sleep(PATIENCE / 2).await;
+            levels.set([].into_iter());
+            assert_eq!(counts(&levels, "seatless"), (0, 1));
+        };
+        let (seat, ()) = tokio::join!(levels.enter(claim, PATIENCE), delete);
+        assert_eq!(seat.err(), Some(Refusal::TimeOut));
         assert!(levels.lock().levels.is_empty());
     }
 
