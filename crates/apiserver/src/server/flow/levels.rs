@@ -364,16 +364,16 @@ impl State {
             return Err(Refusal::ConcurrencyLimit);
         };
         let (sender, receiver) = oneshot::channel();
-        let details = claim.asked.map(|(user, info)| waiting::details(user, info)).unwrap_or_default();
+        let details = || claim.asked.map(|(user, info)| waiting::details(user, info)).unwrap_or_default();
         let waiter = Waiter {
             schema: schema.clone(),
             flow: claim.flow,
             width,
             since: Instant::now(),
-            details,
+            details: Vec::new(),
             turn: sender,
         };
-        room.queues.push(&queuing, waiter).map_err(|_| Refusal::QueueFull)?;
+        room.queues.push(&queuing, waiter, details).map_err(|_| Refusal::QueueFull)?;
         room.waiting += 1;
         // With room for the first of those who waited, it is their turn.
         self.dispatch();

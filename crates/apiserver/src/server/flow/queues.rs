@@ -67,11 +67,17 @@ impl Queues {
         self.queues.iter()
     }
 
-    /// Puts somebody at the end of the shortest queue of the flow's hand.
+    /// Puts somebody at the end of the shortest queue of the flow's hand. Its `details` are made only if there is
+    /// room: refusing has to be cheap.
     ///
     /// # Errors
     /// Even that one is full.
-    pub fn push(&mut self, queuing: &Queuing, waiter: Waiter) -> Result<(), Waiter> {
+    pub fn push(
+        &mut self,
+        queuing: &Queuing,
+        mut waiter: Waiter,
+        details: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), Waiter> {
         let wanted = queuing.queues.max(1);
         if self.queues.len() < wanted {
             self.queues.resize_with(wanted, Queue::default);
@@ -87,6 +93,7 @@ impl Queues {
                     // Nobody saves up turns by being away.
                     queue.next = queue.next.max(now);
                 }
+                waiter.details = details();
                 queue.waiters.push_back(waiter);
                 Ok(())
             }
@@ -157,7 +164,7 @@ mod tests {
             let turn = oneshot::channel().0;
             let (since, details) = (Instant::now(), Vec::new());
             let waiter = Waiter { schema: "s".into(), flow: flow.into(), width, since, details, turn };
-            queues.push(&queuing, waiter).is_ok()
+            queues.push(&queuing, waiter, Vec::new).is_ok()
         };
         // Two flows in different queues: one asks for much, the other for little.
         let of = |flow: &str| deal(&queuing, "s", flow).first().copied();
