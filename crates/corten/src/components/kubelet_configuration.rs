@@ -485,6 +485,8 @@ volumeStatsAggPeriod: 0s
         check("systemReserved: {cpu: '-1'}", Err("is negative"));
         check("systemReserved: {cpu: much}", Err("cpu \"much\""));
         check("enforceNodeAllocatable: [pods]", Ok(|c| c.reserved.is_empty()));
+        check("enforceNodeAllocatable: [none]\ncgroupsPerQOS: false", Ok(|c| !c.cgroups_per_qos));
+        check("enforceNodeAllocatable: [none, pods]", Err("must stand alone"));
         check("enforceNodeAllocatable: [pods, kube-reserved]", Err("only pods is built"));
         check("enforceNodeAllocatable: [pods]\ncgroupsPerQOS: false", Err("needs cgroupsPerQOS"));
     }

@@ -25,6 +25,12 @@ pub fn sum(amounts: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<S
 
 /// Only the group of all pods gets limits.
 pub fn check_enforced(upon: &[String], cgroups_per_qos: bool) -> Result<()> {
+    if upon.iter().any(|name| name == "none") {
+        if upon.len() > 1 {
+            bail!("enforceNodeAllocatable: none must stand alone");
+        }
+        return Ok(());
+    }
     if let Some(other) = upon.iter().find(|name| *name != "pods") {
         bail!("enforceNodeAllocatable {other:?}: only pods is built");
     }
