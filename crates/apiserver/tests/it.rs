@@ -26,6 +26,7 @@ mod list;
 mod long_lists;
 mod metrics;
 mod metrics_api;
+mod model;
 mod optional_plugins;
 mod outside;
 mod pod_certificates;

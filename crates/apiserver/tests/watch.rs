@@ -165,7 +165,7 @@ async fn metadata_and_tables() {
 }
 
 /// The frames of a watch in protobuf, read by the codec.
-struct Frames {
+pub struct Frames {
     body: Body,
     rest: Vec<u8>,
 }
@@ -193,8 +193,19 @@ fn field(message: &[u8], tag: u8) -> &[u8] {
     panic!("no field {tag}");
 }
 
+/// What is in an envelope, with its kind.
+pub fn unpacked(bytes: &[u8]) -> Value {
+    let opened = envelope::unwrap(bytes).unwrap();
+    let (group, version) = apimachinery::gvk::split(opened.api_version).unwrap();
+    let ty = api::object_type(group, version, opened.kind).expect("a known kind");
+    let mut object = decode(api::schema(), ty, opened.raw).unwrap();
+    object["kind"] = json!(opened.kind);
+    object["apiVersion"] = json!(opened.api_version);
+    object
+}
+
 impl Frames {
-    async fn open(w: &World, path: &str, accept: &str) -> Self {
+    pub async fn open(w: &World, path: &str, accept: &str) -> Self {
         let answer = w.raw("GET", path, &[("accept", accept)], vec![]).await;
         assert_eq!(answer.status(), 200);
         assert_eq!(answer.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
@@ -202,19 +213,14 @@ impl Frames {
     }
 
     /// Type, and the object with its kind.
-    async fn next(&mut self) -> Option<(String, Value)> {
+    pub async fn next(&mut self) -> Option<(String, Value)> {
         loop {
             if let Some((head, rest)) = self.rest.split_first_chunk::<4>()
                 && let Some((frame, rest)) = rest.split_at_checked(u32::from_be_bytes(*head) as usize)
             {
                 let event = String::from_utf8(field(frame, 1).to_vec()).unwrap();
-                let opened = envelope::unwrap(field(field(frame, 2), 1)).unwrap();
-                let (group, version) = apimachinery::gvk::split(opened.api_version).unwrap();
-                let ty = api::object_type(group, version, opened.kind).expect("a known kind");
-                let mut object = decode(api::schema(), ty, opened.raw).unwrap();
+                let mut object = unpacked(field(field(frame, 2), 1));
                 apimachinery::managed_fields::unfold(&mut object);
-                object["kind"] = json!(opened.kind);
-                object["apiVersion"] = json!(opened.api_version);
                 self.rest = rest.to_vec();
                 return Some((event, object));
             }
