@@ -93,6 +93,7 @@ impl Kubelet {
             memory: linux::sysinfo::memory().map_err(machine_error)?.total as i64,
             disk: disk.capacity as i64,
         };
+        node::check_reserved(&config, &machine, linux::sysinfo::most_tasks()).map_err(Error::Machine)?;
         let host_ips = match config.node_ips.is_empty() {
             false => config.node_ips.iter().map(ToString::to_string).collect(),
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],

@@ -71,6 +71,24 @@ pub fn allocatable_tasks(config: &Config, most: u64) -> Option<i64> {
     Some(i64::try_from(most).ok()?.saturating_sub(reserved).max(0))
 }
 
+/// Refuses to reserve more than there is: the limits that would be left end the pods that run.
+pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) -> Result<(), String> {
+    let rest = |signal: Signal, all: i64| all - config.eviction.held(signal, all);
+    let tasks = tasks.and_then(|tasks| i64::try_from(tasks).ok()).unwrap_or(i64::MAX);
+    for (name, most) in [
+        ("cpu", machine.milli_cpu / 1000),
+        ("memory", rest(Signal::Memory, machine.memory)),
+        ("ephemeral-storage", rest(Signal::NodeBytes, machine.disk)),
+        ("pid", tasks),
+    ] {
+        let Some(text) = config.reserved.get(name) else { continue };
+        if Quantity::parse(text).is_ok_and(|amount| amount.value() > most) {
+            return Err(format!("{text} of {name} cannot be reserved: this machine has {most} to give"));
+        }
+    }
+    Ok(())
+}
+
 /// Registers the node and keeps status and lease fresh until `shutdown`.
 pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
     let mut readiness = context.readiness.clone();
@@ -206,6 +224,26 @@ mod tests {
         config.reserved.insert("pid".to_owned(), "1k".to_owned());
         assert_eq!(allocatable_tasks(&config, 4000), Some(3000));
         assert_eq!(allocatable_tasks(&config, 400), Some(0));
+    }
+
+    #[test]
+    fn no_more_is_reserved_than_there_is() {
+        let machine = Machine { milli_cpu: 2000, memory: 4 << 30, disk: 10 << 30 };
+        for (name, amount, fits) in [
+            ("cpu", "2", true),
+            ("cpu", "2001m", false),
+            ("memory", "3Gi", true),
+            // The default threshold of eviction takes its part.
+            ("memory", "4Gi", false),
+            ("ephemeral-storage", "1Gi", true),
+            ("ephemeral-storage", "11Gi", false),
+            ("pid", "1k", true),
+            ("pid", "5k", false),
+        ] {
+            let mut config = Config::new("n");
+            config.reserved.insert(name.to_owned(), amount.to_owned());
+            assert_eq!(check_reserved(&config, &machine, Some(4000)).is_ok(), fits, "{name} {amount}");
+        }
     }
 
     #[test]
