@@ -273,11 +273,14 @@ fn ensure_tree(context: &Context) -> Result<(), String> {
     let [cpu, memory, _] = context.allocatable;
     // Between allocatable and this limit, pods are evicted before the kernel kills any.
     let memory = memory + context.config.eviction.held(Signal::Memory, context.machine.memory);
+    // An earlier start may have left a limit. Version 2 has no such file without the controller.
+    let unlimited =
+        cgroups.controllers().is_ok_and(|all| all.iter().any(|name| name == "pids")).then_some(-1);
+    let tasks = linux::sysinfo::most_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));
     let all = Resources {
         cpu_shares: Some(resources::shares(cpu)),
         memory_limit: Some(memory),
-        pids_limit: linux::sysinfo::most_tasks()
-            .and_then(|most| node::allocatable_tasks(&context.config, most)),
+        pids_limit: tasks.or(unlimited),
         ..Resources::default()
     };
     cgroups.create(&context.tree.kubepods(), &all).map_err(|e| text(&e))?;

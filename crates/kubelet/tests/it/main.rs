@@ -2,6 +2,7 @@
 
 mod api;
 mod node;
+mod reserved;
 
 use std::time::Duration;
 
