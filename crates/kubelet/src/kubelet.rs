@@ -154,10 +154,11 @@ impl Kubelet {
         let Kubelet { context, pods, readiness, server, healthz, stop } = self;
         let port = server.address().port();
         context.events.node(false, "Starting", "Starting kubelet.");
-        if let Err(error) = ensure_tree(&context) {
-            tracing::error!("making the control groups of pods: {error}");
-        }
         let mut tasks = tokio::task::JoinSet::new();
+        if let Err(error) = ensure_tree(&context) {
+            tracing::error!("making the control groups of pods; this is tried again: {error}");
+            tasks.spawn(retry_tree(context.clone(), pods.clone(), stop.clone()));
+        }
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(watch_runtime(context.clone(), readiness, stop.clone()));
         tasks.spawn(node::run(context.clone(), port, stop.clone()));
@@ -289,6 +290,17 @@ fn ensure_tree(context: &Context) -> Result<(), String> {
         cgroups.create(&context.tree.class(class), &least).map_err(|e| text(&e))?;
     }
     Ok(())
+}
+
+/// Version 1 refuses a limit of memory below what pods use, so a larger reservation has to wait for them.
+async fn retry_tree(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(context.config.eviction.period)).await.is_some() {
+        if ensure_tree(&context).is_ok() {
+            class_shares(&context, &pods);
+            tracing::info!("the control groups of pods have their limits now");
+            return;
+        }
+    }
 }
 
 /// What burstable pods ask for together is their class's share.

@@ -1,8 +1,10 @@
 //! What is reserved changes between two starts of the kubelet.
 
-use linux::cgroup::Cgroups;
+use linux::cgroup::{Cgroups, Version};
+use tree::json;
 
 use crate::node::{self, Node};
+use crate::{WAIT, shell, until_ready};
 
 async fn restart(node: &mut Node, reserved: Option<(&str, u64)>) {
     node.stop_kubelet().await;
@@ -24,5 +26,33 @@ async fn the_limit_of_tasks_goes_with_its_reservation() {
         restart(&mut node, reserved).await;
         node.api.until(expect, |_| std::fs::read_to_string(&file).ok().filter(|t| t.trim() == expect)).await;
     }
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_of_memory_comes_when_pods_use_less() {
+    const LIMIT: u64 = 32 << 20;
+    // Version 2 takes the limit at once, and kills.
+    if !node::possible() || Cgroups::discover().expect("groups").version() != Version::V1 {
+        return;
+    }
+    let mut node = Node::start("n1").await;
+    node.create("big", json!({"containers": [shell(WAIT)]}));
+    until_ready(&node, "big").await;
+    node.exec("big", "c", &["busybox", "dd", "if=/dev/zero", "of=/dev/shm/f", "bs=1M", "count=48"]).await;
+    let memory = |api: &crate::api::Api| {
+        let node = api.get("api/v1", "nodes", "", "n1")?;
+        node["status"]["allocatable"]["memory"].as_str().map(str::to_owned)
+    };
+    let before = node.api.until("the node", memory).await;
+
+    let total = linux::sysinfo::memory().expect("memory").total;
+    restart(&mut node, Some(("memory", total - LIMIT))).await;
+    // The first try comes before the node says so.
+    node.api.until("less to allocate", |api| memory(api).filter(|now| *now != before)).await;
+    node.exec("big", "c", &["rm", "/dev/shm/f"]).await;
+    let groups = Cgroups::discover().expect("groups");
+    let group = format!("{}/kubepods", node.config.cgroup_root);
+    node.api.until("the limit", |_| groups.stats(&group).ok()?.memory_limit.filter(|l| *l == LIMIT)).await;
     node.end().await;
 }
