@@ -155,6 +155,14 @@ impl Event {
 
     /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.
     pub fn requested(&mut self, object: Value) {
+        self.named(&object);
+        if self.level >= Level::Request {
+            self.request_object = Some(object);
+        }
+    }
+
+    /// Completes the reference by the names in the object that was sent.
+    pub fn named(&mut self, object: &Value) {
         // Other bodies are no objects, and nobody looks at the names in them.
         let is_object = matches!(self.verb.as_str(), "create" | "update");
         if let Some(reference) = self.object_ref.as_mut().filter(|_| is_object) {
@@ -168,9 +176,6 @@ impl Event {
             fill(&mut reference.name, "name");
             fill(&mut reference.uid, "uid");
             fill(&mut reference.resource_version, "resourceVersion");
-        }
-        if self.level >= Level::Request {
-            self.request_object = Some(object);
         }
     }
 

@@ -236,7 +236,10 @@ impl Trail {
     pub(crate) fn decoded(&self, object: &Value) {
         let mut event = self.event();
         event.sent = None;
-        event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields));
+        match self.has_objects() {
+            true => event.requested(event::shown(object.clone(), self.0.wanted.omit_managed_fields)),
+            false => event.named(object),
+        }
     }
 
     /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that
