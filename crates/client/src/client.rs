@@ -1,6 +1,7 @@
 //! Typed requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::meta::v1::{DeleteOptions, ListMeta};
 use apimachinery::codec;
@@ -403,21 +404,26 @@ impl Client {
             if code.is_success() {
                 return Ok(response);
             }
-            let wait = response
-                .headers()
-                .get(header::RETRY_AFTER)
-                .and_then(|value| value.to_str().ok()?.parse::<u64>().ok())
-                .filter(|_| code.as_u16() == 429 || code.is_server_error());
+            let wait = retry_after(&response);
             match wait {
-                Some(seconds) if tries < MAX_RETRIES => {
+                Some(pause) if tries < MAX_RETRIES => {
                     tries += 1;
                     drop(response);
-                    tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+                    tokio::time::sleep(pause).await;
                 }
                 _ => return Err(failure(code, &collect(response.into_body()).await?)),
             }
         }
     }
+}
+
+/// How long a server that is busy or failing wants to be left alone, if it says so.
+pub fn retry_after<B>(answer: &Response<B>) -> Option<Duration> {
+    if answer.status().as_u16() != 429 && !answer.status().is_server_error() {
+        return None;
+    }
+    let seconds: u32 = answer.headers().get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds.into()))
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {

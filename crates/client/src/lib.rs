@@ -38,7 +38,7 @@ mod watch;
 
 pub use backoff::Backoff;
 pub use bearer::bearer_token;
-pub use client::{Client, List, Unread};
+pub use client::{Client, List, Unread, retry_after};
 pub use discovery::{ApiResource, Discovered};
 pub use dynamic::Dynamic;
 pub use error::Error;

@@ -248,7 +248,7 @@ impl Client {
         let mut retries = 0..RETRIES;
         loop {
             let answer = self.ask(target, path_and_query, content.clone(), largest).await?;
-            match retry_after(&answer) {
+            match client::retry_after(&answer) {
                 Some(pause) if retries.next().is_some() => tokio::time::sleep(pause).await,
                 _ => return Ok(answer),
             }
@@ -332,15 +332,6 @@ impl Client {
 /// As Go cleans it: one slash before, none behind.
 fn path(path: &str) -> String {
     format!("/{}", path.trim_matches('/'))
-}
-
-/// How long a server that is busy or failing wants to be left alone, if it says so.
-fn retry_after(answer: &Response<Bytes>) -> Option<Duration> {
-    if answer.status() != StatusCode::TOO_MANY_REQUESTS && !answer.status().is_server_error() {
-        return None;
-    }
-    let seconds: u32 = answer.headers().get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    Some(Duration::from_secs(seconds.into()))
 }
 
 /// The body of a success, whatever it calls itself: upstream reads all of it as JSON, and many a server written in Go
