@@ -19,3 +19,4 @@ pub mod schema;
 pub mod status;
 pub mod time;
 pub mod version;
+pub mod wildcard;

@@ -3,6 +3,7 @@
 
 use apimachinery::field::{Error as Fault, Path, aggregate};
 use apimachinery::names;
+use apimachinery::wildcard::covers;
 use serde::{Deserialize, Serialize};
 
 use crate::authentication::configuration::document;
@@ -208,11 +209,6 @@ impl Rule {
         self.non_resource_urls.is_empty()
             || !info.is_resource_request && self.non_resource_urls.iter().any(|url| covers(url, &info.path))
     }
-}
-
-/// `/healthz*` covers all that begins so.
-fn covers(url: &str, path: &str) -> bool {
-    url == path || url.strip_suffix('*').is_some_and(|start| path.starts_with(start))
 }
 
 impl GroupResources {

@@ -10,6 +10,7 @@ use api::authentication::v1::UserInfo;
 use api::authorization::v1::{NonResourceAttributes, SubjectAccessReviewSpec};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
+use apimachinery::wildcard;
 use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
@@ -66,10 +67,8 @@ fn open_path(text: &str) -> Result<String, String> {
 /// Whether a path is among those that are open. The first slash of either may be left out.
 fn is_open(open: &[String], path: &str) -> bool {
     let path = path.strip_prefix('/').unwrap_or(path);
-    open.iter().filter(|entry| !entry.is_empty()).any(|entry| {
-        let entry = entry.strip_prefix('/').unwrap_or(entry);
-        entry.strip_suffix('*').map_or(entry == path, |beginning| path.starts_with(beginning))
-    })
+    let covers = |entry: &String| wildcard::covers(entry.strip_prefix('/').unwrap_or(entry), path);
+    open.iter().filter(|entry| !entry.is_empty()).any(covers)
 }
 
 impl Delegation {

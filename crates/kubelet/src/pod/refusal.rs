@@ -2,6 +2,7 @@
 //! would be less confined than its author, and admission, believe.
 
 use api::core::v1::Pod;
+use apimachinery::wildcard;
 
 use super::{security, spec};
 
@@ -64,10 +65,7 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
 
 /// Why the pod may not set a sysctl: others on the node would feel it.
 fn forbidden(pod: &Pod, name: &str, node: &Node) -> Option<String> {
-    let allows = |pattern: &String| {
-        let pattern = pattern.replace('/', ".");
-        pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start))
-    };
+    let allows = |pattern: &String| wildcard::covers(&pattern.replace('/', "."), name);
     if !kinds::pod_security::SYSCTLS.contains(&name) && !node.unsafe_sysctls.iter().any(allows) {
         return Some(format!(
             "{name:?} is not safe: remove it, or allow it by `corten up --allowed-unsafe-sysctls` or the \

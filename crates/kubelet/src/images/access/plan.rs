@@ -1,5 +1,7 @@
 //! Whether a pod may use an image that is on the node.
 
+use apimachinery::wildcard;
+
 use crate::images::credentials::repository;
 use crate::images::origins::{Grant, Record, Source};
 use crate::images::with_default_tag;
@@ -48,9 +50,7 @@ impl Verification {
             Verification::NeverVerifyPreloadedImages => is_preloaded,
             Verification::NeverVerifyAllowlistedImages(patterns) => {
                 let name = repository(name);
-                patterns
-                    .iter()
-                    .any(|p| p.strip_suffix('*').map_or(p == name, |begin| name.starts_with(begin)))
+                patterns.iter().any(|pattern| wildcard::covers(pattern, name))
             }
             Verification::AlwaysVerify => false,
         }
