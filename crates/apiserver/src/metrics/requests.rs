@@ -85,14 +85,19 @@ pub(super) struct Requests {
 pub struct Measured<'a> {
     server: &'a ApiServer,
     pub info: &'a RequestInfo,
-    /// Its sender has been let in, and has no answer yet. Who is not let in makes no series, not by hanging up either.
-    pub is_owed: bool,
+    /// Its sender has been let in, and has no answer yet.
+    is_owed: bool,
     began: Instant,
     verb: &'static str,
     dry_run: bool,
 }
 
 impl Measured<'_> {
+    /// It counts from now on. Who is not let in makes no series, not by hanging up either.
+    pub fn let_in(&mut self) {
+        self.is_owed = true;
+    }
+
     fn count(&self, code: u16, is_terminated: bool) -> Arc<Counters> {
         let (server, info) = (self.server, self.info);
         let all = &server.metrics.requests;

@@ -114,7 +114,9 @@ impl ApiServer {
             }
             Err(status) => (Arrived { address, audit_id, patience: None, deadline: None }, status.into()),
         };
-        measured.is_owed = sender.is_ok();
+        if sender.is_ok() {
+            measured.let_in();
+        }
         let is_stranger = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
         let trail = self.auditor.as_ref().and_then(|auditor| {
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());

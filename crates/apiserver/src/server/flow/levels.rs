@@ -89,12 +89,7 @@ pub struct Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
-        if let Some(room) = state.levels.get_mut(&self.level) {
-            room.leave(&self.schema, self.width);
-            if !room.stays() {
-                state.levels.remove(&self.level);
-            }
-        }
+        state.vacate(&self.level, |room| room.leave(&self.schema, self.width));
         state.dispatch();
     }
 }
@@ -107,7 +102,8 @@ pub struct Claim<'a> {
     /// How many seats; a level may give less.
     pub width: u32,
     /// Who asks for what, to be shown if it has to wait.
-    pub asked: Option<(&'a UserInfo, &'a RequestInfo)>,
+    pub user: &'a UserInfo,
+    pub info: &'a RequestInfo,
 }
 
 impl Levels {
@@ -249,20 +245,18 @@ impl Drop for Abandoned<'_> {
         let mut state = self.levels.lock();
         self.turn.close();
         let given = self.turn.try_recv().is_ok();
-        let Some(room) = state.levels.get_mut(self.level) else { return };
-        if !self.late {
-            room.cancelled += 1;
-        }
-        if given {
-            // It got its seats in the same moment.
-            room.leave(self.schema, self.width);
-        } else {
-            room.queues.forget_the_gone();
-            room.waiting = room.queues.waiting();
-        }
-        if !room.stays() {
-            state.levels.remove(self.level);
-        }
+        state.vacate(self.level, |room| {
+            if !self.late {
+                room.cancelled += 1;
+            }
+            if given {
+                // It got its seats in the same moment.
+                room.leave(self.schema, self.width);
+            } else {
+                room.queues.forget_the_gone();
+                room.waiting = room.queues.waiting();
+            }
+        });
         if given {
             state.dispatch();
         }
@@ -363,21 +357,24 @@ impl State {
         let Some(queuing) = room.limited.and_then(|limited| limited.queue) else {
             return Err(Refusal::ConcurrencyLimit);
         };
-        let (sender, receiver) = oneshot::channel();
-        let details = || claim.asked.map(|(user, info)| waiting::details(user, info)).unwrap_or_default();
-        let waiter = Waiter {
-            schema: schema.clone(),
-            flow: claim.flow,
-            width,
-            since: Instant::now(),
-            details: Vec::new(),
-            turn: sender,
-        };
-        room.queues.push(&queuing, waiter, details).map_err(|_| Refusal::QueueFull)?;
+        // Before it is described: refusing has to be cheap.
+        let line = room.queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
+        let (turn, receiver) = oneshot::channel();
+        let (since, details) = (Instant::now(), waiting::details(claim.user, claim.info));
+        line.push_back(Waiter { schema: schema.clone(), flow: claim.flow, width, since, details, turn });
         room.waiting += 1;
         // With room for the first of those who waited, it is their turn.
         self.dispatch();
         Ok((Some(receiver), width))
+    }
+
+    /// Takes somebody out of a level. One that was deleted goes with the last.
+    fn vacate(&mut self, level: &str, take_out: impl FnOnce(&mut Room)) {
+        let Some(room) = self.levels.get_mut(level) else { return };
+        take_out(room);
+        if !room.stays() {
+            self.levels.remove(level);
+        }
     }
 
     fn refuse(&mut self, level: &Arc<str>, schema: &Arc<str>, refusal: Refusal) {
@@ -407,6 +404,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::super::classify::Queuing;
     use super::*;
 
@@ -415,6 +414,12 @@ mod tests {
     fn level(name: &str, shares: u32, lendable_percent: u32, queue: Option<Queuing>) -> Arc<Level> {
         let limited = Limited { shares, lendable_percent, borrowing_percent: None, queue };
         Arc::new(Level { name: name.into(), uid: None, limited: Some(limited) })
+    }
+
+    fn claim<'a>(level: &'a Arc<str>, schema: &'a Arc<str>) -> Claim<'a> {
+        static USER: LazyLock<UserInfo> = LazyLock::new(UserInfo::default);
+        static INFO: LazyLock<RequestInfo> = LazyLock::new(RequestInfo::default);
+        Claim { level, schema, flow: String::new(), width: 1, user: &USER, info: &INFO }
     }
 
     fn counts(levels: &Levels, name: &str) -> (u32, usize) {
@@ -428,11 +433,7 @@ mod tests {
         let levels = Levels::new(1);
         let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
         levels.set([&only].into_iter());
-        let enter = || {
-            let claim =
-                Claim { level: &only.name, schema: &only.name, flow: String::new(), width: 1, asked: None };
-            crate::metrics::with_waits(levels.enter(claim, PATIENCE))
-        };
+        let enter = || crate::metrics::with_waits(levels.enter(claim(&only.name, &only.name), PATIENCE));
         let (_seat, first) = enter().await;
         assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
     }
@@ -443,8 +444,7 @@ mod tests {
         let only = level("only", 1, 0, None);
         levels.set([&only].into_iter());
         let name = &only.name;
-        let claim = Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None };
-        let seat = levels.enter(claim, PATIENCE).await.ok().unwrap();
+        let seat = levels.enter(claim(name, name), PATIENCE).await.ok().unwrap();
         levels.set([].into_iter());
         assert_eq!(counts(&levels, "only"), (1, 0));
         drop(seat);
@@ -457,13 +457,12 @@ mod tests {
         let seatless = level("seatless", 0, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
         levels.set([&seatless].into_iter());
         let name = &seatless.name;
-        let claim = Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None };
         let delete = async {
             tokio::time::sleep(PATIENCE / 2).await;
             levels.set([].into_iter());
             assert_eq!(counts(&levels, "seatless"), (0, 1));
         };
-        let (seat, ()) = tokio::join!(levels.enter(claim, PATIENCE), delete);
+        let (seat, ()) = tokio::join!(levels.enter(claim(name, name), PATIENCE), delete);
         assert_eq!(seat.err(), Some(Refusal::TimeOut));
         assert!(levels.lock().levels.is_empty());
     }
@@ -489,10 +488,7 @@ mod tests {
         levels.set(all.iter());
         let ask = |at: usize| {
             let name = &all[at].name;
-            levels
-                .lock()
-                .enter(Claim { level: name, schema: name, flow: String::new(), width: 1, asked: None })
-                .unwrap()
+            levels.lock().enter(claim(name, name)).unwrap()
         };
         let _waiting: Vec<_> = [0, 1].into_iter().flat_map(|at| [at; 9]).map(ask).collect();
         assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (5, 1));
@@ -514,10 +510,9 @@ mod tests {
         let enter = |name: &str, flow: &str| {
             let (levels, level, schema, flow) =
                 (levels.clone(), Arc::from(name), schema.clone(), flow.to_owned());
-            tokio::spawn(async move {
-                let claim = Claim { level: &level, schema: &schema, flow, width: 1, asked: None };
-                levels.enter(claim, PATIENCE).await
-            })
+            tokio::spawn(
+                async move { levels.enter(Claim { flow, ..claim(&level, &schema) }, PATIENCE).await },
+            )
         };
         // Two of its own, one borrowed.
         let mut seats = Vec::new();
@@ -580,10 +575,9 @@ mod tests {
         let (name, schema): (Arc<str>, Arc<str>) = ("l".into(), "s".into());
         let enter = |width| {
             let (levels, name, schema) = (levels.clone(), name.clone(), schema.clone());
-            tokio::spawn(async move {
-                let claim = Claim { level: &name, schema: &schema, flow: String::new(), width, asked: None };
-                levels.enter(claim, PATIENCE).await
-            })
+            tokio::spawn(
+                async move { levels.enter(Claim { width, ..claim(&name, &schema) }, PATIENCE).await },
+            )
         };
         // 15 % of 40: nobody gets more than 6 at once, so the seventh waits, and whoever comes behind it too.
         let mut seats = Vec::new();

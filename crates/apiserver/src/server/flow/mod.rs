@@ -148,7 +148,7 @@ impl FlowControl {
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
-        let claim = Claim { level: &level, schema: &schema, flow, width, asked: Some((user, info)) };
+        let claim = Claim { level: &level, schema: &schema, flow, width, user, info };
         match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);

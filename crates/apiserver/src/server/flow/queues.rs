@@ -67,17 +67,8 @@ impl Queues {
         self.queues.iter()
     }
 
-    /// Puts somebody at the end of the shortest queue of the flow's hand. Its `details` are made only if there is
-    /// room: refusing has to be cheap.
-    ///
-    /// # Errors
-    /// Even that one is full.
-    pub fn push(
-        &mut self,
-        queuing: &Queuing,
-        mut waiter: Waiter,
-        details: impl FnOnce() -> Vec<String>,
-    ) -> Result<(), Waiter> {
+    /// Where the next of a flow is to wait: the shortest queue of its hand. `None` if even that one is full.
+    pub fn line_for(&mut self, queuing: &Queuing, schema: &str, flow: &str) -> Option<&mut VecDeque<Waiter>> {
         let wanted = queuing.queues.max(1);
         if self.queues.len() < wanted {
             self.queues.resize_with(wanted, Queue::default);
@@ -85,20 +76,13 @@ impl Queues {
         let seats = |at: usize| -> u32 {
             self.queues.get(at).map_or(0, |queue| queue.waiters.iter().map(|waiter| waiter.width).sum())
         };
-        let shortest = deal(queuing, &waiter.schema, &waiter.flow).into_iter().min_by_key(|at| seats(*at));
-        let now = self.now;
-        match shortest.and_then(|at| self.queues.get_mut(at)) {
-            Some(queue) if queue.waiters.len() < queuing.length => {
-                if queue.waiters.is_empty() {
-                    // Nobody saves up turns by being away.
-                    queue.next = queue.next.max(now);
-                }
-                waiter.details = details();
-                queue.waiters.push_back(waiter);
-                Ok(())
-            }
-            _ => Err(waiter),
+        let shortest = deal(queuing, schema, flow).into_iter().min_by_key(|at| seats(*at))?;
+        let queue = self.queues.get_mut(shortest).filter(|queue| queue.waiters.len() < queuing.length)?;
+        if queue.waiters.is_empty() {
+            // Nobody saves up turns by being away.
+            queue.next = queue.next.max(self.now);
         }
+        Some(&mut queue.waiters)
     }
 
     fn first(&self) -> Option<usize> {
@@ -161,10 +145,10 @@ mod tests {
         let queuing = Queuing { queues: 2, hand: 1, length: 3 };
         let mut queues = Queues::default();
         let mut push = |flow: &str, width| {
-            let turn = oneshot::channel().0;
-            let (since, details) = (Instant::now(), Vec::new());
-            let waiter = Waiter { schema: "s".into(), flow: flow.into(), width, since, details, turn };
-            queues.push(&queuing, waiter, Vec::new).is_ok()
+            let Some(line) = queues.line_for(&queuing, "s", flow) else { return false };
+            let (since, details, turn) = (Instant::now(), Vec::new(), oneshot::channel().0);
+            line.push_back(Waiter { schema: "s".into(), flow: flow.into(), width, since, details, turn });
+            true
         };
         // Two flows in different queues: one asks for much, the other for little.
         let of = |flow: &str| deal(&queuing, "s", flow).first().copied();
