@@ -162,6 +162,11 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
     }
 }
 
+fn failed(error: client::Error) -> StatusCode {
+    tracing::warn!(error = %error.chain(), "asking who may see a page");
+    StatusCode::INTERNAL_SERVER_ERROR
+}
+
 impl Guard {
     /// Fails if the flags want an answer of the cluster at the start, and there is none. That it has published nothing is an answer.
     pub async fn look_up(&self) -> Result<()> {
@@ -199,15 +204,12 @@ impl Guard {
         })
     }
 
-    /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody.
-    pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
-        if is_open(&self.flags.authorization_always_allow_paths, request.uri().path()) {
-            return Ok(());
-        }
-        let failed = |error: client::Error| {
-            tracing::warn!(error = %error.chain(), "asking who may see a page");
-            StatusCode::INTERNAL_SERVER_ERROR
-        };
+    /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody: `None`.
+    async fn sender<B>(
+        &self,
+        request: &Request<B>,
+        chain: &Arc<[Vec<u8>]>,
+    ) -> Result<Option<UserInfo>, StatusCode> {
         let believed = if chain.is_empty() { Ok(Authorities::default()) } else { self.authorities().await };
         let Authorities { certificates, proxies } = believed.map_err(|error| {
             tracing::warn!("reading who signs certificates: {error:#}");
@@ -216,7 +218,8 @@ impl Guard {
         // A client of another authority speaks for itself, whatever its headers say.
         let proxied = proxies
             .and_then(|proxies| proxies.authenticate(chain, request.headers(), self.clock.now()).ok()?);
-        let token = client::bearer_token(request.headers());
+        // With nobody to ask about it, a token is no credential.
+        let token = client::bearer_token(request.headers()).zip(self.authentication.as_ref());
         let verified = match certificates {
             Some(verifier) if proxied.is_none() => match verifier.authenticate(chain, self.clock.now()) {
                 Ok(user) => user,
@@ -225,18 +228,27 @@ impl Guard {
             },
             _ => None,
         };
-        let user = match (proxied.or(verified), token) {
-            (Some(user), _) => named(&user),
-            (None, None) => UserInfo {
-                username: Some("system:anonymous".to_owned()),
-                groups: Some(vec!["system:unauthenticated".to_owned()]),
-                ..UserInfo::default()
-            },
-            (None, Some(token)) => {
-                let asked = self.authentication.as_ref().ok_or(StatusCode::UNAUTHORIZED)?;
-                asked.user_of(token).await.map_err(failed)?.ok_or(StatusCode::UNAUTHORIZED)?
+        match (proxied.or(verified), token) {
+            (Some(user), _) => Ok(Some(named(&user))),
+            (None, None) => Ok(None),
+            (None, Some((token, asked))) => {
+                asked.user_of(token).await.map_err(failed)?.ok_or(StatusCode::UNAUTHORIZED).map(Some)
             }
-        };
+        }
+    }
+
+    /// A wrong credential opens no page. One that cannot be checked closes no open one: the API server may be away.
+    pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
+        let sender = self.sender(request, chain).await;
+        let is_wrong = sender.as_ref().is_err_and(|status| *status == StatusCode::UNAUTHORIZED);
+        if !is_wrong && is_open(&self.flags.authorization_always_allow_paths, request.uri().path()) {
+            return Ok(());
+        }
+        let user = sender?.unwrap_or_else(|| UserInfo {
+            username: Some("system:anonymous".to_owned()),
+            groups: Some(vec!["system:unauthenticated".to_owned()]),
+            ..UserInfo::default()
+        });
         if user.groups.iter().flatten().any(|group| group == apiserver::authorization::PRIVILEGED_GROUP) {
             return Ok(());
         }
@@ -272,7 +284,7 @@ mod tests {
         flags: Delegation,
     }
 
-    /// An API server that counts requests: any token is that of `u`, who may see `/metrics`.
+    /// An API server that counts requests: any token but `wrong` is that of `u`, who may see `/metrics`.
     #[derive(Default)]
     struct Counting(AtomicUsize);
 
@@ -284,7 +296,7 @@ mod tests {
             self.0.fetch_add(1, Ordering::Relaxed);
             let mut review: serde_json::Value = serde_json::from_slice(request.body()).unwrap();
             review["status"] = if review["spec"]["token"].is_string() {
-                serde_json::json!({"authenticated": true, "user": {"username": "u"}})
+                serde_json::json!({"authenticated": review["spec"]["token"] != "wrong", "user": {"username": "u"}})
             } else {
                 serde_json::json!({"allowed": review["spec"]["nonResourceAttributes"]["path"] == "/metrics"})
             };
@@ -377,6 +389,29 @@ mod tests {
             let status = serde_json::json!({"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": self.0, "reason": self.1});
             let answer = http::Response::builder().status(self.0).body(client::full_body(status.to_string()));
             Box::pin(std::future::ready(Ok(answer.unwrap())))
+        }
+    }
+
+    #[tokio::test]
+    async fn credentials_on_an_open_page() {
+        let server = Arc::new(Counting::default());
+        let there = Client::new(server.clone(), "test");
+        let away = Client::new(Arc::new(Refusing(503, "ServiceUnavailable")), "test");
+        for (asked, header, path, expect, requests) in [
+            (Some(&there), "", "/healthz", Ok(()), 0),
+            (Some(&there), "Bearer good", "/healthz", Ok(()), 1),
+            (Some(&there), "Bearer wrong", "/healthz", Err(StatusCode::UNAUTHORIZED), 1),
+            (Some(&away), "Bearer wrong", "/healthz", Ok(()), 0),
+            (Some(&away), "Bearer wrong", "/metrics", Err(StatusCode::INTERNAL_SERVER_ERROR), 0),
+            (None, "Bearer wrong", "/healthz", Ok(()), 0),
+            (None, "Bearer wrong", "/metrics", Err(StatusCode::FORBIDDEN), 0),
+        ] {
+            let flags = Program::parse_from([""]).flags;
+            let mut guard = flags.guard("test", &World::real()).unwrap();
+            guard.authentication = asked.map(|client| flags.reviews(client.clone()));
+            let request = Request::get(path).header(http::header::AUTHORIZATION, header).body(()).unwrap();
+            let answer = guard.check(&request, &Vec::new().into()).await;
+            assert_eq!((answer, server.0.swap(0, Ordering::Relaxed)), (expect, requests), "{header} {path}");
         }
     }
 
