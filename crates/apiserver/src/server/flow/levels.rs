@@ -257,9 +257,8 @@ impl Drop for Abandoned<'_> {
                 room.waiting = room.queues.waiting();
             }
         });
-        if given {
-            state.dispatch();
-        }
+        // Also if it had no seats: who stood behind it may need fewer.
+        state.dispatch();
     }
 }
 
@@ -604,6 +603,21 @@ mod tests {
         assert_eq!(counts(&levels, "l"), (39, 0));
         drop((seats, wide, narrow));
         assert_eq!((counts(&levels, "l"), gauges()), ((0, 0), [0; 4]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wide_request_that_gives_up_makes_way() {
+        let levels = Levels::new(40);
+        let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 9 }));
+        levels.set([&only].into_iter());
+        let enter =
+            |width, patience| levels.enter(Claim { width, ..claim(&only.name, &only.name) }, patience);
+        let mut seats = Vec::new();
+        for _ in 0..6 {
+            seats.push(enter(6, PATIENCE).await.ok().unwrap());
+        }
+        let (wide, narrow) = tokio::join!(enter(6, PATIENCE / 2), enter(1, PATIENCE));
+        assert_eq!((wide.err(), narrow.as_ref().err()), (Some(Refusal::TimeOut), None));
     }
 
     #[test]
