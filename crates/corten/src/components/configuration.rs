@@ -12,16 +12,18 @@ use super::absent::RATES;
 /// (`null`, `""`, `0s`, objects of nothing else), which asks for nothing; with a value they are an error, as every
 /// field is that neither `T` nor upstream knows.
 pub fn decode<T: DeserializeOwned>(text: &str, api_version: &str, kind: &str, unbuilt: &[&str]) -> Result<T> {
-    decode_with(text, api_version, kind, unbuilt, &[])
+    decode_with(text, api_version, kind, unbuilt, &[], &[])
 }
 
 /// The same, where some of the `unbuilt` may have the one value, in JSON, that asks for what happens anyway.
+/// `idle` fields are taken, and the log says why they have no effect.
 pub fn decode_with<T: DeserializeOwned>(
     text: &str,
     api_version: &str,
     kind: &str,
     unbuilt: &[&str],
     anyway: &[(&str, &str)],
+    idle: &[(&str, &str)],
 ) -> Result<T> {
     let mut value: Value = serde_saphyr::from_str(text).context("decoding it")?;
     let object = value.as_object_mut().context("it is no object")?;
@@ -44,6 +46,11 @@ pub fn decode_with<T: DeserializeOwned>(
                 Some((_, only)) => bail!("{field} is not built: it can only be {only}"),
                 None => bail!("{field} is not built"),
             }
+        }
+    }
+    for (field, why) in idle {
+        if object.remove(*field).as_ref().is_some_and(asks) {
+            tracing::warn!("{field} has no effect: {why}");
         }
     }
     tree::from_value(value).context("decoding it")

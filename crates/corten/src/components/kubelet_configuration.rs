@@ -1,5 +1,5 @@
 //! `KubeletConfiguration`, as far as its fields are built; any other field is an error, since what it asks for would
-//! not happen, unless it only tunes what is not there (`kubelet_idle`).
+//! not happen, unless it only tunes what is not there (`kubelet_unbuilt`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,86 +13,8 @@ use kubelet::config::{Authorization, LogRotation, Verification};
 use serde::Deserialize;
 
 use super::configuration::decode_with;
-use super::{duration, kubelet_idle, kubelet_reserved, read, tls_names};
-
-/// Upstream's other fields.
-const UNBUILT: &[&str] = &[
-    "enableServer",
-    "staticPodURL",
-    "staticPodURLHeader",
-    "readOnlyPort",
-    "tlsCurvePreferences",
-    "serverTLSBootstrap",
-    "registryPullQPS",
-    "registryBurst",
-    "enableDebuggingHandlers",
-    "enableContentionProfiling",
-    "kubeletCgroups",
-    "systemCgroups",
-    "cpuManagerPolicy",
-    "singleProcessOOMKill",
-    "cpuManagerPolicyOptions",
-    "memoryManagerPolicy",
-    "topologyManagerPolicy",
-    "topologyManagerScope",
-    "topologyManagerPolicyOptions",
-    "qosReserved",
-    "podCIDR",
-    "podPidsLimit",
-    "runOnce",
-    "cpuCFSQuotaPeriod",
-    "contentType",
-    "maxParallelImagePulls",
-    "podsPerCore",
-    "enableControllerAttachDetach",
-    "makeIPTablesUtilChains",
-    "iptablesMasqueradeBit",
-    "iptablesDropBit",
-    "featureGates",
-    "memorySwap",
-    "containerLogMaxWorkers",
-    "configMapAndSecretChangeDetectionStrategy",
-    "reservedSystemCPUs",
-    "showHiddenMetricsForVersion",
-    "kernelMemcgNotification",
-    "logging",
-    "enableSystemLogQuery",
-    "shutdownGracePeriod",
-    "shutdownGracePeriodCriticalPods",
-    "shutdownGracePeriodByPodPriority",
-    "crashLoopBackOff",
-    "reservedMemory",
-    "enableProfilingHandler",
-    "enableDebugFlagsHandler",
-    "memoryThrottlingFactor",
-    "memoryReservationPolicy",
-    "tracing",
-    "localStorageCapacityIsolation",
-    "imageServiceEndpoint",
-    "failCgroupV1",
-    "userNamespaces",
-];
-
-/// Values of those that say what this kubelet does.
-const ANYWAY: &[(&str, &str)] = &[
-    ("enableServer", "true"),
-    ("readOnlyPort", "0"),
-    ("serverTLSBootstrap", "false"),
-    ("enableDebuggingHandlers", "true"),
-    ("enableContentionProfiling", "false"),
-    ("enableProfilingHandler", "false"),
-    ("enableDebugFlagsHandler", "false"),
-    ("enableSystemLogQuery", "false"),
-    ("enableControllerAttachDetach", "true"),
-    ("cpuManagerPolicy", "\"none\""),
-    ("memoryManagerPolicy", "\"None\""),
-    ("topologyManagerPolicy", "\"none\""),
-    ("cpuCFSQuotaPeriod", "\"100ms\""),
-    ("podPidsLimit", "-1"),
-    ("podsPerCore", "0"),
-    ("runOnce", "false"),
-    ("containerLogMaxWorkers", "1"),
-];
+use super::kubelet_unbuilt::{ANYWAY, IDLE, UNBUILT};
+use super::{duration, kubelet_reserved, read, tls_names};
 
 /// What the file asks for beside the kubelet's own configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -245,10 +167,8 @@ fn set_duration(field: &mut Duration, given: Option<&str>, name: &str) -> Result
 }
 
 fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
-    let mut file: tree::Value =
-        decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY)?;
-    kubelet_idle::take(&mut file);
-    let file: File = tree::from_value(file).context("decoding it")?;
+    let file: File =
+        decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY, IDLE)?;
     let systemd = match file.cgroup_driver.as_deref() {
         None | Some("" | "cgroupfs") => false,
         Some("systemd") => true,
