@@ -65,6 +65,13 @@ const OF_KUBELET: Rules = &[
     ("volume-plugin-dir", Idle(FLEX_VOLUMES)),
 ];
 
+#[derive(Clone, Debug)]
+pub enum OfAll {}
+
+impl Table for OfAll {
+    const PARTS: &'static [Rules] = &[&[("vmodule", Idle("-v sets how much is logged"))]];
+}
+
 pub enum OfKubelet {}
 
 impl Table for OfKubelet {
@@ -84,6 +91,7 @@ impl Table for OfControllers {
 }
 
 /// The flags of a [`Table`], hidden from the help.
+#[derive(Clone, Debug)]
 pub struct Absent<T> {
     /// What was given and has no effect: flag and why.
     pub idle: Vec<(&'static str, &'static str)>,

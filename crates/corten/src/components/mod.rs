@@ -53,6 +53,7 @@ use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorde
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use self::absent::{Absent, OfAll};
 use crate::commands::up::cancel_on_signal;
 use crate::logging;
 use crate::wiring::World;
@@ -63,9 +64,8 @@ pub struct Common {
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
-    /// Taken, without effect: it names files of upstream's source
-    #[arg(long, hide = true)]
-    vmodule: Option<String>,
+    #[command(flatten)]
+    absent: Absent<OfAll>,
 }
 
 /// How a component finds the API server.
@@ -206,9 +206,7 @@ where
     F: Future<Output = Result<()>>,
 {
     logging::start(logging::level(common.v), None)?;
-    if common.vmodule.is_some() {
-        tracing::warn!("--vmodule has no effect: -v sets how much is logged");
-    }
+    common.absent.note();
     let runtime = crate::wiring::runtime()?;
     let ended = runtime.block_on(async {
         let shutdown = CancellationToken::new();
