@@ -1,5 +1,6 @@
 //! `corten kubelet`: the kubelet over HTTPS, beside any container runtime.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,8 +55,8 @@ pub struct Flags {
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     node_ip: Vec<IpAddr>,
     /// Labels of the node when it is made
-    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
-    node_labels: Vec<(String, String)>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = labels)]
+    node_labels: Vec<BTreeMap<String, String>>,
     #[arg(long, value_name = "D", default_value = "/var/lib/kubelet")]
     root_dir: PathBuf,
     /// [default: 0.0.0.0]
@@ -114,14 +115,13 @@ pub struct Flags {
     minimum_image_ttl_duration: Option<Duration>,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    // kind gives the flag with nothing in it.
-    if key.is_empty() && !text.is_empty() {
-        Err("KEY=VALUE is wanted".to_owned())
-    } else {
-        Ok((key.into(), value.into()))
-    }
+/// The list may be empty, as kind gives it.
+fn labels(list: &str) -> Result<BTreeMap<String, String>, &'static str> {
+    let label = |text: &str| match text.split_once('=').unwrap_or((text, "")) {
+        ("", _) => Err("KEY=VALUE is wanted"),
+        (key, value) => Ok((key.to_owned(), value.to_owned())),
+    };
+    list.split(',').filter(|text| !text.is_empty()).map(label).collect()
 }
 
 /// Flags come before the file, the file before upstream's defaults.
@@ -183,7 +183,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     images.min_age = flags.minimum_image_ttl_duration.unwrap_or(images.min_age);
     images.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
-    config.node_labels = flags.node_labels.into_iter().filter(|(key, _)| !key.is_empty()).collect();
+    config.node_labels = flags.node_labels.into_iter().flatten().collect();
     Ok((config, asked))
 }
 
@@ -288,6 +288,8 @@ mod tests {
         let kops = parse("--resolv-conf=/r --runtime-request-timeout=15m --volume-plugin-dir=/d").unwrap();
         assert_eq!((kops.resolver_config.as_str(), kops.runtime_request_timeout.as_secs()), ("/r", 900));
         assert!(parse("--node-labels==a").is_err());
+        let labels = parse("--node-labels=a=1,,b --node-labels=a=2").unwrap().node_labels;
+        assert_eq!(format!("{labels:?}"), r#"{"a": "2", "b": ""}"#);
     }
 
     #[test]
