@@ -1,11 +1,27 @@
-//! The kernel's table of connections: forgetting flows whose translation is out of date.
+//! The kernel's table of connections: its settings, and forgetting flows whose translation is out of date.
 //!
 //! A UDP "connection" has no end, so a client that keeps sending holds on to an old translation for ever;
 //! when the target is gone, its entries must be deleted. This uses the `conntrack` program.
 
-use crate::{Error, Result};
-use std::io;
+use crate::{Error, Result, sysctl};
 use std::net::IpAddr;
+use std::{fs, io};
+
+const BUCKETS: &str = "/sys/module/nf_conntrack/parameters/hashsize";
+
+/// Sets the kernel's `nf_conntrack_NAME`.
+pub fn set(name: &str, value: u64) -> Result<()> {
+    sysctl::ensure(&format!("net/netfilter/nf_conntrack_{name}"), &value.to_string()).map(|_| ())
+}
+
+/// Gives the table so many buckets, unless it has more.
+pub fn grow_table(buckets: u64) -> Result<()> {
+    let grow = || -> io::Result<()> {
+        let has: u64 = fs::read_to_string(BUCKETS)?.trim().parse().map_err(io::Error::other)?;
+        if has < buckets { fs::write(BUCKETS, buckets.to_string()) } else { Ok(()) }
+    };
+    grow().map_err(|e| Error::new(format!("raising {BUCKETS} to {buckets}"), e))
+}
 
 /// Flows to forget; each field that is given must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -95,7 +95,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let kubeconfig = kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;
         oom_score::adjust(flags.oom_score_adj.or(said.oom_score_adj))?;
-        let mut conntrack = said.conntrack.unwrap_or_default();
+        let mut conntrack = said.conntrack;
         conntrack.max_per_core = flags.conntrack_max_per_core.or(conntrack.max_per_core);
         conntrack.apply().context("conntrack")?;
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());

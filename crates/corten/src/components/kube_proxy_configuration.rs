@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use network::proxy::Conntrack;
 use serde::Deserialize;
 use tree::Value;
 
 use super::configuration::{ClientConnection, asks, decode};
-use super::kube_proxy_conntrack::Conntrack;
 use super::{duration, read};
 
 /// Upstream's fields of what is not built.
@@ -36,7 +36,7 @@ pub struct Said {
     pub metrics: Option<SocketAddr>,
     pub sync_period: Option<std::time::Duration>,
     pub min_sync_period: Option<std::time::Duration>,
-    pub conntrack: Option<Conntrack>,
+    pub conntrack: Conntrack,
     pub oom_score_adj: Option<i32>,
 }
 
@@ -58,7 +58,7 @@ struct File {
     cluster_cidr: String,
     node_port_addresses: Option<Vec<String>>,
     config_sync_period: String,
-    conntrack: Option<Conntrack>,
+    conntrack: Option<ConntrackFile>,
     oom_score_adj: Option<i32>,
 }
 
@@ -69,6 +69,18 @@ struct Nftables {
     masquerade_bit: Option<u8>,
     sync_period: String,
     min_sync_period: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct ConntrackFile {
+    max_per_core: Option<u32>,
+    min: Option<u32>,
+    tcp_established_timeout: Option<String>,
+    tcp_close_wait_timeout: Option<String>,
+    tcp_be_liberal: bool,
+    udp_timeout: Option<String>,
+    udp_stream_timeout: Option<String>,
 }
 
 pub fn load(path: &Path) -> Result<Said> {
@@ -90,6 +102,19 @@ fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
 fn period(text: String) -> Result<Option<std::time::Duration>> {
     let Some(text) = given(text).filter(|text| text != "0s") else { return Ok(None) };
     duration(&text).map(Some).map_err(|error| anyhow::anyhow!("{text:?}: {error}"))
+}
+
+fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
+    let time = |text: Option<String>| period(text.unwrap_or_default()).map(Option::unwrap_or_default);
+    Ok(Conntrack {
+        max_per_core: file.max_per_core,
+        min: file.min,
+        tcp_established_timeout: time(file.tcp_established_timeout)?,
+        tcp_close_wait_timeout: time(file.tcp_close_wait_timeout)?,
+        tcp_be_liberal: file.tcp_be_liberal,
+        udp_timeout: time(file.udp_timeout)?,
+        udp_stream_timeout: time(file.udp_stream_timeout)?,
+    })
 }
 
 fn parse(text: &str, directory: &Path) -> Result<Said> {
@@ -127,7 +152,7 @@ fn parse(text: &str, directory: &Path) -> Result<Said> {
         metrics: address(file.metrics_bind_address, 10249).context("metricsBindAddress")?,
         sync_period: period(file.nftables.sync_period).context("nftables.syncPeriod")?,
         min_sync_period: period(file.nftables.min_sync_period).context("nftables.minSyncPeriod")?,
-        conntrack: file.conntrack,
+        conntrack: conntrack(file.conntrack.unwrap_or_default()).context("conntrack")?,
         oom_score_adj: file.oom_score_adj,
     })
 }
@@ -176,10 +201,10 @@ mod tests {
             Ok(|s| s.node_port_addresses == Some(vec!["primary".to_owned()])),
         );
         check("iptables: {masqueradeAll: true}", Err("iptables is not built"));
-        check(
-            "conntrack: {maxPerCore: 7}",
-            Ok(|s| s.conntrack.as_ref().is_some_and(|c| c.max_per_core == Some(7))),
-        );
+        check("conntrack: {maxPerCore: 7}", Ok(|s| s.conntrack.max_per_core == Some(7)));
+        check("conntrack: {min: null, udpTimeout: 0s}", Ok(|s| s.conntrack == Conntrack::default()));
+        check("conntrack: {udpTimeout: 1m0s}", Ok(|s| s.conntrack.udp_timeout.as_secs() == 60));
+        check("conntrack: {udpTimeout: soon}", Err("conntrack: \"soon\""));
         check("oomScoreAdj: -999", Ok(|s| s.oom_score_adj == Some(-999)));
         check(
             "mode: nftables\niptables: {minSyncPeriod: 1s}\nipvs: {scheduler: rr}",

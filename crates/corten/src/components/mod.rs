@@ -24,7 +24,6 @@ mod kube_controller_manager_tuning;
 pub mod kube_proxy;
 pub mod kube_proxy_checks;
 mod kube_proxy_configuration;
-mod kube_proxy_conntrack;
 pub mod kube_proxy_pages;
 pub mod kube_scheduler;
 mod kube_scheduler_configuration;

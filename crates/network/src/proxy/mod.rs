@@ -14,6 +14,7 @@
 //! Not here: HTTP. [`Handle::health_checks`] says which ports load balancers ask on, and what to answer.
 
 mod config;
+mod conntrack;
 mod health;
 mod health_checks;
 mod plan;
@@ -23,6 +24,7 @@ mod services;
 mod tables;
 
 pub use config::{Config, NodePortAddresses};
+pub use conntrack::Conntrack;
 pub use health::Health;
 pub use health_checks::{HealthCheck, HealthChecks};
 pub use plan::{Node, plan, stale_flows};
