@@ -97,7 +97,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         oom_score::adjust(flags.oom_score_adj.or(said.oom_score_adj))?;
         let mut conntrack = said.conntrack;
         conntrack.max_per_core = flags.conntrack_max_per_core.or(conntrack.max_per_core);
-        conntrack.apply().context("conntrack")?;
+        conntrack.apply().await.context("conntrack")?;
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let node = config.node_name.clone();
         let proxy = Proxy::build(config, &informers, world.entropy.clone());

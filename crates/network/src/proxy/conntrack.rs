@@ -42,9 +42,9 @@ impl Conntrack {
         settings
     }
 
-    pub fn apply(&self) -> linux::Result<()> {
+    pub async fn apply(&self) -> linux::Result<()> {
         for (name, value) in self.plan(sysinfo::cpu_count() as u64) {
-            conntrack::set(name, value)?;
+            conntrack::set(name, value).await?;
             // More connections in as many buckets would make every packet slower.
             if name == MAX {
                 conntrack::grow_table(value / 4)?;
