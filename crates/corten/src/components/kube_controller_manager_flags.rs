@@ -3,35 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use apiserver::server::features::Gates;
+use anyhow::{Result, ensure};
 use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
 use super::duration;
-
-/// What controllers can do either way.
-const SCALE_TO_ZERO: &str = "HPAScaleToZero";
-const TOLERANCE: &str = "HPAConfigurableTolerance";
-const MAX_UNAVAILABLE: &str = "MaxUnavailableStatefulSet";
-const STORAGE_VERSIONS: &str = "StorageVersionAPI";
-
-#[derive(Args, Clone, Debug)]
-pub struct Features {
-    /// Features to turn on or off, as NAME=true
-    #[arg(long, value_name = "LIST", value_delimiter = ',')]
-    feature_gates: Vec<String>,
-}
-
-impl Features {
-    /// Only those can be changed that controllers can do either way.
-    pub fn gates(&self) -> Result<Gates> {
-        let changeable = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
-        Gates::parse_among(&self.feature_gates.join(","), &changeable)
-            .inspect(super::absent::note_gates)
-            .context("--feature-gates")
-    }
-}
+use super::feature_gates::{Features, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE};
 
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {

@@ -11,9 +11,9 @@ use client::{Key, SharedInformers};
 use scheduler::{Scheduler, View};
 
 use super::absent::{Absent, OfScheduler};
+use super::feature_gates::Features;
 use super::given::WithGiven;
 use super::health::{self, Page, Serving};
-use super::kube_controller_manager_flags::Features;
 use super::kube_scheduler_configuration::load;
 use super::{Common, Leadership, client_of, execute, measured};
 
@@ -42,7 +42,7 @@ pub struct Flags {
 pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.absent.note();
-        // Installers give all components the same gates. None that the controllers can change is about scheduling.
+        // None that can be changed is about scheduling.
         flags.features.gates()?;
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {

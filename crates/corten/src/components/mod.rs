@@ -6,6 +6,7 @@ mod audit_log;
 pub mod command_line;
 mod configuration;
 pub mod etcd;
+mod feature_gates;
 pub mod given;
 mod guard;
 mod health;
