@@ -35,7 +35,7 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Start a one-node cluster, or start it again as it was
-    Up(commands::up::Flags),
+    Up(Box<commands::up::Flags>),
     /// Write the file with which another machine joins the cluster
     Invite(commands::invite::Flags),
     /// Make this machine a node of the cluster that has invited it
@@ -68,7 +68,7 @@ enum Command {
     KubeScheduler(Box<WithGiven<components::kube_scheduler::Flags>>),
     /// The kubelet, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    Kubelet(components::kubelet::Flags),
+    Kubelet(Box<components::kubelet::Flags>),
     /// The Service proxy, alone
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeProxy(components::kube_proxy::Flags),
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
         eprintln!("corten: {error}");
     }
     let done = match Cli::parse_from(by_program_name(std::env::args_os())).command {
-        Command::Up(flags) => commands::up::run(flags),
+        Command::Up(flags) => commands::up::run(*flags),
         Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(flags),
         Command::Status(flags) => commands::status::run(flags),
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
         Command::KubeApiserver(flags) => components::kube_apiserver::run(*flags),
         Command::KubeControllerManager(flags) => components::kube_controller_manager::run(*flags),
         Command::KubeScheduler(flags) => components::kube_scheduler::run(*flags),
-        Command::Kubelet(flags) => components::kubelet::run(flags),
+        Command::Kubelet(flags) => components::kubelet::run(*flags),
         Command::KubeProxy(flags) => components::kube_proxy::run(flags),
         Command::Etcd(flags) => components::etcd::run(flags),
     };

@@ -7,14 +7,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::core::v1::Taint;
+use apimachinery::names;
 use clap::Args;
+use kinds::core::pod::TAINT_EFFECTS;
 use kubelet::config::LogRotation;
 use kubelet::{Config, Kubelet};
 
+use super::absent::{Absent, OfKubelet};
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
-use super::kubelet_installers::InstallerFlags;
 use super::{
     Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, oom_score, tls_names,
 };
@@ -29,7 +32,7 @@ pub struct Flags {
     #[command(flatten)]
     eviction: EvictionFlags,
     #[command(flatten)]
-    installers: Box<InstallerFlags>,
+    absent: Absent<OfKubelet>,
     /// Who asks for the first client certificate when --kubeconfig is not there yet, or has run out
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
@@ -48,6 +51,9 @@ pub struct Flags {
     /// [default: unix:///run/containerd/containerd.sock]
     #[arg(long, value_name = "URL")]
     container_runtime_endpoint: Option<String>,
+    /// How long a call to the container runtime may take, but for pulls and streams [default: 2m]
+    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    runtime_request_timeout: Option<Duration>,
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
@@ -57,6 +63,12 @@ pub struct Flags {
     /// Labels of the node when it is made
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels)]
     node_labels: Vec<BTreeMap<String, String>>,
+    /// What the machine is called where it was made
+    #[arg(long, value_name = "ID")]
+    provider_id: Option<String>,
+    /// Taints of the node when it is made
+    #[arg(long, value_name = "KEY=VALUE:EFFECT")]
+    register_with_taints: Option<String>,
     #[arg(long, value_name = "D", default_value = "/var/lib/kubelet")]
     root_dir: PathBuf,
     /// [default: 0.0.0.0]
@@ -89,6 +101,9 @@ pub struct Flags {
     /// [default: cluster.local]
     #[arg(long, value_name = "DOMAIN")]
     cluster_domain: Option<String>,
+    /// The resolv.conf that pods inherit from; empty for none [default: /etc/resolv.conf]
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<String>,
     /// [default: 110]
     #[arg(long, value_name = "N")]
     max_pods: Option<u32>,
@@ -124,6 +139,26 @@ fn labels(list: &str) -> Result<BTreeMap<String, String>, &'static str> {
     list.split(',').filter(|text| !text.is_empty()).map(label).collect()
 }
 
+fn taint(text: &str) -> Result<Taint> {
+    let wanted = || format!("--register-with-taints {text:?}: KEY=VALUE:EFFECT is wanted");
+    let (pair, effect) = text.split_once(':').with_context(wanted)?;
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    if !TAINT_EFFECTS.contains(&effect) {
+        bail!("{}", wanted());
+    }
+    // The API server would refuse the node, again and again.
+    let faults = [names::is_qualified_name(key), names::is_label_value(value)].concat();
+    if !faults.is_empty() {
+        bail!("--register-with-taints {text:?}: {}", faults.join("; "));
+    }
+    Ok(Taint {
+        key: key.to_owned(),
+        value: (!value.is_empty()).then(|| value.to_owned()),
+        effect: effect.to_owned(),
+        ..Taint::default()
+    })
+}
+
 /// Flags come before the file, the file before upstream's defaults.
 fn configure(flags: Flags) -> Result<(Config, Asked)> {
     let mut config = Config::new(&node_name(flags.hostname_override.as_deref())?);
@@ -134,7 +169,6 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
     asked.protect_kernel_defaults = flags.protect_kernel_defaults.unwrap_or(asked.protect_kernel_defaults);
     flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
-    flags.installers.apply(&mut config)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
             *field = given;
@@ -159,6 +193,9 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     config.root_dir = flags.root_dir;
     config.container_runtime_endpoint =
         flags.container_runtime_endpoint.unwrap_or(config.container_runtime_endpoint);
+    if let Some(timeout) = flags.runtime_request_timeout.filter(|timeout| !timeout.is_zero()) {
+        config.runtime_request_timeout = timeout;
+    }
     config.address = flags.address.unwrap_or(config.address);
     config.port = flags.port.unwrap_or(config.port);
     if let Some(port) = flags.healthz_port {
@@ -168,6 +205,7 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     config.client_ca_file = flags.client_ca_file.or(config.client_ca_file);
     config.cluster_dns = flags.cluster_dns.unwrap_or(config.cluster_dns);
     config.cluster_domain = flags.cluster_domain.unwrap_or(config.cluster_domain);
+    config.resolver_config = flags.resolv_conf.unwrap_or(config.resolver_config);
     config.max_pods = flags.max_pods.unwrap_or(config.max_pods);
     config.cgroup_root = flags.cgroup_root.unwrap_or(config.cgroup_root);
     config.static_pod_path = flags.pod_manifest_path.or(config.static_pod_path);
@@ -184,6 +222,11 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     images.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
     config.node_labels = flags.node_labels.into_iter().flatten().collect();
+    config.provider_id = flags.provider_id.unwrap_or(config.provider_id);
+    if let Some(list) = &flags.register_with_taints {
+        config.register_with_taints =
+            list.split(',').filter(|text| !text.is_empty()).map(taint).collect::<Result<_>>()?;
+    }
     Ok((config, asked))
 }
 
@@ -222,6 +265,7 @@ async fn check_cgroup_driver(endpoint: &str, systemd: bool) -> Result<()> {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
+        flags.absent.note();
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap = flags.bootstrap_kubeconfig.clone();
         let (mut config, asked) = configure(flags)?;

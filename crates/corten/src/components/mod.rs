@@ -32,7 +32,6 @@ pub mod kubelet;
 mod kubelet_certificates;
 mod kubelet_configuration;
 pub mod kubelet_eviction;
-mod kubelet_installers;
 mod kubelet_kernel;
 mod kubelet_reserved;
 mod kubelet_unbuilt;
