@@ -16,7 +16,7 @@ use crate::v1::image_service_client::ImageServiceClient;
 use crate::v1::runtime_service_client::RuntimeServiceClient;
 
 /// The default of upstream's `--runtime-request-timeout`.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upstream's limit for one message.
 const MAX_MESSAGE: usize = 16 << 20;
 
@@ -145,7 +145,7 @@ impl Client {
             .connect_with_connector_lazy(connector);
         Ok(Client {
             path,
-            timeout: TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
             runtime: RuntimeServiceClient::new(channel.clone())
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),

@@ -10,7 +10,7 @@ pub mod containerd;
 
 mod client;
 
-pub use client::{Client, Error, Events, Exits};
+pub use client::{Client, DEFAULT_TIMEOUT, Error, Events, Exits};
 pub use tonic::Code;
 
 /// The messages of the interface, generated from `proto/api.proto`.

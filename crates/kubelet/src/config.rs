@@ -110,7 +110,7 @@ impl Config {
             log_rotation: LogRotation::default(),
             system_log_dir: Some("/var/log".into()),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
-            runtime_request_timeout: Duration::from_secs(120),
+            runtime_request_timeout: cri::DEFAULT_TIMEOUT,
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
             resolver_config: "/etc/resolv.conf".into(),
