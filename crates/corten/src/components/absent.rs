@@ -3,6 +3,7 @@
 
 use std::marker::PhantomData;
 
+use apimachinery::time::parse_duration;
 use apiserver::server::features::{Gates, boolean};
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
@@ -12,15 +13,38 @@ pub enum Rule {
     /// One of these values asks for what is done anyway; for others, this is why not.
     Only(&'static [&'static str], &'static str),
     /// Has no effect: this is why.
-    Idle(&'static str),
+    Idle(Form, &'static str),
     /// The same, but one of these values asks for what is done anyway, and needs no note.
-    IdleUnless(&'static [&'static str], &'static str),
+    IdleUnless(Form, &'static [&'static str], &'static str),
     /// A list with commas. Of each entry this says why it has no effect, or why it is refused.
     Entries(fn(&str) -> Result<&'static str, &'static str>),
     /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
     Version(&'static str),
 }
 
+/// What upstream takes as the value of a flag. A wrong one is refused though it would have no effect.
+#[derive(Clone, Copy)]
+pub enum Form {
+    Bool,
+    Integer,
+    Number,
+    Duration,
+    Text,
+}
+
+impl Form {
+    fn check(self, text: &str) -> Result<String, &'static str> {
+        match self {
+            Bool if boolean(text).is_none() => Err("it is true or false"),
+            Integer if text.parse::<i64>().is_err() => Err("it is a whole number"),
+            Number if text.parse::<f64>().is_err() => Err("it is a number"),
+            Duration if parse_duration(text).is_err() => Err("it is a duration, such as 1m30s"),
+            _ => Ok(text.to_owned()),
+        }
+    }
+}
+
+use Form::{Bool, Duration, Integer, Number, Text};
 use Rule::{Entries, Idle, IdleUnless, Only, Refused, Version};
 
 /// By the flag's name. A flag that takes no value upstream may come without one.
@@ -38,38 +62,38 @@ const PROFILING: &str = "profiling is not built";
 const CLOUD: &str = "a cloud has a controller manager of its own";
 
 const OF_BOTH: Rules = &[
-    ("contention-profiling", IdleUnless(&["false"], PROFILING)),
-    ("kube-api-burst", Idle(RATES)),
-    ("kube-api-content-type", Idle("what is spoken depends on the request")),
-    ("kube-api-qps", Idle(RATES)),
-    ("profiling", IdleUnless(&["false"], PROFILING)),
+    ("contention-profiling", IdleUnless(Bool, &["false"], PROFILING)),
+    ("kube-api-burst", Idle(Integer, RATES)),
+    ("kube-api-content-type", Idle(Text, "what is spoken depends on the request")),
+    ("kube-api-qps", Idle(Number, RATES)),
+    ("profiling", IdleUnless(Bool, &["false"], PROFILING)),
 ];
 
 const OF_CONTROLLERS: Rules = &[
-    ("attach-detach-reconcile-sync-period", Idle("attachments are watched")),
-    ("cloud-config", Idle(CLOUD)),
+    ("attach-detach-reconcile-sync-period", Idle(Duration, "attachments are watched")),
+    ("cloud-config", Idle(Text, CLOUD)),
     ("cloud-provider", Only(&["", "external"], CLOUD)),
-    ("cluster-name", IdleUnless(&["kubernetes"], CLOUD)),
-    ("configure-cloud-routes", IdleUnless(&["false"], CLOUD)),
-    ("controller-start-interval", IdleUnless(&["0s", "0"], "all controllers start at once")),
+    ("cluster-name", IdleUnless(Text, &["kubernetes"], CLOUD)),
+    ("configure-cloud-routes", IdleUnless(Bool, &["false"], CLOUD)),
+    ("controller-start-interval", IdleUnless(Duration, &["0s", "0"], "all controllers start at once")),
     (
         "enable-hostpath-provisioner",
-        IdleUnless(&["false"], "the provisioner kubernetes.io/host-path is not built"),
+        IdleUnless(Bool, &["false"], "the provisioner kubernetes.io/host-path is not built"),
     ),
-    ("flex-volume-plugin-dir", Idle(FLEX_VOLUMES)),
-    ("min-resync-period", Idle("changes are seen as they come")),
+    ("flex-volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
+    ("min-resync-period", Idle(Duration, "changes are seen as they come")),
 ];
 
 const OF_KUBELET: Rules = &[
-    ("runtime-cgroups", Idle("what the runtime itself uses is not measured")),
-    ("volume-plugin-dir", Idle(FLEX_VOLUMES)),
+    ("runtime-cgroups", Idle(Text, "what the runtime itself uses is not measured")),
+    ("volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
 ];
 
 #[derive(Clone, Debug)]
 pub enum OfAll {}
 
 impl Table for OfAll {
-    const PARTS: &'static [Rules] = &[&[("vmodule", Idle("-v sets how much is logged"))]];
+    const PARTS: &'static [Rules] = &[&[("vmodule", Idle(Text, "-v sets how much is logged"))]];
 }
 
 pub enum OfKubelet {}
@@ -122,7 +146,7 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
             let Some(last) = given.last() else { continue };
             let why = match rule {
                 Refused(why) => *why,
-                Only(values, _) | IdleUnless(values, _) if is_among(values, last) => continue,
+                Only(values, _) | IdleUnless(_, values, _) if is_among(values, last) => continue,
                 Only(_, why) => why,
                 Entries(judge) => {
                     let entries =
@@ -137,7 +161,7 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
                 }
                 Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
                 Version(own) => &format!("{EMULATION}; it can only be {own}"),
-                Idle(why) | IdleUnless(_, why) => {
+                Idle(_, why) | IdleUnless(_, _, why) => {
                     idle.push((*flag, *why));
                     continue;
                 }
@@ -169,15 +193,16 @@ fn names_only(list: &str, own: &str) -> bool {
 
 impl<T: Table> clap::Args for Absent<T> {
     fn augment_args(command: Command) -> Command {
-        T::PARTS.iter().copied().flatten().fold(command, |command, (flag, _)| {
-            let flag = Arg::new(*flag)
-                .long(*flag)
-                .hide(true)
-                .action(ArgAction::Append)
-                .num_args(0..=1)
-                .require_equals(false)
-                .default_missing_value("true");
-            command.arg(flag)
+        T::PARTS.iter().copied().flatten().fold(command, |command, (flag, rule)| {
+            let flag = Arg::new(*flag).long(*flag).hide(true).action(ArgAction::Append);
+            let bare = flag.clone().num_args(0..=1).default_missing_value("true");
+            command.arg(match rule {
+                Idle(form, _) | IdleUnless(form, ..) => {
+                    let flag = if matches!(form, Bool) { bare } else { flag };
+                    flag.value_parser(move |text: &str| form.check(text))
+                }
+                _ => bare,
+            })
         })
     }
 

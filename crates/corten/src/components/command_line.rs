@@ -53,6 +53,22 @@ mod tests {
         );
     }
 
+    #[test]
+    fn flags_without_effect_have_their_values_checked() {
+        for (flags, refusal) in [
+            ("--kube-api-qps=0.5 --kube-api-burst=-1 --profiling --contention-profiling=F", ""),
+            ("--min-resync-period 12h --controller-start-interval=0 --cloud-config=", ""),
+            ("--kube-api-qps=abc", "it is a number"),
+            ("--kube-api-qps=abc --kube-api-qps=5", "it is a number"),
+            ("--kube-api-qps", "a value is required"),
+            ("--kube-api-burst=0.5", "it is a whole number"),
+            ("--profiling=no", "it is true or false"),
+            ("--min-resync-period=12", "it is a duration"),
+        ] {
+            check(&format!("kube-controller-manager --kubeconfig=k {flags}"), refusal);
+        }
+    }
+
     /// What they set besides kubeadm's flags.
     #[test]
     fn the_flags_of_installers() {
