@@ -11,6 +11,7 @@ mod it {
     mod golden;
     mod mirror;
     mod model;
+    mod quiet;
     mod random;
     mod server;
     mod spares;

@@ -134,7 +134,7 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
     Ok(Recovered {
         cluster_id,
         member_id,
-        view,
+        view: view.loaded(),
         segments,
         last_segment,
         chain,

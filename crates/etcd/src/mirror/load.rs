@@ -64,7 +64,7 @@ pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, Respon
             }
             match last {
                 Some(last) if page.more => key = [last.as_ref(), b"\0"].concat().into(),
-                _ => return Ok((view, header)),
+                _ => return Ok((view.loaded(), header)),
             }
         }
     }

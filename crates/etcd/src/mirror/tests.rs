@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Config, Mirror, MirrorError};
 use crate::disk::SimDisk;
 use crate::server::{self, Server, Tokens, Work};
-use crate::{Put, Store, client};
+use crate::{KeyRange, Put, Store, Watch, client};
 
 /// After this, something hangs.
 const EVER: Duration = Duration::from_secs(50);
@@ -103,4 +103,24 @@ async fn all_is_read_anew_while_a_request_connects() {
         ended = running => panic!("{ended:?}"),
     }
     assert_eq!(store.revision(), newest);
+}
+
+#[tokio::test]
+async fn only_what_it_has_followed_is_known_to_be_quiet() {
+    let (there, address) = member().await;
+    put(&there).await;
+    let loaded = put(&there).await;
+    let (store, mirror) = open([address.clone(), address]).await;
+    tokio::spawn(mirror.run());
+    store.put(Put::new("/registry/gone/a", "1")).await.unwrap();
+    store.delete(KeyRange::key("/registry/gone/a")).await.unwrap();
+    store.compact(put(&store).await).await.unwrap();
+    let changed = store.put(Put::new("/registry/quiet/a", "1")).await.unwrap().revision;
+    let first = |prefix: &'static str, from: i64| {
+        let watch = Watch::new(KeyRange::prefix(prefix)).start_revision(from).beyond_compaction();
+        store.watch(watch).next_published().unwrap().ok().map(|batch| batch.revision)
+    };
+    assert_eq!(first("/registry/quiet/", loaded + 1), Some(changed));
+    assert_eq!(first("/registry/quiet/", loaded), None);
+    assert_eq!(first("/registry/gone/", loaded + 1), None);
 }

@@ -44,11 +44,15 @@ pub(crate) fn step(
         }
     }
     view.bytes = (view.bytes + left).saturating_sub(freed);
+    let compacted = view.compact_revision;
     for (key, trimmed) in changes {
-        if trimmed.len() == 0 {
-            view.history.remove(&key);
-        } else {
-            view.history.insert(key, trimmed);
+        let whole = match trimmed.len() {
+            0 => view.history.remove(&key),
+            _ => view.history.insert(key.clone(), trimmed),
+        };
+        if let Some((_, Older::Deleted(revision))) = whole.as_ref().and_then(|whole| whole.newest(compacted))
+        {
+            view.deletions.note(&key, *revision);
         }
     }
     Ok(last.filter(|_| seen == max))

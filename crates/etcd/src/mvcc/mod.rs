@@ -1,10 +1,11 @@
 //! The state: every key's newest version and an index of the older ones, as one persistent value.
 //!
 //! Start with [`View`]. [`range`] reads it, [`sequence`] turns requests into [`Entry`]s and applies them,
-//! [`compact`] forgets.
+//! [`compact`] forgets, and [`quiet`] knows where there was nothing to forget.
 
 pub(crate) mod compact;
 pub(crate) mod history;
+pub(crate) mod quiet;
 pub(crate) mod range;
 pub(crate) mod sequence;
 pub(crate) mod tree;
@@ -17,6 +18,7 @@ use crate::error::Error;
 use crate::kv::KeyValue;
 use crate::watch::{Batch, Event, EventKind};
 use history::History;
+use quiet::Deletions;
 use tree::Tree;
 
 /// The store at one revision. A clone is cheap and stays as it is, whatever is written afterwards.
@@ -28,6 +30,8 @@ pub(crate) struct View {
     pub keys: Tree<Arc<KeyValue>>,
     /// Per key, oldest first, what is no longer newest and not yet forgotten.
     pub history: Tree<History>,
+    /// What is left of the deletions that `history` has forgotten.
+    pub deletions: Deletions,
     /// By [`lease_key`].
     pub leases: Tree<Lease>,
     /// The last lease id that the store chose itself.

@@ -303,8 +303,9 @@ impl Replica {
             }
         })?;
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();
+        let view = view.clone().loaded();
         self.shared.replace(view.clone(), positions);
-        self.core.reset(view.clone(), now);
+        self.core.reset(view, now);
         self.upkeep.replaced(&snapshot, keep, &self.shared, &self.log);
         self.conf_index = standing.index;
         self.node.mut_store().replace(standing);

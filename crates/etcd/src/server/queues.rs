@@ -87,7 +87,7 @@ impl Server {
     }
 
     fn follow(&self, keys: KeyRange, start_revision: i64) -> WatchStream {
-        self.store().watch(Watch { keys, start_revision, prev_kv: false })
+        self.store().watch(Watch { keys, start_revision, prev_kv: false, beyond_compaction: false })
     }
 
     pub(super) async fn lock(&self, caller: &Caller, request: LockRequest) -> Result<LockResponse, Status> {

@@ -80,14 +80,21 @@ pub struct Watch {
     pub start_revision: i64,
     /// Also read the version before each event where that costs reading.
     pub prev_kv: bool,
+    /// Go on from a compacted revision if it is certain that nothing in `keys` has changed from there through the
+    /// compaction. etcd never does.
+    pub beyond_compaction: bool,
 }
 
 impl Watch {
     pub fn new(keys: KeyRange) -> Self {
-        Watch { keys, start_revision: 0, prev_kv: true }
+        Watch { keys, start_revision: 0, prev_kv: true, beyond_compaction: false }
     }
 
     pub fn start_revision(self, start_revision: i64) -> Self {
         Watch { start_revision, ..self }
+    }
+
+    pub fn beyond_compaction(self) -> Self {
+        Watch { beyond_compaction: true, ..self }
     }
 }

@@ -19,7 +19,8 @@ const TAKE: usize = 64;
 /// The events of a [`Watch`], revision by revision.
 ///
 /// Yields `Err` once, as its last item: [`Error::Compacted`] when the start revision (or, for a watcher that
-/// is very far behind, its next revision) has been compacted, [`Error::Stopped`] when the store stops.
+/// is very far behind, its next revision) has been compacted (but see [`Watch::beyond_compaction`]),
+/// [`Error::Stopped`] when the store stops.
 pub struct WatchStream {
     shared: Arc<Shared>,
     transformer: Option<Arc<dyn Transformer>>,
@@ -27,6 +28,7 @@ pub struct WatchStream {
     /// In the group.
     place: usize,
     prev_kv: bool,
+    beyond_compaction: bool,
     /// The next revision to look for, after those in `ready`.
     next: i64,
     ready: VecDeque<Arc<Batch>>,
@@ -45,6 +47,7 @@ impl WatchStream {
             group,
             place,
             prev_kv: watch.prev_kv,
+            beyond_compaction: watch.beyond_compaction,
             next,
             ready: VecDeque::new(),
             has_read: false,
@@ -115,13 +118,27 @@ impl WatchStream {
                 Ok(false)
             }
             Ready::Behind { from, to } => {
-                let (batches, next) = self.shared.events(&self.group.range, from, to, TAKE, self.prev_kv)?;
+                let (batches, next) =
+                    match self.shared.events(&self.group.range, from, to, TAKE, self.prev_kv) {
+                        Err(error @ Error::Compacted { .. }) => (Vec::new(), self.skip(from).ok_or(error)?),
+                        read => read?,
+                    };
                 self.ready.extend(batches);
                 self.next = next;
                 self.has_read = next <= to;
                 Ok(true)
             }
         }
+    }
+
+    /// A later revision to go on from, if `from` cannot be read and nothing is missed on the way.
+    fn skip(&self, from: i64) -> Option<i64> {
+        // What reads otherwise now has changed without a revision, and nobody knows when.
+        let reread = self.transformer.as_ref().is_some_and(|transformer| transformer.rereadings() > 0);
+        if !self.beyond_compaction || reread {
+            return None;
+        }
+        self.shared.view.load_full().next_change(&self.group.range, from).filter(|next| *next > from)
     }
 }
 

@@ -75,7 +75,7 @@ pub fn watch(request: &WatchCreateRequest, now: i64) -> Watch {
     let key = if request.key.is_empty() { &Bytes::from_static(b"\0") } else { &request.key };
     let keys = range(key, &request.range_end);
     let start_revision = if request.start_revision == 0 { now + 1 } else { request.start_revision };
-    Watch { keys, start_revision, prev_kv: request.prev_kv }
+    Watch { keys, start_revision, prev_kv: request.prev_kv, beyond_compaction: false }
 }
 
 impl Watcher {

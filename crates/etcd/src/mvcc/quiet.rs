@@ -1,0 +1,133 @@
+//! Whether a compaction has taken any event of a range: if not, a watch can go on from before it.
+//!
+//! A compaction leaves each key's last version, which tells when it was put. Only of a key that is gone it leaves
+//! nothing: [`Deletions`] stands in for those.
+
+use bytes::Bytes;
+
+use super::tree::Tree;
+use super::{Older, View};
+use crate::kv::KeyRange;
+
+/// So many directories are told apart.
+const MOST: usize = 1024;
+/// A directory has so many slashes and bytes at most.
+const DEEPEST: usize = 5;
+const LONGEST: usize = 256;
+
+/// When keys were last deleted, of the deletions that have left the history. In memory only, and not by key but by
+/// directory, which is a key's beginning through a slash. It may name a later revision than the true one, never an earlier.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Deletions {
+    /// Through this revision any key may have been deleted. `None`: at any time.
+    unknown_through: Option<i64>,
+    directories: Tree<i64>,
+}
+
+impl Deletions {
+    pub(super) fn note(&mut self, key: &[u8], revision: i64) {
+        self.raise(directory(key, DEEPEST), revision);
+        if self.directories.len() <= MOST {
+            return;
+        }
+        // The deepest go into their parents, until there is room for a while.
+        for depth in (0..DEEPEST).rev() {
+            let finer = std::mem::take(&mut self.directories);
+            for (name, revision) in finer.iter() {
+                self.raise(directory(name, depth), *revision);
+            }
+            if self.directories.len() <= MOST / 2 {
+                break;
+            }
+        }
+    }
+
+    fn raise(&mut self, directory: &[u8], revision: i64) {
+        if self.directories.get(directory).is_none_or(|newest| *newest < revision) {
+            self.directories.insert(Bytes::copy_from_slice(directory), revision);
+        }
+    }
+
+    /// None of them in `keys` is later than this revision.
+    fn newest(&self, keys: &KeyRange) -> i64 {
+        let near =
+            self.directories.iter().filter(|(name, _)| keys.start.starts_with(name) || keys.contains(name));
+        near.map(|(_, revision)| *revision).fold(self.unknown_through.unwrap_or(i64::MAX), i64::max)
+    }
+}
+
+fn directory(key: &[u8], depth: usize) -> &[u8] {
+    let slashes = key.iter().take(LONGEST).enumerate().filter(|(_, byte)| **byte == b'/');
+    let end = slashes.take(depth).last().map_or(0, |(at, _)| at + 1);
+    key.get(..end).unwrap_or_default()
+}
+
+impl View {
+    /// For a view that was read from somewhere: its history has every deletion after the compacted revision, and
+    /// of earlier ones nothing is known.
+    pub(crate) fn loaded(self) -> View {
+        let deletions = Deletions { unknown_through: Some(self.compact_revision), ..Deletions::default() };
+        View { deletions, ..self }
+    }
+
+    /// The first revision from `from` on that changes something in `keys`; the one after the view's if none does. `None`
+    /// unless that is certain, and later than the compacted one. Looks at every key of the range, and at no value.
+    pub(crate) fn next_change(&self, keys: &KeyRange, from: i64) -> Option<i64> {
+        if self.deletions.newest(keys) >= from {
+            return None;
+        }
+        let older = self.history.range(&keys.start, keys.end()).filter_map(|(_, history)| {
+            let at = history.newest(from - 1).map_or(0, |(at, _)| at + 1);
+            history.iter_from(at).next().map(Older::revision)
+        });
+        let newest = self.keys.range(&keys.start, keys.end()).map(|(_, kv)| kv.mod_revision);
+        // A change at the compacted revision itself may hide an earlier one of the same key.
+        older.chain(newest).filter(|change| *change >= from).try_fold(self.revision + 1, |first, change| {
+            (change > self.compact_revision).then_some(first.min(change))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn none_yet() -> Deletions {
+        View::default().loaded().deletions
+    }
+
+    #[test]
+    fn a_deletion_counts_for_every_range_that_meets_its_directory() {
+        let mut deletions = none_yet();
+        deletions.note(b"/r/a/x/1", 7);
+        deletions.note(b"/r/a/x/2", 5);
+        for (keys, expected) in [
+            (KeyRange::all(), 7),
+            (KeyRange::prefix("/r/a/"), 7),
+            (KeyRange::prefix("/r/a/x/"), 7),
+            (KeyRange::key("/r/a/x/3"), 7),
+            (KeyRange::new("/r/a/x/0", "/s"), 7),
+            (KeyRange::prefix("/r/a/xy/"), 0),
+            (KeyRange::new("/", "/r/a/x/"), 0),
+        ] {
+            assert_eq!(deletions.newest(&keys), expected, "{keys:?}");
+        }
+        assert_eq!(Deletions::default().newest(&KeyRange::all()), i64::MAX);
+    }
+
+    #[test]
+    fn too_many_directories_become_fewer_and_hide_nothing() {
+        for (parent, elsewhere) in [("/r/a/", 0), ("/r/a/b/c/d/", 0), ("", 3000)] {
+            let mut deletions = none_yet();
+            let key = |revision: i64| format!("{parent}{revision}/key");
+            for revision in 1..=3000 {
+                deletions.note(key(revision).as_bytes(), revision);
+                assert!(deletions.directories.len() <= MOST);
+            }
+            for revision in (1..=3000).step_by(25) {
+                assert!(deletions.newest(&KeyRange::key(key(revision))) >= revision, "{parent}{revision}");
+            }
+            assert!(deletions.newest(&KeyRange::prefix("/r/b/")) <= elsewhere, "{parent}");
+        }
+    }
+}
