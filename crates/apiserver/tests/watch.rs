@@ -102,6 +102,26 @@ async fn a_watch_from_a_forgotten_version_is_told_so() {
 }
 
 #[tokio::test]
+async fn a_forgotten_version_is_good_while_nothing_has_changed() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    let w = World::new().await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let from = w.store.revision();
+    w.post(SECRETS, json!({"metadata": {"name": "s"}})).await.ok();
+    w.delete(&format!("{SECRETS}/s")).await.ok();
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "other"}})).await.ok();
+    w.store.compact(w.store.revision()).await.unwrap();
+    w.delete(&format!("{MAPS}/a")).await.ok();
+    let mut quiet = w.watch(&format!("{MAPS}?watch=true&resourceVersion={from}")).await;
+    assert_eq!(quiet.brief().await, pair("DELETED", "a"));
+    w.post(MAPS, config_map("b", &[])).await.ok();
+    assert_eq!(quiet.brief().await, pair("ADDED", "b"));
+    // There are no secrets, as there were none, but one has come and gone.
+    let mut changed = w.watch(&format!("{SECRETS}?watch=true&resourceVersion={from}")).await;
+    assert_eq!(changed.next().await.unwrap()["object"]["code"], 410);
+}
+
+#[tokio::test]
 async fn bookmarks_and_initial_events() {
     let w = World::new().await;
     w.post(MAPS, config_map("a", &[])).await.ok();

@@ -87,11 +87,6 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     } else if from == 0 {
         start = store.revision();
     }
-    let compacted = store.compact_revision();
-    if !ended && start.saturating_add(1) < compacted {
-        out.push(view.error(&too_old(start, compacted)));
-        ended = true;
-    }
     let seconds = options.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let lifetime = seconds.map_or_else(|| random_lifetime(call), Duration::from_secs).min(LONGEST);
     let media_type = match output.format {
@@ -106,7 +101,8 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         initial: initial.into_iter(),
         initial_end,
         stream: (!ended).then(|| {
-            let stream = store.watch(Watch::new(keys).start_revision(start + 1));
+            // Without bookmarks a client comes back with the version of its last event, however old that is.
+            let stream = store.watch(Watch::new(keys).start_revision(start + 1).beyond_compaction());
             Source::new(call.server, call.resource, stream)
         }),
         start,
