@@ -122,6 +122,17 @@ async fn a_forgotten_version_is_good_while_nothing_has_changed() {
 }
 
 #[tokio::test]
+async fn a_watch_from_the_largest_version_has_no_events() {
+    let w = World::new().await;
+    let mut signed = w.watch(&format!("{MAPS}?watch=true&resourceVersion={}", i64::MAX)).await;
+    let mut unsigned = w.watch(&format!("{MAPS}?watch=true&resourceVersion={}", u64::MAX)).await;
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    w.server.stop();
+    assert_eq!(signed.next().await, None);
+    assert_eq!(unsigned.next().await, None);
+}
+
+#[tokio::test]
 async fn bookmarks_and_initial_events() {
     let w = World::new().await;
     w.post(MAPS, config_map("a", &[])).await.ok();

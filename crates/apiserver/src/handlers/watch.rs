@@ -70,7 +70,8 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let mut out = Out::default();
     let mut initial = Vec::new();
     let mut initial_end = None;
-    let mut start = i64::try_from(from).unwrap_or(i64::MAX - 1);
+    // There must be a revision after it.
+    let mut start = i64::try_from(from).unwrap_or(i64::MAX).min(i64::MAX - 1);
     let mut ended = false;
     if with_state {
         // "Not older than".
