@@ -191,6 +191,32 @@ async fn quotas_of_one_server_are_exact() {
     assert_eq!(used(&w, "cpu").await, json!({"requests.cpu": "4"}));
 }
 
+#[tokio::test]
+async fn who_hangs_up_has_nobody_charged_twice() {
+    // A store on this thread, which writes only while the test waits.
+    let disk = Arc::new(etcd::disk::SimDisk::seeded(1));
+    let (store, writer) = etcd::Store::open(etcd::Config::default(), disk).unwrap();
+    tokio::spawn(writer.drive());
+    let mut w = World::with(crate::access::config(true));
+    w.server = w.another_on(store.clone(), crate::access::config(true));
+    for path in ["/api/v1/namespaces", "/api/v1/namespaces/default/serviceaccounts"] {
+        w.post(path, json!({"metadata": {"name": "default"}})).await.ok();
+    }
+    quota(&w, "count", json!({"hard": {"pods": "3"}})).await;
+    let mut requests = ["a", "b", "c"].map(|name| Box::pin(w.post(PODS, pod(name, "1"))));
+    for request in &mut requests {
+        assert!(futures::poll!(request).is_pending());
+    }
+    let [first, mut second, third] = requests;
+    first.await.ok();
+    // The second charges for itself and the third, and is gone before the store answers.
+    assert!(futures::poll!(&mut second).is_pending());
+    assert_eq!(store.waiting(), 1);
+    drop(second);
+    third.await.ok();
+    assert_eq!(used(&w, "count").await, json!({"pods": "3"}));
+}
+
 /// The quota controller reads a quota, lists, and writes what it has counted.
 #[tokio::test]
 async fn a_list_has_all_that_a_quota_was_charged_for() {

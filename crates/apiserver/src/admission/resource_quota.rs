@@ -18,6 +18,7 @@ use std::time::Duration;
 use apimachinery::schema::Resource;
 use apimachinery::status::Status;
 use etcd::KeyValue;
+use futures::future::BoxFuture;
 use kinds::quota::{self, Limited, Object, Quota, Refusal, Request, Write};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
@@ -25,6 +26,7 @@ use tree::Value;
 use super::{AdmissionAttributes, Operation, forbidden};
 use crate::registry::core::resource_quota::write_used;
 use crate::registry::generic::Scope;
+use crate::server::ApiServer;
 
 pub const NAME: &str = "ResourceQuota";
 /// How often a batch is tried when somebody else has written a quota in between.
@@ -43,8 +45,9 @@ pub struct Ledger {
 /// The requests of one namespace, in the order in which they came.
 #[derive(Default)]
 struct Line {
-    /// Held by who charges for all.
-    turn: tokio::sync::Mutex<()>,
+    /// Held by who charges for all. If they give up, their work stays here for the next to go on with: its write may be
+    /// with the store already, so to begin anew would charge the others twice.
+    turn: tokio::sync::Mutex<Option<BoxFuture<'static, ()>>>,
     waiting: Mutex<Vec<Arc<Charge>>>,
     /// Those who wait, and those who are charged and have not written yet.
     unwritten: Mutex<Vec<Arc<Charge>>>,
@@ -135,8 +138,7 @@ impl Ledger {
             over: CancellationToken::new(),
         });
         let place = self.enter(scope.namespace, charge);
-        let answer =
-            tokio::time::timeout(PATIENCE, crate::apart(|| place.wait(scope, quotas, limited))).await;
+        let answer = tokio::time::timeout(PATIENCE, crate::apart(|| place.wait(scope.server, quotas))).await;
         match answer.map_err(|_| Status::internal("resource quota evaluation timed out"))? {
             Ok(()) => Ok(Some(place)),
             Err(Refused::ByQuota(Refusal::Forbidden(why))) => Err(forbidden(a, object, why)),
@@ -212,34 +214,41 @@ impl Drop for Place<'_> {
 
 impl Place<'_> {
     /// Waits until somebody has charged this request too, or does it for all who wait.
-    ///
-    /// Who gives up on the way leaves the others in line: the next of them begins anew, so a charge may count
-    /// twice until the quota controller corrects it, and never too little.
-    async fn wait(&self, scope: &Scope<'_>, quotas: &'static Resource, limited: &[Limited]) -> Answer {
-        let _turn = self.line.turn.lock().await;
-        if let Some(answer) = lock(&self.charge.answer).take() {
-            return answer;
+    async fn wait(&self, server: &Arc<ApiServer>, quotas: &'static Resource) -> Answer {
+        let mut turn = self.line.turn.lock().await;
+        loop {
+            if let Some(answer) = lock(&self.charge.answer).take() {
+                return answer;
+            }
+            let charging = turn.get_or_insert_with(|| {
+                let book = Book { server: server.clone(), quotas, namespace: self.namespace.to_owned() };
+                book.charge(lock(&self.line.waiting).clone())
+            });
+            charging.await;
+            *turn = None;
+            lock(&self.line.waiting).retain(|charge| lock(&charge.answer).is_none());
         }
-        let batch = lock(&self.line.waiting).clone();
-        let book = Book { scope, quotas, namespace: self.namespace, limited };
-        let answers = book.settle(&batch).await;
-        for (charge, answer) in batch.iter().zip(answers) {
-            *lock(&charge.answer) = Some(answer);
-        }
-        lock(&self.line.waiting).retain(|charge| lock(&charge.answer).is_none());
-        lock(&self.charge.answer).take().unwrap_or(Ok(()))
     }
 }
 
 /// The quotas of a namespace while they are charged.
-struct Book<'a> {
-    scope: &'a Scope<'a>,
+struct Book {
+    server: Arc<ApiServer>,
     quotas: &'static Resource,
-    namespace: &'a str,
-    limited: &'a [Limited],
+    namespace: String,
 }
 
-impl Book<'_> {
+impl Book {
+    /// Gives each of them its answer.
+    fn charge(self, batch: Vec<Arc<Charge>>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let answers = self.settle(&batch).await;
+            for (charge, answer) in batch.iter().zip(answers) {
+                *lock(&charge.answer) = Some(answer);
+            }
+        })
+    }
+
     async fn settle(&self, batch: &[Arc<Charge>]) -> Vec<Answer> {
         let mut answers: Vec<Option<Answer>> = vec![None; batch.len()];
         let mut stored = self.stored();
@@ -283,10 +292,11 @@ impl Book<'_> {
             is_status: charge.is_status,
             group: &charge.group,
             resource: &charge.resource,
-            now: self.scope.server.clock.now(),
+            now: self.server.clock.now(),
         };
+        let limited = &self.server.admission.configuration().limited_resources;
         let before = charge.dry_run.then(|| quotas.clone());
-        let charged = quota::charge(quotas, self.limited, &request);
+        let charged = quota::charge(quotas, limited, &request);
         if let Some(before) = before {
             *quotas = before;
         }
@@ -298,8 +308,8 @@ impl Book<'_> {
     }
 
     fn stored(&self) -> Vec<(Arc<KeyValue>, Quota)> {
-        let storage = &self.scope.server.storage;
-        let all = storage.all(self.quotas, self.namespace);
+        let storage = &self.server.storage;
+        let all = storage.all(self.quotas, &self.namespace);
         all.into_iter()
             .filter_map(|kv| {
                 let quota = Quota::of(&*storage.keep(self.quotas, &kv)?);
@@ -309,6 +319,6 @@ impl Book<'_> {
     }
 
     async fn write(&self, kv: &KeyValue, quota: &Quota) -> Result<(), Status> {
-        write_used(self.scope, self.quotas, self.namespace, (kv, &quota.name), quota.used_value()).await
+        write_used(&self.server, self.quotas, &self.namespace, (kv, &quota.name), quota.used_value()).await
     }
 }

@@ -1,13 +1,19 @@
 //! What admission writes into a ResourceQuota.
 
+use std::sync::Arc;
+
 use apimachinery::{schema::Resource, status::Status};
 use etcd::KeyValue;
 use tree::Value;
 
 use crate::{
     handlers::options::WriteOptions,
-    registry::generic::{Scope, Warnings},
+    registry::{
+        generic::{Scope, Warnings},
+        owners_versions::Versions,
+    },
     request::UserInfo,
+    server::ApiServer,
     storage,
 };
 
@@ -17,15 +23,14 @@ use crate::{
 /// # Errors
 /// 409 if somebody else has written it in between.
 pub async fn write_used(
-    scope: &Scope<'_>,
+    server: &Arc<ApiServer>,
     quotas: &'static Resource,
     namespace: &str,
     (kv, name): (&KeyValue, &str),
     used: Value,
 ) -> Result<(), Status> {
-    let server = scope.server;
     let user = UserInfo::loopback();
-    let warnings = Warnings::default();
+    let (warnings, versions) = (Warnings::default(), Versions::default());
     let own = Scope {
         server,
         user: &user,
@@ -37,7 +42,7 @@ pub async fn write_used(
         namespace,
         name,
         warnings: &warnings,
-        versions: scope.versions,
+        versions: &versions,
         trail: None,
         deadline: None,
     };
