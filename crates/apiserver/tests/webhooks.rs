@@ -4,6 +4,7 @@
 use apiserver::admission::{Chain, configuration::Configuration};
 use apiserver::authentication;
 use apiserver::server::Config;
+use apiserver::webhook::credentials::Credentials;
 use tree::{List, Map, Value, json};
 
 use crate::{
@@ -497,6 +498,22 @@ async fn reached_through_a_service() {
     w.delete(&format!("{services}/hooks")).await.ok();
     let named = json!({"type": "ExternalName", "externalName": "localhost"});
     w.post(services, json!({"metadata": {"name": "hooks"}, "spec": named})).await.ok();
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    assert_eq!(hooks.asked().len(), 1);
+}
+
+#[tokio::test]
+async fn a_service_is_not_reached_like_a_url_that_spells_its_name() {
+    let hooks = Hooks::new(|_, _| allow()).await;
+    let w = World::new().await;
+    // As the first call of such a hook does, without asking anybody for the name.
+    let url = json!({"url": format!("https://hooks.default.svc:{}/v", hooks.port), "caBundle": hooks.bundle});
+    w.server.webhooks.target(&url, &Credentials::default()).unwrap();
+    let named = json!({"type": "ExternalName", "externalName": "localhost"});
+    let service = json!({"metadata": {"name": "hooks"}, "spec": named});
+    w.post("/api/v1/namespaces/default/services", service).await.ok();
+    let client = json!({"service": {"name": "hooks", "namespace": "default", "path": "/v", "port": hooks.port}, "caBundle": hooks.bundle});
+    configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
     w.post(MAPS, config_map("a", &[])).await.ok();
     assert_eq!(hooks.asked().len(), 1);
 }

@@ -122,8 +122,9 @@ const FORGET: Duration = Duration::from_secs(300);
 /// How often a busy server is asked again, as by client-go.
 const RETRIES: usize = 10;
 
-/// Authority, bundle, and the credential by its address.
-type Key = (String, Vec<u8>, usize);
+/// Authority, bundle, the credential by its address, and whether it is a URL's: that may spell a Service's name, and is reached
+/// another way.
+type Key = (String, Vec<u8>, usize, bool);
 
 /// What went wrong: before an answer began, or within it.
 enum Fault {
@@ -192,7 +193,8 @@ impl Client {
         credential: Option<&Arc<Credential>>,
     ) -> Result<Arc<Peer>, Error> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (authority, bundle, credential.map_or(0, |one| Arc::as_ptr(one).addr()));
+        let is_url = matches!(at, At::Host(_));
+        let key = (authority, bundle, credential.map_or(0, |one| Arc::as_ptr(one).addr()), is_url);
         let now = Instant::now();
         if let Some((peer, asked)) = peers.get_mut(&key) {
             *asked = now;
