@@ -89,6 +89,33 @@ fn of_a_long_chain_the_first_are_looked_at() {
     }
 }
 
+#[test]
+fn a_chain_that_is_known_ends_with_its_authorities() {
+    let named = |name: &str, year: i32| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        (params, rcgen::KeyPair::generate().unwrap())
+    };
+    let authority = |name: &str, year: i32| {
+        let (mut params, key) = named(name, year);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        (params, key)
+    };
+    for (first, second) in [(2028, 2030), (2030, 2028)] {
+        let (root, between) = (authority("root", first), authority("between", second));
+        let jane = named("jane", 2030);
+        let chain = [(&jane, &between), (&between, &root)].map(|(own, by)| {
+            own.0.signed_by(&own.1, &rcgen::Issuer::from_params(&by.0, &by.1)).unwrap().der().to_vec()
+        });
+        let chain: Arc<[Vec<u8>]> = chain.into();
+        let verifier = Verifier::new(root.0.self_signed(&root.1).unwrap().pem().as_bytes()).unwrap();
+        let is_good = |now: &str| verifier.authenticate(&chain, now.parse().unwrap()).is_ok();
+        assert!(is_good("2027-12-31T23:59:50Z"), "{first} {second}");
+        assert!(!is_good("2028-01-01T00:00:10Z"), "{first} {second}");
+    }
+}
+
 fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Arc<SingleCertAndKey> {
     let key = tls::provider().key_provider.load_private_key(key).unwrap();
     Arc::new(CertifiedKey::new(chain, key).into())

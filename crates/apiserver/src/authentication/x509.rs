@@ -131,7 +131,10 @@ impl Verifier {
         let not_after = Timestamp::from_second(cert.validity().not_after.timestamp()).unwrap_or(now);
         let left = not_after.duration_since(now).as_secs_f64();
         self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LEFT, left);
-        let until = not_after.min(now + KNOWN_FOR);
+        // Which of them vouch for it is not told, so the next end of any counts.
+        let ends = intermediates.iter().chain(&valid).filter_map(|der| end(der.as_ref()));
+        let ends = ends.filter(|end| end.as_second() >= now.as_second());
+        let until = ends.fold(not_after.min(now + KNOWN_FOR), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_ENTRIES {
             known.clear();
@@ -147,6 +150,12 @@ impl Verifier {
         let mut family = client::exposition::Samples::histogram(out, name, help);
         self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, &[], &mut family);
     }
+}
+
+/// The last second of a certificate.
+fn end(der: &[u8]) -> Option<Timestamp> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
 }
 
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
