@@ -213,6 +213,20 @@ async fn what_changes_during_an_apply_is_not_taken_for_seen() {
 }
 
 #[tokio::test]
+async fn a_taint_that_is_applied_again_has_the_time_of_that() {
+    let world = World::new().await;
+    let slice = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": {"name": "s"}, "spec": {
+        "driver": "d.example.com", "allNodes": true, "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1},
+        "devices": [{"name": "d", "taints": [{"key": "k", "effect": "NoSchedule"}]}]}});
+    for (seconds, expect) in [(0, "13:20"), (0, "13:20"), (0, "13:20"), (60, "14:20")] {
+        world.advance(seconds);
+        let got = world.apply("/apis/resource.k8s.io/v1/resourceslices/s", "m", slice.clone()).await.ok();
+        let added = &got["spec"]["devices"][0]["taints"][0]["timeAdded"];
+        assert_eq!(added.as_str().unwrap(), format!("2023-11-14T22:{expect}Z"));
+    }
+}
+
+#[tokio::test]
 async fn requests_that_are_refused() {
     let world = World::new().await;
     let path = format!("{MAPS}/m");

@@ -143,6 +143,20 @@ async fn event_rate_limit() {
 }
 
 #[tokio::test]
+async fn an_event_that_is_applied_again_counts_again() {
+    let w = world("EventRateLimit", &limits(json!([{"type": "Namespace", "qps": 1, "burst": 3}])));
+    namespace(&w, "a", json!({})).await;
+    let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "involvedObject": {"namespace": "a"}});
+    let path = "/api/v1/namespaces/a/events/e?fieldManager=m";
+    let content = [("content-type", "application/apply-patch+yaml")];
+    let mut codes = Vec::new();
+    for _ in 0..50 {
+        codes.push(w.send("PATCH", path, &content, event.to_string().into_bytes()).await.code);
+    }
+    assert!(codes.starts_with(&[201, 200]) && codes.contains(&429), "{codes:?}");
+}
+
+#[tokio::test]
 async fn image_policy_webhook() {
     let backend = Outside::new().await;
     let kubeconfig = tempfile::NamedTempFile::new().unwrap();

@@ -58,7 +58,7 @@ pub struct Hooks {
     pub faults: Faults,
     /// An update may not delete an object that this refuses, even if its last finalizer is gone.
     pub may_delete_on_update: fn(&Value) -> bool,
-    /// What comes of an update may depend on other objects, or on what its author may do.
+    /// What comes of an update may depend on other objects, on what its author may do, or on the time.
     pub looks_around: bool,
     /// After the object is gone, and before the answer. What fails here is no failure of the deletion.
     pub after_delete: Option<AfterDelete>,
@@ -117,7 +117,10 @@ static POLICIES: Hooks = Hooks { faults: admissionregistration::policy, looks_ar
 static POLICY_BINDINGS: Hooks = Hooks { faults: admissionregistration::binding, looks_around: true, ..NONE };
 static CLAIMS: Hooks = Hooks { faults: resource::faults, looks_around: true, ..NONE };
 static DEFINITIONS: Hooks = Hooks { deletion: Some(definition::deletion), ..NONE };
-static EVENTS: Hooks = Hooks { expires: true, ..NONE };
+/// EventRateLimit counts every write.
+static EVENTS: Hooks = Hooks { expires: true, looks_around: true, ..NONE };
+/// A taint without a time gets that of the write.
+static SLICES: Hooks = Hooks { looks_around: true, ..NONE };
 
 /// The table.
 pub fn hooks(resource: &Resource) -> &'static Hooks {
@@ -137,6 +140,7 @@ pub fn hooks(resource: &Resource) -> &'static Hooks {
         ("certificates.k8s.io", "certificatesigningrequests") => &CERTIFICATE_REQUESTS,
         ("certificates.k8s.io", "podcertificaterequests") => &POD_CERTIFICATE_REQUESTS,
         ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates") => &CLAIMS,
+        ("resource.k8s.io", "resourceslices") => &SLICES,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &ROLES,
         ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &ROLE_BINDINGS,
         _ => &PLAIN,
