@@ -30,7 +30,7 @@ const RULES: [&str; 6] = [
 pub struct Repeated<'a> {
     options: &'a WriteOptions,
     config: &'a [u8],
-    /// The store's revision when it came.
+    /// How far admission could know the rules when it came. They come by watch, a moment after the store has them.
     came: i64,
     object: &'a Arc<KeyValue>,
 }
@@ -47,7 +47,7 @@ impl Scope<'_> {
         let anew = hooks(self.resource).looks_around
             || custom::needs_webhook(self.resource)
             || storage.is_stale(object);
-        (!anew).then(|| Repeated { options, config, came: storage.store().revision(), object })
+        (!anew).then(|| Repeated { options, config, came: storage.store().published(), object })
     }
 
     /// The revisions of what else an apply may look at.
