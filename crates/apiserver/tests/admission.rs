@@ -191,9 +191,8 @@ async fn quotas_of_one_server_are_exact() {
     assert_eq!(used(&w, "cpu").await, json!({"requests.cpu": "4"}));
 }
 
-#[tokio::test]
-async fn who_hangs_up_has_nobody_charged_twice() {
-    // A store on this thread, which writes only while the test waits.
+/// A server whose store is on this thread, and writes only while the test waits.
+async fn stepped() -> (World, etcd::Store) {
     let disk = Arc::new(etcd::disk::SimDisk::seeded(1));
     let (store, writer) = etcd::Store::open(etcd::Config::default(), disk).unwrap();
     tokio::spawn(writer.drive());
@@ -202,6 +201,30 @@ async fn who_hangs_up_has_nobody_charged_twice() {
     for path in ["/api/v1/namespaces", "/api/v1/namespaces/default/serviceaccounts"] {
         w.post(path, json!({"metadata": {"name": "default"}})).await.ok();
     }
+    (w, store)
+}
+
+#[tokio::test]
+async fn an_update_is_not_refused_for_what_its_object_has_got_meanwhile() {
+    let (w, _) = stepped().await;
+    quota(&w, "count", json!({"hard": {"services.loadbalancers": "1"}})).await;
+    let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 80}]}});
+    w.post("/api/v1/namespaces/default/services", service).await.ok();
+    let (path, change) = ("/api/v1/namespaces/default/services/a", json!({"spec": {"type": "LoadBalancer"}}));
+    let mut requests = [change.clone(), change].map(|change| Box::pin(w.patch("merge", path, change)));
+    for request in &mut requests {
+        assert!(futures::poll!(request).is_pending());
+    }
+    // Both have read a Service without a balancer.
+    let [first, second] = requests;
+    let changed = first.await.ok();
+    assert_eq!(second.await.ok()["spec"], changed["spec"]);
+    assert_eq!(used(&w, "count").await, json!({"services.loadbalancers": "1"}));
+}
+
+#[tokio::test]
+async fn who_hangs_up_has_nobody_charged_twice() {
+    let (w, store) = stepped().await;
     quota(&w, "count", json!({"hard": {"pods": "3"}})).await;
     let mut requests = ["a", "b", "c"].map(|name| Box::pin(w.post(PODS, pod(name, "1"))));
     for request in &mut requests {

@@ -542,7 +542,7 @@ impl Scope<'_> {
         owners: Owners,
     ) -> Result<(Outcome, bool), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
-        let mut creations = 0..RACES;
+        let (mut creations, mut second_looks) = (0..RACES, 0..1);
         for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 let creates = owners == Owners::Given || strategy::allow_create_on_update(self.resource);
@@ -564,8 +564,16 @@ impl Scope<'_> {
                 true => apart(|| self.apply_converting(&old, change)).await?,
                 false => change(Some(&old))?,
             };
-            if let Some(outcome) = self.replace(&key, &kv, old, new, options, owners).await? {
-                return Ok((outcome, false));
+            let is_overtaken = || {
+                self.server.storage.store().get(&key).is_none_or(|now| now.mod_revision != kv.mod_revision)
+            };
+            match self.replace(&key, &kv, old, new, options, owners).await {
+                Ok(Some(outcome)) => return Ok((outcome, false)),
+                Ok(None) => {}
+                // The quota or node port that it lacks may have gone to this very object, by the write that came between.
+                // Once, as upstream; and not after a fault of the server, which may have written.
+                Err(status) if status.code < 500 && is_overtaken() && second_looks.next().is_some() => {}
+                Err(status) => return Err(status),
             }
         }
         Err(self.conflict("the object is being modified too often; please apply your changes again"))
