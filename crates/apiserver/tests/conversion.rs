@@ -44,6 +44,10 @@ async fn policy(w: &World, kind: &str, name: &str, mut spec: Value) {
 
 /// A server with widgets, which are stored in v1.
 async fn serving(hooks: &Hooks) -> World {
+    serving_with_scope(hooks, "Cluster").await
+}
+
+async fn serving_with_scope(hooks: &Hooks, scope: &str) -> World {
     let w = World::new().await;
     tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
     let version = |name: &str, field: &str, storage: bool| {
@@ -58,7 +62,7 @@ async fn serving(hooks: &Hooks) -> World {
     let conversion = json!({"strategy": "Webhook",
         "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": hooks.url("convert")}});
     let definition = json!({"metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com",
-        "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"}, "conversion": conversion,
+        "scope": scope, "names": {"plural": "widgets", "kind": "Widget"}, "conversion": conversion,
         "versions": [version("v1", "size", true), version("v2", "length", false)]}});
     w.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.ok();
     while w.get("/apis/example.com/v1/widgets").await.code != 200 {
@@ -267,6 +271,29 @@ async fn a_long_list_is_converted_in_parts_and_selected_afterwards() {
     assert!(
         w.get("/apis/example.com/v2/widgets/odd").await.fault().2.contains("metadata.labels: Invalid value")
     );
+}
+
+#[tokio::test]
+async fn nothing_comes_into_a_namespace_that_was_deleted_during_its_conversion() {
+    let heard = std::sync::Arc::new(tokio::sync::Notify::new());
+    let tell = heard.clone();
+    let hooks = Hooks::new(move |_, asked| {
+        tell.notify_one();
+        convert(asked)
+    })
+    .await;
+    let w = serving_with_scope(&hooks, "Namespaced").await;
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "going"}})).await.ok();
+    let widget = json!({"apiVersion": "example.com/v2", "kind": "Widget", "metadata": {"name": "a"}});
+    let mut late = Box::pin(w.post("/apis/example.com/v2/namespaces/going/widgets", widget));
+    tokio::select! {
+        biased;
+        () = heard.notified() => {}
+        _ = &mut late => panic!("nobody was asked"),
+    }
+    w.delete("/api/v1/namespaces/going").await.ok();
+    assert_eq!(late.await.code, 403);
+    assert!(w.store.get(b"/registry/example.com/widgets/going/a").is_none());
 }
 
 #[tokio::test]

@@ -241,13 +241,6 @@ impl Scope<'_> {
             admission::webhook::VALIDATING,
             admission::webhook::validate(self, &attributes, object).await,
         )?;
-        // A namespace can be emptied and gone while a webhook thinks; what comes then would stay for ever.
-        if operation == Operation::Create
-            && chain.webhooks().are_configured()
-            && chain.has(namespace_lifecycle::NAME)
-        {
-            self.view(&conversions, |view| namespace_lifecycle::judge(view, &attributes, object))?;
-        }
         // Late, since any of the above may have been the first to meet something unreadable; and so may the quotas.
         self.server.storage.knows_the_rules()?;
         let charged =
@@ -404,6 +397,17 @@ impl Scope<'_> {
         Err(Status::forbidden(group, plural, name, why))
     }
 
+    /// A namespace can be emptied and gone while a webhook thinks; what comes then would stay for ever.
+    fn check_namespace(&self, object: &Value, options: &WriteOptions) -> Result<(), Status> {
+        let chain = &self.server.admission;
+        let may_have_waited = chain.webhooks().are_configured() || custom::needs_webhook(self.resource);
+        if !may_have_waited || !chain.has(namespace_lifecycle::NAME) {
+            return Ok(());
+        }
+        let attributes = self.attributes(Operation::Create, None, options.into());
+        self.view(&Conversions::default(), |view| namespace_lifecycle::judge(view, &attributes, object))
+    }
+
     /// [`Scope::insert_once`], again when somebody else took at the same moment what was reserved.
     async fn insert(
         &self,
@@ -502,6 +506,7 @@ impl Scope<'_> {
         let value = self.encode(&mut object, None).await?;
         // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
         self.check_definition(&name)?;
+        self.check_namespace(&object, options)?;
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
