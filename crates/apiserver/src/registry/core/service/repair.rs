@@ -4,10 +4,11 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use apimachinery::status::Status;
-use etcd::{KeyRange, Watch};
+use etcd::{KeyRange, Store, Watch, WatchStream};
 use futures::{FutureExt as _, stream::StreamExt as _};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use tokio::sync::Notify;
 use tree::{Value, json};
 
 use super::{
@@ -175,31 +176,50 @@ pub async fn keep(server: Arc<ApiServer>) {
         .into_iter()
         .filter_map(|(group, plural)| storage::range(api::resource(group, "v1", plural)?, "", None).ok())
         .collect();
+    let turns = in_turns(server.storage.store(), &ranges, &server.allocators.left_over, || once(&server));
+    server.shutdown.run_until_cancelled(turns).await;
+}
+
+/// Repairs some time after a change in `ranges` or a repair that failed, or when told to do it `at_once`.
+async fn in_turns<F>(store: &Store, ranges: &[KeyRange], at_once: &Notify, repair: impl Fn() -> F)
+where
+    F: Future<Output = Result<(), Status>>,
+{
+    let (mut watches, mut failed) = (watch(store, ranges), false);
     loop {
-        let store = server.storage.store();
-        let from = store.revision() + 1;
-        let watch = |range: &KeyRange| store.watch(Watch::new(range.clone()).start_revision(from));
-        let mut watches: Vec<_> = ranges.iter().map(watch).collect();
         let changed = futures::future::select_all(watches.iter_mut().map(|watch| watch.next().boxed()));
         let waited = async {
-            changed.await;
+            if !failed {
+                changed.await;
+            }
             tokio::time::sleep(DELAY).await;
         };
         tokio::select! {
             biased;
-            () = server.shutdown.cancelled() => return,
-            () = server.allocators.left_over.notified() => {}
+            () = at_once.notified() => {}
             () = waited => {}
         }
-        drop(watches);
-        if let Err(status) = once(&server).await {
+        // Before the repair looks: what changes while it writes is for the next one.
+        watches = watch(store, ranges);
+        let done = repair().await;
+        failed = done.is_err();
+        if let Err(status) = done {
             tracing::warn!(error = %status, "repairing the addresses of Services");
         }
     }
 }
 
+fn watch(store: &Store, ranges: &[KeyRange]) -> Vec<WatchStream> {
+    let from = store.revision() + 1;
+    ranges.iter().map(|range| store.watch(Watch::new(range.clone()).start_revision(from))).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use etcd::{Put, disk::SimDisk};
+
     use super::*;
 
     const NOW: &str = "2026-01-01T01:00:00Z";
@@ -228,6 +248,27 @@ mod tests {
             })
             .collect();
         assert_eq!(told, expect);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_repair_follows_one_that_failed_or_met_a_change() {
+        for (fails, changes, expect) in [(false, false, 1), (true, false, 2), (false, true, 2)] {
+            let (store, writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
+            let (ranges, at_once, count) = ([KeyRange::key("k")], Notify::new(), Cell::new(0));
+            let repair = || {
+                let (store, first) = (store.clone(), count.replace(count.get() + 1) == 0);
+                async move {
+                    if first && changes {
+                        store.put(Put::new("k", "v")).await.unwrap();
+                    }
+                    if first && fails { Err(Status::internal("the store is full")) } else { Ok(()) }
+                }
+            };
+            at_once.notify_one();
+            let both = futures::future::join(writer.drive(), in_turns(&store, &ranges, &at_once, repair));
+            assert!(tokio::time::timeout(DELAY * 10, both).await.is_err());
+            assert_eq!(count.get(), expect, "{fails} {changes}");
+        }
     }
 
     #[test]
