@@ -250,6 +250,23 @@ async fn versions_of_one_kind() {
     assert!(kv.lease != 0);
 }
 
+/// Writes an Event, and gives its lease if it is stored.
+async fn lease_of_event(w: &World, name: &str) -> Option<i64> {
+    let event = json!({"metadata": {"name": name}, "involvedObject": {"kind": "Pod", "name": "p", "namespace": "default"}});
+    w.post("/api/v1/namespaces/default/events", event).await;
+    w.store.get(format!("/registry/events/default/{name}").as_bytes()).map(|kv| kv.lease)
+}
+
+#[tokio::test]
+async fn events_get_a_new_lease_when_theirs_is_revoked() {
+    let w = World::new().await;
+    let revoked = lease_of_event(&w, "a").await.unwrap();
+    w.store.lease_revoke(revoked).await.unwrap();
+    // This one finds it out.
+    lease_of_event(&w, "b").await;
+    assert!(lease_of_event(&w, "c").await.is_some_and(|lease| lease != 0));
+}
+
 #[tokio::test]
 async fn fields_that_say_the_same() {
     let w = World::new().await;

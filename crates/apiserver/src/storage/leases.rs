@@ -37,4 +37,9 @@ impl Leases {
         *slot = Some(Current { id: granted.id, ttl, until: now + REUSE, objects: 1 });
         Ok(granted.id)
     }
+
+    /// The store no longer knows this lease: the next object gets a new one.
+    pub async fn forget(&self, id: i64) {
+        self.0.lock().await.take_if(|current| current.id == id);
+    }
 }

@@ -51,6 +51,9 @@ impl Storage {
             false => self.all_or_nothing(put.key.clone(), Op::Put(put), revision, beside).await,
         };
         self.times.observe(if revision == 0 { "create" } else { "update" }, resource, began, answer.is_ok());
+        if matches!(answer, Err(etcd::Error::LeaseNotFound)) {
+            self.leases.forget(lease).await;
+        }
         answer.map_err(|e| store_error(&e))
     }
 
