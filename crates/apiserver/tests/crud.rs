@@ -268,6 +268,15 @@ async fn events_get_a_new_lease_when_theirs_is_revoked() {
 }
 
 #[tokio::test]
+async fn events_without_a_time_to_live_stay() {
+    let mut config = apiserver::server::Config::new(apiserver::authentication::Config::default());
+    config.event_ttl = std::time::Duration::ZERO;
+    let w = World::with(config);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    assert_eq!(lease_of_event(&w, "a").await, Some(0));
+}
+
+#[tokio::test]
 async fn fields_that_say_the_same() {
     let w = World::new().await;
     let secrets = "/api/v1/namespaces/default/secrets";

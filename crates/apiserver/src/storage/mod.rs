@@ -57,7 +57,7 @@ pub struct Storage {
     pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
     leases: Arc<leases::Leases>,
-    /// Seconds that Events stay.
+    /// Seconds that Events stay; 0: for ever.
     event_ttl: i64,
     /// How long the store took.
     pub times: StoreTimes,
