@@ -34,6 +34,7 @@ pub mod connection;
 pub mod custom;
 pub mod discovery;
 pub mod encryption;
+mod flights;
 mod handlers;
 pub mod health;
 pub mod metrics;

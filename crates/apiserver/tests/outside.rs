@@ -359,9 +359,7 @@ async fn what_is_wrong_with_issuers() {
 #[tokio::test]
 async fn tokens_that_a_webhook_knows() {
     let outside = Outside::new().await;
-    let own = vec!["api".to_owned()];
-    let holds = jiff::SignedDuration::from_secs(120);
-    let hook = token_webhook::Webhook::new(outside.endpoint("tokens"), "v1", holds, own).unwrap();
+    let hook = token_hook(&outside);
     let mut config =
         Config::new(authentication::Config { webhook: Some(hook), ..authentication::Config::default() });
     config.authorization = vec![Mode::AlwaysAllow.into()];
@@ -411,6 +409,42 @@ async fn tokens_that_a_webhook_knows() {
             "{token} {audience}"
         );
     }
+}
+
+fn token_hook(outside: &Outside) -> token_webhook::Webhook {
+    let holds = jiff::SignedDuration::from_secs(120);
+    token_webhook::Webhook::new(outside.endpoint("tokens"), "v1", holds, vec!["api".to_owned()]).unwrap()
+}
+
+#[tokio::test]
+async fn a_burst_with_one_token_is_one_review_for_each_audience() {
+    let outside = Outside::new().await;
+    let (hook, other) = (token_hook(&outside), ["other".to_owned()]);
+    let ask = |audiences| hook.authenticate("outsider", audiences, jiff::Timestamp::UNIX_EPOCH);
+    let found = futures::future::join_all([None, Some(other.as_slice()), None, None].map(ask)).await;
+    let good: Vec<bool> = found.into_iter().map(|found| found.unwrap().is_some()).collect();
+    assert_eq!(good, [true, false, true, true]);
+    assert_eq!(outside.asked().len(), 2);
+}
+
+#[tokio::test]
+async fn a_client_with_less_patience_than_the_webhook_needs_gets_in() {
+    let outside = Outside::new().await;
+    let hook = token_hook(&outside);
+    let tries = async {
+        loop {
+            // It does not wait at all.
+            if let Some(found) =
+                hook.authenticate("outsider", None, jiff::Timestamp::UNIX_EPOCH).now_or_never()
+            {
+                break found;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let found = tokio::time::timeout(Duration::from_secs(60), tries).await.unwrap();
+    assert_eq!(found.unwrap().unwrap().user.name, "out");
+    assert_eq!(outside.asked().len(), 1);
 }
 
 #[tokio::test]

@@ -2,20 +2,28 @@
 //! TokenReview (upstream `plugin/pkg/authenticator/token/webhook`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
-use tree::json;
+use tokio::time::timeout;
+use tree::{Value, json};
 
-use super::{Authenticated, Cache, UserInfo, authenticated};
+use super::{Authenticated, Cache, UserInfo, authenticated, hash};
+use crate::flights::Flights;
 use crate::remote::{self, Endpoint};
 
-/// How long one question may take.
+/// How long one question may take, with all its tries.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The program that knows.
+/// The program that knows, and what it is being asked.
 pub struct Webhook {
+    program: Arc<Program>,
+    flights: Flights<[u8; 32], Answer>,
+}
+
+struct Program {
     endpoint: Endpoint,
     /// Of `authentication.k8s.io`: `v1` or `v1beta1`.
     version: String,
@@ -80,7 +88,8 @@ impl Webhook {
                 "unsupported authentication webhook version {version:?}, supported versions are \"v1\", \"v1beta1\""
             )));
         }
-        Ok(Self { endpoint, version: version.into(), holds, own, answers: Answers::default() })
+        let program = Program { endpoint, version: version.into(), holds, own, answers: Answers::default() };
+        Ok(Self { program: Arc::new(program), flights: Flights::default() })
     }
 
     /// # Errors
@@ -91,11 +100,12 @@ impl Webhook {
         audiences: Option<&[String]>,
         now: Timestamp,
     ) -> Result<Option<Authenticated>, String> {
+        let own = self.program.own.as_slice();
         // A token for somebody else is no credential here.
-        let audiences = audiences.or((!self.own.is_empty()).then_some(&self.own));
+        let audiences = audiences.or((!own.is_empty()).then_some(own));
         // Quoted, since a token may have any character: no part of it can pass for an audience.
         let key = format!("{audiences:?}{token}");
-        if let Some(known) = self.answers.get(&key, now) {
+        if let Some(known) = self.program.answers.get(&key, now) {
             return known;
         }
         let mut spec = json!({ "token": token });
@@ -104,12 +114,24 @@ impl Webhook {
         }
         let review = json!({
             "kind": "TokenReview",
-            "apiVersion": format!("authentication.k8s.io/{}", self.version),
+            "apiVersion": format!("authentication.k8s.io/{}", self.program.version),
             "metadata": {"creationTimestamp": null},
             "spec": spec,
             "status": {"user": {}},
         });
-        let status: Said = match self.endpoint.review(&review, PATIENCE).await {
+        let (program, audiences) = (self.program.clone(), audiences.map(<[String]>::to_vec));
+        let question = hash(&key);
+        let ask = async move { program.ask(&review, audiences.as_deref(), &key, now).await };
+        self.flights.share(question, ask).await
+    }
+}
+
+impl Program {
+    /// Remembers the answer under `key`, if there is one.
+    async fn ask(&self, review: &Value, audiences: Option<&[String]>, key: &str, now: Timestamp) -> Answer {
+        let late = || remote::Error::Transport("context deadline exceeded".into());
+        let said = timeout(PATIENCE, self.endpoint.review::<Said>(review, PATIENCE)).await;
+        let status = match said.unwrap_or_else(|_| Err(late())) {
             Ok(status) => status,
             Err(error) => {
                 tracing::error!(%error, "failed to make webhook authenticator request");
@@ -118,7 +140,7 @@ impl Webhook {
         };
         let found = self.read(status, audiences);
         if !self.holds.is_zero() {
-            self.answers.put(&key, now, now + self.holds, found.clone());
+            self.answers.put(key, now, now + self.holds, found.clone());
         }
         found
     }

@@ -1,0 +1,113 @@
+//! A question to another program is asked once for all who have it at the same time, and goes on when they give up: else
+//! nothing would ever be remembered for a client that has less patience than the answer takes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared, WeakShared};
+use tokio::task::JoinSet;
+
+/// So many go on by themselves, since strangers can make up questions. A further one is not refused, or they could keep
+/// others out: it lasts while somebody waits for it.
+const DETACHED: usize = 64;
+
+/// The questions that are on their way. Those that nobody waits for end with this.
+pub(crate) struct Flights<K, V> {
+    open: Open<K, V>,
+    detached: Mutex<JoinSet<()>>,
+}
+
+type Open<K, V> = Arc<Mutex<BTreeMap<K, WeakShared<BoxFuture<'static, V>>>>>;
+
+impl<K, V> Default for Flights<K, V> {
+    fn default() -> Self {
+        Self { open: Arc::default(), detached: Mutex::new(JoinSet::new()) }
+    }
+}
+
+impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<K, V> {
+    /// The answer to the question that is on its way under this key; if there is none, to `ask`. That has to keep its answer
+    /// itself and to have a deadline, and must not hold what holds these flights.
+    pub(crate) fn share(
+        &self,
+        key: K,
+        ask: impl Future<Output = V> + Send + 'static,
+    ) -> Shared<BoxFuture<'static, V>> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(flight) = open.get(&key).and_then(WeakShared::upgrade) {
+            return flight;
+        }
+        let listed = Listed { open: self.open.clone(), key: key.clone() };
+        let flight = async move {
+            let _listed = listed;
+            ask.await
+        };
+        let flight = flight.boxed().shared();
+        open.extend(flight.downgrade().map(|weak| (key, weak)));
+        drop(open);
+        let mut detached = self.detached.lock().unwrap_or_else(PoisonError::into_inner);
+        while detached.try_join_next().is_some() {}
+        if detached.len() < DETACHED {
+            detached.spawn(flight.clone().map(drop));
+        }
+        flight
+    }
+}
+
+/// Takes a key off the list when its flight ends, however that is.
+struct Listed<K: Ord, V> {
+    open: Open<K, V>,
+    key: K,
+}
+
+impl<K: Ord, V> Drop for Listed<K, V> {
+    fn drop(&mut self) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Takes ten seconds, and holds `_held` until it ends.
+    async fn slow(answer: usize, _held: Arc<()>) -> usize {
+        sleep(10 * SECOND).await;
+        answer
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_question_for_all_also_if_they_give_up() {
+        let flights = Flights::<&str, usize>::default();
+        let ask = |key, answer| flights.share(key, slow(answer, Arc::default()));
+        drop(ask("a", 1));
+        sleep(SECOND).await;
+        assert_eq!(tokio::join!(ask("a", 2), ask("b", 3), ask("b", 4)), (1, 3, 3));
+        assert_eq!(ask("a", 5).await, 5, "answers are not kept here");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_go_on_by_themselves_and_none_is_left() {
+        let (flights, held) = (Flights::<usize, usize>::default(), Arc::new(()));
+        let ask = |key, answer| flights.share(key, slow(answer, held.clone()));
+        let flood = || (0..2 * DETACHED).for_each(|key| drop(ask(key, 0)));
+        let left = || (Arc::strong_count(&held) - 1, flights.open.lock().unwrap().len());
+        flood();
+        assert_eq!(left(), (DETACHED, DETACHED));
+        assert_eq!(tokio::join!(ask(DETACHED, 1), ask(DETACHED, 2)), (1, 1), "who waits is answered");
+        sleep(SECOND).await;
+        assert_eq!(left(), (0, 0));
+        flood();
+        assert_eq!(left(), (DETACHED, DETACHED), "there is room again");
+        drop(flights);
+        sleep(SECOND).await;
+        assert_eq!(Arc::strong_count(&held), 1);
+    }
+}
