@@ -5,6 +5,7 @@ use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
+use std::time::Duration;
 
 use apiserver::server::tls;
 use bytes::Bytes;
@@ -63,6 +64,12 @@ async fn kubelet(authority: &Authority) -> (u16, Arc<AtomicUsize>) {
     (port, asked)
 }
 
+fn node(name: &str, port: u16) -> Value {
+    json!({"metadata": {"name": name, "labels": {"disk": name}},
+        "status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}})
+}
+
 async fn cluster() -> (World, Arc<AtomicUsize>) {
     let authority = Authority::new();
     let (port, asked) = kubelet(&authority).await;
@@ -77,10 +84,7 @@ async fn cluster() -> (World, Arc<AtomicUsize>) {
         .ok();
     let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     for (name, port) in [("n1", port), ("lost", nobody)] {
-        let node = json!({"metadata": {"name": name, "labels": {"disk": name}},
-            "status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
-                "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
-        world.post("/api/v1/nodes", node).await.ok();
+        world.post("/api/v1/nodes", node(name, port)).await.ok();
     }
     for (name, node, phase) in
         [("p", "n1", "Running"), ("q", "n1", "Succeeded"), ("r", "lost", "Running"), ("s", "", "Pending")]
@@ -162,6 +166,22 @@ async fn with_nothing_installed() {
         assert!(text.contains(message), "{path}: {text}");
     }
     assert_eq!(world.delete(&format!("{METRICS}/nodes/n1")).await.code, 405);
+}
+
+#[tokio::test]
+async fn a_kubelet_that_hangs_is_found_out_though_nobody_waits_for_it() {
+    let mut config = access::config(true);
+    config.metrics_api = true;
+    let world = World::with(config);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = silent.local_addr().unwrap().port();
+    world.post("/api/v1/nodes", node("silent", port)).await.ok();
+    tokio::time::pause();
+    // With a version it does not wait for the store, whose time is real.
+    let path = format!("{METRICS}/nodes?timeout=3s&resourceVersion=0");
+    assert_eq!(world.get(&path).await.code, 504);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(names(&world.get(&path).await.ok()).is_empty());
 }
 
 /// Whoever registers the version has it, and gives it back.

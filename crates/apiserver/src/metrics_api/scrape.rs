@@ -1,7 +1,7 @@
 //! Kubelets are asked what they see when somebody wants to know it, and not more often than every fifteen seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use apimachinery::status::Status;
@@ -15,7 +15,8 @@ use tree::{List, Value};
 use super::objects::{self, Summary};
 use super::{GROUP, Selection};
 use crate::connection::Address;
-use crate::proxy::{Route, location};
+use crate::flights::Flights;
+use crate::proxy::{Backend, Route, location};
 use crate::response;
 use crate::server::{ApiServer, body};
 
@@ -30,11 +31,20 @@ const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 
 /// What kubelets said last, by node. One question at a time to each; who asks meanwhile gets the same answer.
 #[derive(Default)]
-pub struct Scrapes(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Scraped>>>>>);
+pub struct Scrapes {
+    last: Arc<Last>,
+    flights: Flights<String, Option<Arc<Summary>>>,
+}
+
+type Last = Mutex<BTreeMap<String, Scraped>>;
 
 struct Scraped {
     at: Instant,
     summary: Option<Arc<Summary>>,
+}
+
+fn lock(last: &Last) -> MutexGuard<'_, BTreeMap<String, Scraped>> {
+    last.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// NodeMetrics of these nodes, or of one.
@@ -46,8 +56,7 @@ pub(super) async fn nodes(
     let all = stored(server, "nodes", "", named)?;
     if named.is_none() {
         let names: BTreeSet<&str> = all.iter().filter_map(|node| node["metadata"]["name"].as_str()).collect();
-        let mut known = server.scrapes.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|name, _| names.contains(name.as_str()));
+        lock(&server.scrapes.last).retain(|name, _| names.contains(name.as_str()));
     }
     let chosen: List = all.into_iter().filter(|node| selection.takes(node)).collect();
     let summaries = summaries(server, &chosen).await;
@@ -100,34 +109,41 @@ async fn summaries(server: &ApiServer, nodes: &[Value]) -> Vec<Option<Arc<Summar
 
 async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
     let name = node["metadata"]["name"].as_str().unwrap_or_default();
-    let kept = {
-        let mut known = server.scrapes.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.entry(name.to_owned()).or_default().clone()
-    };
-    let mut kept = kept.lock().await;
-    if let Some(scraped) = kept.as_ref().filter(|scraped| scraped.at.elapsed() < GOOD) {
+    let Scrapes { last, flights } = &server.scrapes;
+    if let Some(scraped) = lock(last).get(name).filter(|scraped| scraped.at.elapsed() < GOOD) {
         return scraped.summary.clone();
     }
-    let asked = timeout(PATIENCE, ask(server, node)).await;
+    let settings = &server.settings;
+    let at = location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port);
+    let scrape = scrape(last.clone(), name.to_owned(), server.kubelets.clone(), at);
+    flights.share(name.to_owned(), scrape).await
+}
+
+/// Asks the kubelet of a node, and remembers what comes of it.
+async fn scrape(
+    last: Arc<Last>,
+    name: String,
+    kubelets: Backend,
+    at: Result<(String, u16), Status>,
+) -> Option<Arc<Summary>> {
+    let asked = timeout(PATIENCE, ask(&kubelets, at)).await;
     let summary = match asked.unwrap_or_else(|_| Err("it did not answer in time".into())) {
         Ok(summary) => Some(Arc::new(summary)),
         Err(why) => {
-            tracing::warn!(node = name, %why, "asking a kubelet what is used");
+            tracing::warn!(node = name.as_str(), %why, "asking a kubelet what is used");
             None
         }
     };
-    *kept = Some(Scraped { at: Instant::now(), summary: summary.clone() });
+    lock(&last).insert(name, Scraped { at: Instant::now(), summary: summary.clone() });
     summary
 }
 
-async fn ask(server: &ApiServer, node: &Value) -> Result<Summary, String> {
-    let settings = &server.settings;
-    let at = location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port);
+async fn ask(kubelets: &Backend, at: Result<(String, u16), Status>) -> Result<Summary, String> {
     let (host, port) = at.map_err(|status| status.message)?;
     let route = Route { to: Address { host, port }, path_and_query: PATH.into() };
     let request = Request::get(PATH).header(header::ACCEPT, "application/json").body(body(Bytes::new()));
     let request = request.map_err(|e| e.to_string())?;
-    let answer = server.kubelets.forward(&route, request).await.map_err(|status| status.message)?;
+    let answer = kubelets.forward(&route, request).await.map_err(|status| status.message)?;
     let code = answer.status();
     let text = response::read(answer.into_body(), LARGEST).await.map_err(|status| status.message)?;
     if !code.is_success() {
