@@ -164,8 +164,11 @@ impl Ledger {
     }
 
     fn enter<'a>(&'a self, namespace: &'a str, charge: Arc<Charge>) -> Place<'a> {
-        let line = lock(&self.namespaces).entry(namespace.to_owned()).or_default().clone();
+        let mut all = lock(&self.namespaces);
+        let line = all.entry(namespace.to_owned()).or_default().clone();
+        // Before the map is let go, or who leaves would take the line for empty.
         lock(&line.unwritten).push(charge.clone());
+        drop(all);
         lock(&line.waiting).push(charge.clone());
         Place { ledger: self, namespace, line, charge }
     }
@@ -205,8 +208,8 @@ impl Drop for Place<'_> {
         }
         self.charge.over.cancel();
         let mut all = lock(&self.ledger.namespaces);
-        // The map's and ours: nobody else waits.
-        if Arc::strong_count(&self.line) == 2 {
+        // The map's line: ours may have gone with somebody who left at the same time, and a new one begun.
+        if all.get(self.namespace).is_some_and(|line| lock(&line.unwritten).is_empty()) {
             all.remove(self.namespace);
         }
     }
@@ -320,5 +323,35 @@ impl Book {
 
     async fn write(&self, kv: &KeyValue, quota: &Quota) -> Result<(), Status> {
         write_used(&self.server, self.quotas, &self.namespace, (kv, &quota.name), quota.used_value()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn charge() -> Arc<Charge> {
+        Arc::new(Charge {
+            object: Object::Other("".into(), "secrets".into()),
+            old: None,
+            group: String::new(),
+            resource: "secrets".into(),
+            is_status: false,
+            dry_run: false,
+            answer: Mutex::new(None),
+            over: CancellationToken::new(),
+        })
+    }
+
+    #[test]
+    fn a_line_goes_with_the_last_who_leaves() {
+        let ledger = Ledger::default();
+        let (first, second) = (ledger.enter("n", charge()), ledger.enter("n", charge()));
+        // On another thread the first has left, and not let go of the line yet.
+        let _held = first.line.clone();
+        drop(first);
+        assert_eq!(lock(&ledger.namespaces).len(), 1);
+        drop(second);
+        assert!(lock(&ledger.namespaces).is_empty());
     }
 }
