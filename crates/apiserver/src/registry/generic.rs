@@ -400,7 +400,9 @@ impl Scope<'_> {
     /// A namespace can be emptied and gone while a webhook thinks; what comes then would stay for ever.
     fn check_namespace(&self, object: &Value, options: &WriteOptions) -> Result<(), Status> {
         let chain = &self.server.admission;
-        let may_have_waited = chain.webhooks().are_configured() || custom::needs_webhook(self.resource);
+        let may_have_waited = chain.webhooks().are_configured()
+            || chain.has(image_policy_webhook::NAME)
+            || custom::needs_webhook(self.resource);
         if !may_have_waited || !chain.has(namespace_lifecycle::NAME) {
             return Ok(());
         }
