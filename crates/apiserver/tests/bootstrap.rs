@@ -160,6 +160,19 @@ async fn a_start_repairs_the_policy_but_for_what_somebody_has_taken_over() {
 }
 
 #[tokio::test]
+async fn a_start_repairs_a_role_that_was_made_a_sum() {
+    let mut world = cluster(true).await;
+    let role = format!("{RBAC}/clusterroles/system:discovery");
+    let rules = world.get(&role).await.ok()["rules"].clone();
+    let selector = json!({"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
+    world.patch("merge", &role, json!({"aggregationRule": {"clusterRoleSelectors": [selector]}})).await.ok();
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    let repaired = world.get(&role).await.ok();
+    assert_eq!((&repaired["aggregationRule"], &repaired["rules"]), (&Value::Null, &rules));
+}
+
+#[tokio::test]
 async fn ready_only_when_all_is_there() {
     let world = World::with(config(true));
     let answer = world.get("/readyz").await;

@@ -129,7 +129,7 @@ fn add_metadata(new: &mut Value, expected: &Value) -> bool {
     changed
 }
 
-/// Rules that are missing are added, none is taken away.
+/// Rules that are missing are added, none is taken away. A role that is not meant to be a sum ceases to be one.
 pub fn role(existing: &Value, expected: &Value) -> Change {
     if is_protected(existing) {
         return Change::Nothing;
@@ -144,6 +144,12 @@ pub fn role(existing: &Value, expected: &Value) -> Change {
         changed = true;
     }
     let wanted = expected["aggregationRule"]["clusterRoleSelectors"].as_array();
+    // Else the sum would take the place of the rules that were just put back.
+    if wanted.is_none()
+        && let Some(fields) = new.as_object_mut()
+    {
+        changed |= fields.remove("aggregationRule").is_some();
+    }
     for selector in wanted.into_iter().flatten() {
         let mut selectors =
             new["aggregationRule"]["clusterRoleSelectors"].as_array().cloned().unwrap_or_default();
