@@ -927,3 +927,34 @@ async fn what_waits_for_a_hook_does_not_outlive_its_definition() {
     assert_eq!(late.await.code, 403);
     assert!(w.store.get(b"/registry/example.com/widgets/default/a").is_none());
 }
+
+#[tokio::test]
+async fn the_end_of_a_registration_leaves_its_successor_alone() {
+    use apiserver::aggregator::registration;
+    const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+    let hooks = Hooks::new(|_, asked| {
+        let waits = asked["name"] == "v1.c.test" && asked["userInfo"]["username"] != "admin";
+        if waits { Reply::Hang } else { allow() }
+    })
+    .await;
+    let w = crate::access::cluster(true).await;
+    let rule = json!({"operations": ["DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["apiservices"]});
+    let slow = hook(hooks.url("v"), json!({"rules": [rule], "failurePolicy": "Ignore", "timeoutSeconds": 2}));
+    configure(&w, "validating", "v", vec![slow].into()).await;
+    let service = |group: &str, managed: &str| registration::object(group, "v1", (1000, 100), managed);
+    let pause = std::time::Duration::from_millis(5);
+    // No definition is behind it, so the server deletes it.
+    w.post(SERVICES, service("c.test", "true")).await.ok();
+    while hooks.asked().is_empty() {
+        tokio::time::sleep(pause).await;
+    }
+    let path = format!("{SERVICES}/v1.c.test");
+    w.delete(&path).await;
+    w.post(SERVICES, service("c.test", "")).await.ok();
+    // This one goes when the server is done with the first.
+    w.post(SERVICES, service("d.test", "true")).await.ok();
+    while w.get(&format!("{SERVICES}/v1.d.test")).await.code != 404 {
+        tokio::time::sleep(pause).await;
+    }
+    assert_eq!(w.get(&path).await.code, 200);
+}

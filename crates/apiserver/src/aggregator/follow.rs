@@ -13,13 +13,13 @@ use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use http::Method;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tree::{List, Value};
+use tree::{List, Value, json};
 
 use super::availability::{Verdict, obstacle, with_verdict};
 use super::documents::{self, Question, ask};
 use super::forward::behind;
 use super::registration::{self, Step};
-use super::service::{Description, OWN_GROUP, Reference};
+use super::service::{Description, MANAGED, OWN_GROUP, Reference};
 use super::{Remote, Service};
 use crate::bootstrap;
 use crate::request::UserInfo;
@@ -138,10 +138,15 @@ async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), 
     for step in steps {
         let done = match step {
             Step::Create(object) => write(server, Method::POST, "", "", Some(&object)).await,
-            Step::Delete(name) => write(server, Method::DELETE, &name, "", None).await,
+            Step::Delete(name) => {
+                let Some(object) = still_ours(server, &name)? else { continue };
+                let version = &object["metadata"]["resourceVersion"];
+                let only = json!({"preconditions": {"resourceVersion": version.clone()}});
+                write(server, Method::DELETE, &name, "", Some(&only)).await
+            }
             Step::Update(expected) => {
                 let name = expected["metadata"]["name"].as_str().unwrap_or_default();
-                let Some(mut object) = stored(server, name)? else { continue };
+                let Some(mut object) = still_ours(server, name)? else { continue };
                 object["spec"] = expected["spec"].clone();
                 write(server, Method::PUT, name, "", Some(&object)).await
             }
@@ -167,6 +172,11 @@ fn settled(result: Result<(), Status>) -> Result<(), Status> {
 fn stored(server: &ApiServer, name: &str) -> Result<Option<Value>, Status> {
     let resource = api::resource(OWN_GROUP, "v1", "apiservices");
     resource.map_or(Ok(None), |resource| server.storage.read(resource, "", name))
+}
+
+/// The APIService of a step, unless somebody has taken it over since the plan, or put their own in its place.
+fn still_ours(server: &ApiServer, name: &str) -> Result<Option<Value>, Status> {
+    Ok(stored(server, name)?.filter(|object| object["metadata"]["labels"][MANAGED] == "true"))
 }
 
 async fn write(
