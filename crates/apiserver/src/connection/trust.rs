@@ -71,14 +71,29 @@ impl Trust<'_> {
 /// A certificate and its key, both PEM, as what a client shows.
 ///
 /// # Errors
-/// When one of them does not read.
+/// As [`certified_key`].
 pub fn identity(certificate: &str, key: &str) -> Result<Arc<SingleCertAndKey>, String> {
+    Ok(Arc::new(SingleCertAndKey::from(certified_key(certificate, key)?)))
+}
+
+/// A certificate and its key, both PEM, for either side of a handshake.
+///
+/// # Errors
+/// When one of them does not read, or they are no pair, as while their files are replaced one after the other.
+pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
     let chain = chain.map_err(|e| format!("reading a certificate: {e}"))?;
     let broken = |e: &dyn std::fmt::Display| format!("reading a private key: {e}");
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| broken(&e))?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|e| broken(&e))?;
-    Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
+    // Not by `keys_match`, which reads no certificate of version 1.
+    let first = chain.first().ok_or("reading a certificate: there is none")?;
+    let named = X509Certificate::from_der(first).map(|(_, it)| it.public_key().raw.to_vec());
+    let named = named.map_err(|e| format!("reading a certificate: {e}"))?;
+    if key.public_key().is_some_and(|public| *public != *named) {
+        return Err("the private key is not the certificate's".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// As usual; and as Go has it, who presents the very certificate that is among the authorities is believed, whatever that

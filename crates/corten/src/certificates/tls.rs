@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, RootCertStore};
@@ -114,10 +114,7 @@ impl ServerCertVerifier for Authorities {
 }
 
 fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
-    let chain = certificates(&pair.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).context("reading a private key")?;
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).context("reading a private key")?;
-    Ok(CertifiedKey::new(chain, key))
+    apiserver::connection::trust::certified_key(&pair.certificate, &pair.key).map_err(anyhow::Error::msg)
 }
 
 /// Every certificate of a PEM text.
@@ -130,6 +127,21 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn half_of_a_new_pair_is_not_shown() {
+        let [old, new] = [(); 2].map(|()| {
+            let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+            Pair { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() }
+        });
+        let identity = Identity::new(&old).unwrap();
+        for certificate in [new.certificate.clone(), String::new()] {
+            assert!(identity.set(&Pair { certificate, key: old.key.clone() }).is_err());
+            assert_eq!(identity.key().cert, certificates(&old.certificate).unwrap());
+        }
+        identity.set(&new).unwrap();
+        assert_eq!(identity.key().cert, certificates(&new.certificate).unwrap());
+    }
 
     #[test]
     fn authorities_are_exchanged() {
