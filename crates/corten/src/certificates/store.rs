@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::issue::{Authority, LEAF_DAYS, Pair, Subject, service_account_key};
-use super::plan;
+use super::{plan, tls};
 
 /// The directory `D/pki`.
 #[derive(Clone, Debug)]
@@ -95,7 +95,8 @@ impl Store {
         subject: &Subject,
         now: Timestamp,
     ) -> Result<(Pair, bool)> {
-        let pair = self.pair(name)?;
+        // A crash between the two files leaves a new key beside the old certificate.
+        let pair = self.pair(name)?.filter(|pair| tls::certified_key(pair).is_ok());
         let pem = pair.as_ref().map(|pair| pair.certificate.as_str());
         let signed = pem.is_some_and(|pem| signed_by(pem, &authority.pair.certificate));
         match (plan::due(pem, signed, subject, self.validity, now), pair) {
@@ -167,6 +168,17 @@ pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_certificate_beside_another_key_is_made_anew() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, now) = (Store::open(dir.path()).unwrap(), Timestamp::from_second(1_800_000_000).unwrap());
+        let authority = store.authority("ca", "kubernetes", now).unwrap();
+        let is_new = || store.leaf("a", &authority, &Subject::client("a", &[]), now).unwrap().1;
+        assert_eq!([is_new(), is_new()], [true, false]);
+        std::fs::write(store.key_path("a"), service_account_key().unwrap().0).unwrap();
+        assert_eq!([is_new(), is_new()], [true, false]);
+    }
 
     #[test]
     fn a_missing_file_does_not_cost_the_other_of_its_pair() {

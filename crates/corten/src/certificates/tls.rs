@@ -113,7 +113,7 @@ impl ServerCertVerifier for Authorities {
     }
 }
 
-fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
+pub(super) fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
     apiserver::connection::trust::certified_key(&pair.certificate, &pair.key).map_err(anyhow::Error::msg)
 }
 
