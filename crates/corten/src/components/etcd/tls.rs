@@ -167,6 +167,9 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
                 roots.add(certificate).context("reading --peer-trusted-ca-file")?;
             }
         }
+        if roots.is_empty() && !authorities.is_empty() {
+            bail!("--peer-trusted-ca-file has no certificate");
+        }
         let of_the_machine = etcd::client::Tls::default();
         builder.with_root_certificates(if authorities.is_empty() { of_the_machine.roots()? } else { roots })
     };
@@ -310,6 +313,17 @@ mod tests {
         write("revoked", b"");
         assert!(!watched.look());
         assert!(!gets_in().await);
+    }
+
+    #[test]
+    fn an_empty_file_of_authorities_is_not_taken() {
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
+        let is_taken = |authorities: String| {
+            client(&[made.cert.pem(), made.signing_key.serialize_pem(), authorities], false, &agreement)
+                .is_ok()
+        };
+        assert_eq!([made.cert.pem(), String::new()].map(is_taken), [true, false]);
     }
 
     #[tokio::test]
