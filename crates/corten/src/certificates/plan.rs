@@ -8,6 +8,9 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Certificat
 
 use super::issue::{BACKDATE_SECONDS, Subject};
 
+/// The beginning of 2026. A clock that shows less is wrong for certain.
+const LONG_PAST: i64 = 1_767_225_600;
+
 /// Why a certificate is made again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
@@ -111,10 +114,10 @@ pub fn old(facts: &Facts, now: Timestamp) -> bool {
     facts.not_after - now.as_second() < life(facts) / 3
 }
 
-/// It is not valid yet, and a new one would be, whichever of the two clocks is right. One that is far behind, as on a machine that
-/// starts in 1970, would make certificates that have run out once it is set.
+/// It is not valid yet, by a clock that may be right. A machine that starts in 1970 would make certificates that have run out
+/// once its clock is set.
 pub fn early(facts: &Facts, now: Timestamp) -> bool {
-    (1..life(facts) / 3).contains(&(facts.not_before - now.as_second()))
+    (LONG_PAST..facts.not_before).contains(&now.as_second())
 }
 
 /// Seconds from when the certificate was made until it ends.
@@ -158,7 +161,8 @@ mod tests {
         let subject = Subject::client("a", &[]);
         let pair = authority.sign(&subject, at(0)).unwrap();
         let on = |day| due(Some(&pair.certificate), true, &subject, YEAR, at(day));
-        assert_eq!((on(0), on(-1), on(-LEAF_DAYS)), (None, Some(Due::Early), None));
+        assert_eq!((on(0), on(-1), on(-LEAF_DAYS)), (None, Some(Due::Early), Some(Due::Early)));
+        assert_eq!(due(Some(&pair.certificate), true, &subject, YEAR, Timestamp::UNIX_EPOCH), None);
         assert!(early(&facts(&authority.pair.certificate).unwrap(), at(-1)));
     }
 
