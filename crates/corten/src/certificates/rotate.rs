@@ -16,6 +16,9 @@ use super::tls::Identity;
 /// How often the certificates are looked at, at least. A renewal is due months ahead, so a missed look costs nothing.
 const LOOK_EVERY: Duration = Duration::from_secs(6 * 3600);
 
+/// How often the wall clock is asked whether it is time. Timers know nothing of a clock that is set, or of a machine's sleep.
+const GLANCE: Duration = Duration::from_secs(10);
+
 /// The part of a certificate's life after which it is looked at again: well within the third in which it is renewed.
 const LOOKS: u32 = 15;
 
@@ -126,13 +129,20 @@ pub async fn rotate(
     shutdown: CancellationToken,
 ) {
     let pause = look_every(store.validity());
+    // None at first: the clock may have been set since the start.
+    let mut looked: Option<Timestamp> = None;
     loop {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(pause.min(GLANCE)) => {}
         }
-        let done = ensure(&store, &wanted, clock.now())
+        let now = clock.now();
+        if looked.is_some_and(|at| at <= now && now.duration_since(at).unsigned_abs() < pause) {
+            continue;
+        }
+        looked = Some(now);
+        let done = ensure(&store, &wanted, now)
             .and_then(|bundle| identities.set(&bundle).and_then(|()| renewed(&bundle)));
         if let Err(error) = done {
             tracing::error!("renewing certificates: {error:#}");
@@ -142,18 +152,59 @@ pub async fn rotate(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicI64, Ordering};
+
     use super::*;
+
+    fn wanted() -> Wanted {
+        Wanted {
+            api_server_names: vec!["kubernetes".into()],
+            api_server_addresses: vec!["127.0.0.1".parse().unwrap()],
+            node_name: "node".into(),
+            node_addresses: vec![],
+        }
+    }
+
+    struct Seconds(AtomicI64);
+
+    impl Clock for Seconds {
+        fn now(&self) -> Timestamp {
+            Timestamp::from_second(self.0.load(Ordering::Relaxed)).unwrap()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn certificates_follow_a_clock_that_is_set() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let clock = Arc::new(Seconds(AtomicI64::new(1000)));
+        let identities = Identities::new(&ensure(&store, &wanted(), clock.now()).unwrap()).unwrap();
+        let renewed = |_: &Bundle| anyhow::Ok(());
+        tokio::spawn(rotate(
+            store.clone(),
+            wanted(),
+            identities,
+            clock.clone(),
+            renewed,
+            CancellationToken::new(),
+        ));
+        // From 1970 to the right time, far beyond it, and back.
+        for second in [1_800_000_000, 4_000_000_000, 1_800_000_000] {
+            clock.0.store(second, Ordering::Relaxed);
+            tokio::time::sleep(GLANCE * 2).await;
+            for name in ["ca", "apiserver", "admin"] {
+                let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
+                let facts = super::super::plan::facts(&pem).unwrap();
+                assert!((facts.not_before..facts.not_after).contains(&second), "{name} at {second}");
+            }
+        }
+    }
 
     #[test]
     fn no_certificate_runs_out_while_the_process_runs() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let wanted = Wanted {
-            api_server_names: vec!["kubernetes".into()],
-            api_server_addresses: vec!["127.0.0.1".parse().unwrap()],
-            node_name: "node".into(),
-            node_addresses: vec![],
-        };
+        let wanted = wanted();
         let start = 1_800_000_000;
         // Thirty years, a look every twenty days: each certificate is valid at each look.
         let mut before: Option<Bundle> = None;
