@@ -127,7 +127,12 @@ fn random_lifetime(call: &Call<'_>) -> Duration {
     let mut bytes = [0; 4];
     call.server.entropy.fill(&mut bytes);
     let part = f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX);
-    call.server.settings.min_watch.mul_f64(1.0 + part)
+    least_lifetime(call.server.settings.min_watch).mul_f64(1.0 + part)
+}
+
+/// Zero is no limit.
+fn least_lifetime(configured: Duration) -> Duration {
+    if configured.is_zero() { LONGEST } else { configured.min(LONGEST) }
 }
 
 /// Frames to be sent. One alone is sent as it is, shared with the other watchers; several are put together, but for long ones.
@@ -420,5 +425,11 @@ mod tests {
         }
         let occasion = tokio::time::timeout(BOOKMARK, std::future::poll_fn(|cx| idle.poll(cx))).await;
         assert!(matches!(occasion, Ok(Occasion::End)));
+    }
+
+    #[test]
+    fn least_lifetimes() {
+        assert_eq!([Duration::ZERO, Duration::MAX].map(least_lifetime), [LONGEST; 2]);
+        assert_eq!(least_lifetime(BOOKMARK), BOOKMARK);
     }
 }
