@@ -156,6 +156,14 @@ struct AuthenticationFlags {
     proxy_client_key_file: Option<PathBuf>,
 }
 
+impl AuthenticationFlags {
+    /// Whom tokens must be for. `--api-audiences=` names nobody, as in Go.
+    fn audiences(&self) -> Vec<String> {
+        let named: Vec<String> = self.api_audiences.iter().filter(|name| !name.is_empty()).cloned().collect();
+        if named.is_empty() { self.service_account_issuer.clone() } else { named }
+    }
+}
+
 /// How much at once, and for how long.
 #[derive(Args)]
 struct LoadFlags {
@@ -434,9 +442,7 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
         headers::Extra::new(&flags.cors_allowed_origins, &flags.strict_transport_security_directives)
             .map_err(anyhow::Error::msg)?;
     let who = &flags.authentication;
-    let own = &who.service_account_issuer;
-    let audiences = if who.api_audiences.is_empty() { own } else { &who.api_audiences };
-    who.access.authenticate(&mut config.authentication, own, audiences)?;
+    who.access.authenticate(&mut config.authentication, &who.service_account_issuer, &who.audiences())?;
     config.node_ports = flags.service_node_port_range;
     config.kubelet_port = flags.kubelet.kubelet_port;
     config.publish_endpoints = flags.endpoint_reconciler_type == "lease";
@@ -457,12 +463,15 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     config.min_watch = Duration::from_secs(load.min_request_timeout);
     config.event_ttl = load.event_ttl;
     config.compaction = load.etcd_compaction_interval;
-    config.jwks_uri = match (&flags.authentication.service_account_jwks_uri, &flags.external_hostname) {
-        (Some(uri), _) => Some(uri.clone()),
-        (None, Some(host)) => Some(format!("https://{host}:{}/openid/v1/jwks", flags.secure_port)),
-        (None, None) => None,
-    };
+    config.jwks_uri = jwks_uri(flags);
     Ok(())
+}
+
+/// Where relying parties find the keys, if a flag says so.
+fn jwks_uri(flags: &Flags) -> Option<String> {
+    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let at = |host: String| format!("https://{host}:{}/openid/v1/jwks", flags.secure_port);
+    given(&flags.authentication.service_account_jwks_uri).or(given(&flags.external_hostname).map(at))
 }
 
 /// Where other machines reach this server: as the flag says, else the address it listens on, else, where that
@@ -514,7 +523,7 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
         client_authority,
         request_header,
         issuers: who.service_account_issuer.clone(),
-        audiences: who.api_audiences.clone(),
+        audiences: who.audiences(),
         service_account_signing_key: signing_key,
         service_account_keys: keys,
         service_account_lookup: who.service_account_lookup,
@@ -645,5 +654,19 @@ mod tests {
         ] {
             assert_eq!(ports(text).ok(), expect, "{text}");
         }
+    }
+
+    #[test]
+    fn an_empty_value_is_none() {
+        let parse = |more: &str| {
+            let words = ["x"].into_iter().chain(KUBEADM.split_whitespace()).chain(more.split_whitespace());
+            Program::try_parse_from(words).unwrap().flags
+        };
+        let empty = parse("--api-audiences= --external-hostname= --service-account-jwks-uri=");
+        assert_eq!(empty.authentication.audiences(), ["https://kubernetes.default.svc.cluster.local"]);
+        assert_eq!(jwks_uri(&empty), None);
+        let named = parse("--api-audiences=a,b --external-hostname=h");
+        assert_eq!(named.authentication.audiences(), ["a", "b"]);
+        assert_eq!(jwks_uri(&named).as_deref(), Some("https://h:6443/openid/v1/jwks"));
     }
 }

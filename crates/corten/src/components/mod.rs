@@ -222,7 +222,7 @@ pub(crate) fn read(path: &Path) -> Result<String> {
 
 /// The node's name: what was given, else the host's name in lower case.
 fn node_name(given: Option<&str>) -> Result<String> {
-    match given {
+    match given.map(str::trim).filter(|name| !name.is_empty()) {
         Some(name) => Ok(name.to_lowercase()),
         None => Ok(nix::unistd::gethostname()
             .context("reading the host name")?
@@ -241,5 +241,11 @@ mod tests {
         }
         assert!(super::duration("-1s").is_err());
         assert!(super::duration("soon").is_err());
+    }
+
+    #[test]
+    fn an_empty_name_is_the_hosts() {
+        assert_eq!(super::node_name(Some("")).unwrap(), super::node_name(None).unwrap());
+        assert_eq!(super::node_name(Some("A")).unwrap(), "a");
     }
 }
