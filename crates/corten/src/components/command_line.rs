@@ -69,6 +69,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn values_that_would_do_harm() {
+        let server = "kube-apiserver --service-account-signing-key-file=k";
+        let controllers = "kube-controller-manager --kubeconfig=k";
+        for (program, flag, refusal) in [
+            (server, "--request-timeout=0", "longer than 0s"),
+            (server, "--request-timeout=2562047h", ""),
+            (server, "--request-timeout=2562048h", "292 years"),
+            (server, "--secure-port=0", "invalid value"),
+            (server, "--service-account-issuer=", "a value is required"),
+            (controllers, "--node-monitor-period=0s", "longer than 0s"),
+            (controllers, "--horizontal-pod-autoscaler-sync-period=0s", "longer than 0s"),
+            (controllers, "--legacy-service-account-token-clean-up-period=0s", "longer than 0s"),
+            (controllers, "--concurrent-job-syncs=0", "greater than 0"),
+            (controllers, "--secure-port=0 --resource-quota-sync-period=0s", ""),
+        ] {
+            check(&format!("{program} {flag}"), refusal);
+        }
+    }
+
     /// What they set besides kubeadm's flags.
     #[test]
     fn the_flags_of_installers() {

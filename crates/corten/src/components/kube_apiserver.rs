@@ -13,6 +13,7 @@ use apiserver::metrics::{Metrics, Reloads};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
 
 use super::given::{Given, WithGiven};
@@ -24,7 +25,7 @@ use super::kube_apiserver_other::Other;
 use super::kube_apiserver_reload::{Watched, follow, follow_patiently};
 use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::request_header::RequestHeaderFlags;
-use super::{Common, duration, execute, read};
+use super::{Common, duration, execute, positive_duration, read};
 use crate::certificates::Pair;
 use crate::certificates::issue::Subject;
 use crate::certificates::tls::{Authorities, Identity};
@@ -47,7 +48,7 @@ pub struct Flags {
     encryption_provider_config_automatic_reload: bool,
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
-    #[arg(long, value_name = "P", default_value_t = 6443)]
+    #[arg(long, value_name = "P", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
     secure_port: u16,
     /// Where others reach this server [default: the bind address, or the address of the default route]
     #[arg(long, value_name = "ADDRESS")]
@@ -125,7 +126,7 @@ struct AuthenticationFlags {
     #[command(flatten)]
     access: AccessFlags,
     /// Of service account tokens; may be repeated, the first signs
-    #[arg(long, value_name = "URL", default_value = api_server::ISSUER)]
+    #[arg(long, value_name = "URL", default_value = api_server::ISSUER, value_parser = NonEmptyStringValueParser::new())]
     service_account_issuer: Vec<String>,
     #[arg(long, value_name = "FILE")]
     service_account_signing_key_file: PathBuf,
@@ -185,9 +186,9 @@ struct LoadFlags {
     /// For how long after the end was asked for requests are still served, while /readyz says no
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     shutdown_delay_duration: Duration,
-    #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = positive_duration)]
     request_timeout: Duration,
-    /// Watches last this many seconds, or up to twice as many
+    /// Watches last this many seconds, or up to twice as many; 0: no limit
     #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
     min_request_timeout: u64,
     #[arg(long, value_name = "DURATION", default_value = "1h0m0s", value_parser = duration)]

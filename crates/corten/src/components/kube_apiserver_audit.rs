@@ -72,6 +72,14 @@ fn mode(text: &str) -> Result<Mode, String> {
     }
 }
 
+/// How many events may wait. Requests do not wait for a batch, so what finds no room is lost.
+fn room(backend: &str, mode: Mode, size: usize) -> Result<usize> {
+    if mode == Mode::Batch && size == 0 {
+        bail!("--audit-{backend}-batch-buffer-size must be a positive number");
+    }
+    Ok(size)
+}
+
 impl AuditFlags {
     fn rotation(&self) -> Rotation {
         Rotation {
@@ -95,7 +103,8 @@ impl AuditFlags {
         let mut sinks = Vec::new();
         if let Some(path) = &self.audit_log_path {
             let log = AuditLog::open(path, self.rotation())?;
-            let (sink, entries) = Sink::new("log", self.audit_log_mode, self.audit_log_batch_buffer_size);
+            let size = room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
+            let (sink, entries) = Sink::new("log", self.audit_log_mode, size);
             std::thread::spawn(move || log.run(entries));
             sinks.push(sink);
         }
@@ -106,8 +115,8 @@ impl AuditFlags {
             let endpoint = Endpoint::from_kubeconfig(path).context("--audit-webhook-config-file")?;
             let batches =
                 Batches { size: self.audit_webhook_batch_max_size, wait: self.audit_webhook_batch_max_wait };
-            let (sink, entries) =
-                Sink::new("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size);
+            let size = room("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size)?;
+            let (sink, entries) = Sink::new("webhook", self.audit_webhook_mode, size);
             tokio::spawn(deliver(endpoint, entries, batches));
             sinks.push(sink);
         }
@@ -133,5 +142,11 @@ mod tests {
         assert_eq!(rotation(&["--audit-log-maxsize=0", "--audit-log-compress"]), (0, 100, 366, true));
         // 2^44 + 1 megabytes are not one.
         assert_eq!(rotation(&["--audit-log-maxsize=17592186044417"]).0, u64::MAX);
+    }
+
+    #[test]
+    fn batches_need_room() {
+        assert!(room("log", Mode::Batch, 0).is_err());
+        assert!(room("log", Mode::Batch, 1).is_ok() && room("log", Mode::Blocking, 0).is_ok());
     }
 }

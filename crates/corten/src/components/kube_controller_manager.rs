@@ -15,7 +15,7 @@ use super::health::{self, Serving};
 use super::kube_controller_manager_signing::Signing;
 use super::kube_controller_manager_tuning::Tuning;
 use super::service_accounts::ServiceAccounts;
-use super::{Common, Kubeconfig, Leadership, duration, execute, measured, read};
+use super::{Common, Kubeconfig, Leadership, duration, execute, measured, positive_duration, read};
 
 const NAME: &str = "kube-controller-manager";
 
@@ -61,7 +61,7 @@ pub struct Flags {
     /// How long a node may be silent before it is taken for lost, in seconds
     #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = duration)]
     node_monitor_grace_period: Duration,
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = positive_duration)]
     node_monitor_period: Duration,
     /// Nodes per second and zone whose pods are evicted while the zone is healthy
     #[arg(long, value_name = "RATE", default_value_t = 0.1)]

@@ -7,15 +7,15 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
-use super::duration;
 use super::feature_gates::{Features, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE};
+use super::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_horizontal_pod_autoscaler_syncs: usize,
     /// How often every autoscaler is looked at
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = positive_duration)]
     horizontal_pod_autoscaler_sync_period: Duration,
     /// An autoscaler goes down no further than it recommended within this time
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
@@ -107,6 +107,13 @@ impl Controllers {
         for (flag, number) in workers {
             ensure!(number > 0, "--{flag} must be greater than 0");
         }
+        // The API server takes no larger slice.
+        for (flag, number) in [
+            ("max-endpoints-per-slice", endpoints.max_endpoints_per_slice),
+            ("mirroring-max-endpoints-per-subset", endpoints.mirroring_max_endpoints_per_subset),
+        ] {
+            ensure!(number <= 1000, "--{flag} must not be more than 1000");
+        }
         Ok(Config {
             autoscaler: AutoscalerConfig {
                 sync_period: autoscaler.horizontal_pod_autoscaler_sync_period,
@@ -174,5 +181,7 @@ mod tests {
         assert!(several.max_unavailable_stateful_set);
         assert!(config(&["--feature-gates", "StorageVersionAPI=true"]).unwrap().storage_version_api);
         assert!(config(&["--max-endpoints-per-slice=0"]).is_err());
+        assert!(config(&["--max-endpoints-per-slice=1001"]).is_err());
+        assert!(config(&["--mirroring-max-endpoints-per-subset=1001"]).is_err());
     }
 }

@@ -9,7 +9,7 @@ use clap::Args;
 use controllers::{AuthorityFiles, Config, Signers};
 use kinds::jwt::SigningKey;
 
-use super::{duration, read};
+use super::{duration, positive_duration, read};
 use crate::certificates::authority_files;
 
 #[derive(Args, Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct Signing {
     #[arg(long, value_name = "FILE")]
     service_account_private_key_file: Option<PathBuf>,
     /// Tokens that old clusters made for every service account go when nobody has used them for this long
-    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = positive_duration)]
     legacy_service_account_token_clean_up_period: Duration,
 }
 

@@ -12,13 +12,13 @@ use super::duration;
 pub struct Tuning {
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_deployment_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 8)]
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = at_least_one)]
     concurrent_device_taint_eviction_syncs: usize,
     #[arg(long, value_name = "N", default_value_t = 20)]
     concurrent_gc_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_job_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_cron_job_syncs: usize,
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_ttl_after_finished_syncs: usize,
@@ -35,13 +35,13 @@ pub struct Tuning {
     concurrent_rc_syncs: usize,
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_resource_quota_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 50)]
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = at_least_one)]
     concurrent_resourceclaim_syncs: usize,
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_serviceaccount_token_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_statefulset_syncs: usize,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_validating_admission_policy_status_syncs: usize,
     /// Delete what nobody owns any more
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
@@ -52,6 +52,11 @@ pub struct Tuning {
     /// How often a quota is counted anew, at least
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     resource_quota_sync_period: Duration,
+}
+
+/// For the controllers that upstream does not start without a worker.
+fn at_least_one(text: &str) -> Result<usize, &'static str> {
+    text.parse::<usize>().ok().filter(|workers| *workers > 0).ok_or("it must be a number greater than 0")
 }
 
 impl Tuning {

@@ -196,7 +196,16 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     // The one number that needs no unit, in Go.
     let text = if text == "0" { "0s" } else { text };
     let span: jiff::SignedDuration = text.parse().map_err(|error| format!("{error}"))?;
+    // Go's bound. Far beyond it, a deadline could not be worked out.
+    if span.as_nanos() > i128::from(i64::MAX) {
+        return Err("it is longer than 292 years".to_owned());
+    }
     Duration::try_from(span).map_err(|error| format!("{error}"))
+}
+
+/// A duration of which zero would do harm.
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "it must be longer than 0s".to_owned())
 }
 
 /// Runs a component until it ends or is told to.
