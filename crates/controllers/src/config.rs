@@ -89,7 +89,7 @@ pub struct Config {
     pub enable_garbage_collector: bool,
     /// How often a namespace that is being deleted is looked at, at least.
     pub namespace_sync_period: Duration,
-    /// How often a quota is counted anew, at least.
+    /// How often a quota is counted anew, at least; zero: only after changes.
     pub resource_quota_sync_period: Duration,
     /// How many objects each controller looks at at once.
     pub concurrency: Concurrency,

@@ -93,7 +93,7 @@ impl Controller {
         if found.metadata.deletion_timestamp.is_none() || finalizers.is_empty() {
             return Ok(());
         }
-        self.queue.add_after(key.clone(), self.context.config.namespace_sync_period.min(LATEST));
+        self.queue.add_after(key.clone(), pause(self.context.config.namespace_sync_period));
         let mut found = found;
         if found.status.as_ref().and_then(|status| status.phase.as_deref()) != Some("Terminating") {
             found.status.get_or_insert_default().phase = Some("Terminating".into());
@@ -254,5 +254,20 @@ impl Controller {
             Err(error) if !error.is_not_found() => Err(error).doing(|| format!("finalizing namespace {key}")),
             _ => Ok(()),
         }
+    }
+}
+
+/// Until a namespace that is being deleted is looked at again. A period of zero is none.
+fn pause(period: Duration) -> Duration {
+    if period.is_zero() { LATEST } else { period.min(LATEST) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses() {
+        assert_eq!([Duration::ZERO, LATEST / 2, LATEST * 2].map(pause), [LATEST, LATEST / 2, LATEST]);
     }
 }

@@ -160,7 +160,10 @@ impl Controller {
             }
         }
         // Whatever has been heard.
-        self.queue.add_after(key, self.context.config.resource_quota_sync_period);
+        let period = self.context.config.resource_quota_sync_period;
+        if !period.is_zero() {
+            self.queue.add_after(key, period);
+        }
         Ok(())
     }
 

@@ -64,3 +64,18 @@ async fn a_pod_with_an_odd_time_counts() {
     assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"]["pods"], "1");
     world.stop().await;
 }
+
+/// Virtual time stands still while a controller is busy.
+#[tokio::test(start_paused = true)]
+async fn without_a_period_the_controller_comes_to_rest() {
+    let fake = World::cluster();
+    let hard = json!({"pods": "5"});
+    fake.put("resourcequotas", json!({"metadata": {"name": "q", "namespace": "n"}, "spec": {"hard": hard}}));
+    let world = World::of(fake, |config| {
+        config.controllers = vec!["resourcequota-controller".into()];
+        config.resource_quota_sync_period = std::time::Duration::ZERO;
+    })
+    .await;
+    assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"]["pods"], "0");
+    world.stop().await;
+}
