@@ -87,7 +87,7 @@ struct File {
     node_status_update_frequency: Option<String>,
     node_status_report_frequency: Option<String>,
     node_lease_duration_seconds: Option<u64>,
-    node_status_max_images: Option<usize>,
+    node_status_max_images: Option<i32>,
     sync_frequency: Option<String>,
     file_check_frequency: Option<String>,
     fail_swap_on: Option<bool>,
@@ -185,7 +185,10 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
             bail!("the webhooks' cache times: only {built} is built here");
         }
     }
-    let whole = |path: PathBuf| directory.join(path);
+    // An empty path is none; joined, it would be the file's own directory.
+    let whole = |path: Option<PathBuf>| {
+        path.filter(|path| !path.as_os_str().is_empty()).map(|path| directory.join(path))
+    };
     set(&mut config.address, file.address);
     set(&mut config.port, file.port.filter(|port| *port != 0));
     let (address, port) = match config.healthz {
@@ -194,21 +197,21 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     };
     let at = SocketAddr::new(file.healthz_bind_address.unwrap_or(address), file.healthz_port.unwrap_or(port));
     config.healthz = (at.port() != 0).then_some(at);
-    set(&mut config.tls_cert_file, file.tls_cert_file.map(whole));
-    set(&mut config.tls_private_key_file, file.tls_private_key_file.map(whole));
+    set(&mut config.tls_cert_file, whole(file.tls_cert_file));
+    set(&mut config.tls_private_key_file, whole(file.tls_private_key_file));
     config.tls_agreement.suites =
         tls_names::suites("tlsCipherSuites", &file.tls_cipher_suites.unwrap_or_default())?;
     config.tls_agreement.only_tls13 =
         tls_names::only_tls13("tlsMinVersion", &file.tls_min_version.unwrap_or_default())?;
-    if let Some(path) = file.authentication.x509.client_ca_file {
-        config.client_ca_file = Some(whole(path));
+    if let Some(path) = whole(file.authentication.x509.client_ca_file) {
+        config.client_ca_file = Some(path);
     }
     if file.authentication.webhook.enabled == Some(false) {
         bail!("authentication.webhook.enabled: only true is built");
     }
     set(&mut config.anonymous_auth, file.authentication.anonymous.enabled);
     match file.authorization.mode.as_deref() {
-        None | Some("Webhook") => {}
+        None | Some("" | "Webhook") => {}
         Some("AlwaysAllow") => config.authorization = Authorization::AlwaysAllow,
         Some(other) => bail!("authorization.mode {other:?}: AlwaysAllow or Webhook is wanted"),
     }
@@ -218,11 +221,10 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         &mut config.container_runtime_endpoint,
         file.container_runtime_endpoint.filter(|endpoint| !endpoint.is_empty()),
     );
-    // Empty is how static pods are turned off; joined, it would be the file's own directory.
-    if let Some(path) = file.static_pod_path.filter(|path| !path.as_os_str().is_empty()) {
-        config.static_pod_path = Some(whole(path));
+    if let Some(path) = whole(file.static_pod_path) {
+        config.static_pod_path = Some(path);
     }
-    set(&mut config.pod_logs_dir, file.pod_logs_dir.map(whole));
+    set(&mut config.pod_logs_dir, whole(file.pod_logs_dir));
     let logs = &mut config.log_rotation;
     if let Some(size) = file.container_log_max_size.filter(|size| !size.is_empty()) {
         logs.max_size = LogRotation::parse_size(&size).map_err(anyhow::Error::msg)?;
@@ -237,7 +239,7 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.system_log_dir = None;
     }
     set(&mut config.resolver_config, file.resolv_conf);
-    set(&mut config.max_pods, file.max_pods);
+    set(&mut config.max_pods, file.max_pods.filter(|pods| *pods != 0));
     set(&mut config.cgroup_root, file.cgroup_root.filter(|root| !root.is_empty()));
     set(&mut config.cgroups_per_qos, file.cgroups_per_qos);
     set(&mut config.cpu_cfs_quota, file.cpu_cfs_quota);
@@ -296,7 +298,14 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     if let Some(seconds) = file.node_lease_duration_seconds.filter(|seconds| *seconds != 0) {
         config.node_lease_duration = Duration::from_secs(seconds);
     }
-    set(&mut config.node_status_max_images, file.node_status_max_images);
+    match file.node_status_max_images {
+        None => {}
+        Some(-1) => config.node_status_max_images = usize::MAX,
+        Some(most) => {
+            config.node_status_max_images =
+                usize::try_from(most).context("nodeStatusMaxImages must be -1 or greater")?;
+        }
+    }
     set_duration(
         &mut config.runtime_request_timeout,
         file.runtime_request_timeout.as_deref(),
@@ -554,5 +563,21 @@ volumeStatsAggPeriod: 0s
         check(&with(&format!("{built}, TLS_NONE")), Err("TLS_NONE is not supported"));
         check("tlsMinVersion: VersionTLS13", Ok(|c| c.tls_agreement.only_tls13));
         check("tlsMinVersion: VersionTLS11", Err("TLS 1.2 is the oldest"));
+    }
+
+    #[test]
+    fn zero_and_empty_are_the_defaults() {
+        check("maxPods: 0", Ok(|c| c.max_pods == 110));
+        check("podLogsDir: ''", Ok(|c| c.pod_logs_dir == Path::new("/var/log/pods")));
+        check("tlsCertFile: ''", Ok(|c| c.tls_cert_file.as_os_str().is_empty()));
+        check("authentication: {x509: {clientCAFile: ''}}", Ok(|c| c.client_ca_file.is_none()));
+        check("authorization: {mode: ''}", Ok(|c| c.authorization == Authorization::Webhook));
+    }
+
+    #[test]
+    fn images_in_the_status() {
+        check("nodeStatusMaxImages: 0", Ok(|c| c.node_status_max_images == 0));
+        check("nodeStatusMaxImages: -1", Ok(|c| c.node_status_max_images == usize::MAX));
+        check("nodeStatusMaxImages: -2", Err("-1 or greater"));
     }
 }
