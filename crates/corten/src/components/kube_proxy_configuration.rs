@@ -100,8 +100,9 @@ fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
 }
 
 fn period(text: String) -> Result<Option<std::time::Duration>> {
-    let Some(text) = given(text).filter(|text| text != "0s") else { return Ok(None) };
-    duration(&text).map(Some).map_err(|error| anyhow::anyhow!("{text:?}: {error}"))
+    let Some(text) = given(text) else { return Ok(None) };
+    let time = duration(&text).map_err(|error| anyhow::anyhow!("{text:?}: {error}"))?;
+    Ok((!time.is_zero()).then_some(time))
 }
 
 fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
@@ -195,6 +196,7 @@ mod tests {
         check("clientConnection: {kubeconfig: k}", Ok(|s| s.kubeconfig == Some("/d/k".into())));
         check("metricsBindAddress: 0.0.0.0:1", Ok(|s| s.metrics == Some(([0, 0, 0, 0], 1).into())));
         check("healthzBindAddress: 127.0.0.1", Ok(|s| s.healthz == Some(([127, 0, 0, 1], 10256).into())));
+        check("nftables: {syncPeriod: 0m}", Ok(|s| s.sync_period.is_none()));
         check("nftables: {minSyncPeriod: 2s}", Ok(|s| s.min_sync_period.is_some_and(|p| p.as_secs() == 2)));
         check(
             "nodePortAddresses: [primary]",
