@@ -27,12 +27,12 @@ pub enum BadRetention {
 }
 
 impl Compaction {
-    /// A number alone is hours, or revisions; 0 is none.
+    /// A number alone is hours, or revisions; 0, or nothing, is none.
     ///
     /// # Errors
     /// See [`BadRetention`].
     pub fn parse(mode: &str, retention: &str) -> Result<Option<Compaction>, BadRetention> {
-        let number = retention.parse::<u32>().ok();
+        let number = if retention.is_empty() { Some(0) } else { retention.parse::<u32>().ok() };
         let period = || duration(retention).ok_or_else(|| BadRetention::Retention(retention.into()));
         let compaction = match (mode, number) {
             ("periodic", Some(hours)) => Compaction::Periodic(HOUR * hours),
@@ -131,6 +131,7 @@ mod tests {
         let hours = |hours| Ok(Some(Compaction::Periodic(HOUR * hours)));
         for (mode, retention, expect) in [
             ("periodic", "0", Ok(None)),
+            ("periodic", "", Ok(None)),
             ("periodic", "1", hours(1)),
             ("periodic", "24h", hours(24)),
             ("periodic", "5m", Ok(Some(Compaction::Periodic(Duration::from_secs(300))))),

@@ -82,7 +82,8 @@ pub fn duration(text: &str) -> Option<Duration> {
         nanoseconds += number.parse::<f64>().ok()? * factor;
         rest = after;
     }
-    Duration::try_from_secs_f64(nanoseconds / 1e9).ok()
+    // Go's bound. Far beyond it, a deadline could not be worked out.
+    Duration::try_from_secs_f64(nanoseconds / 1e9).ok().filter(|time| i64::try_from(time.as_nanos()).is_ok())
 }
 
 #[cfg(test)]
@@ -101,7 +102,7 @@ mod tests {
         ] {
             assert_eq!(duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
         }
-        for text in ["", "5", "s", "-1s", "1x", "1s5", "1..2s", "soon"] {
+        for text in ["", "5", "s", "-1s", "1x", "1s5", "1..2s", "soon", "2562048h"] {
             assert_eq!(duration(text), None, "{text}");
         }
     }

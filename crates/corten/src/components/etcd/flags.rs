@@ -65,7 +65,13 @@ pub static FLAGS: &[Flag] = &[
     flag("max-concurrent-streams", Number, "4294967295", Works, "calls at one time on a connection"),
     flag("grpc-keepalive-min-time", Duration, "5s", Idle, "clients may ask as often as they like"),
     flag("grpc-keepalive-interval", Duration, "2h", Works, "how often silent clients are asked; 0 is never"),
-    flag("grpc-keepalive-timeout", Duration, "20s", Works, "how long their answer may take"),
+    flag(
+        "grpc-keepalive-timeout",
+        Duration,
+        "20s",
+        Works,
+        "how long their answer may take; 0: none is asked",
+    ),
     flag(
         "watch-progress-notify-interval",
         Duration,

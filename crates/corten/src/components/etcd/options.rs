@@ -76,6 +76,8 @@ fn server(given: &Given) -> Result<Config> {
         );
     }
     let default = Config::default();
+    let (every, patience) =
+        (given.duration("grpc-keepalive-interval")?, given.duration("grpc-keepalive-timeout")?);
     Ok(Config {
         max_request_bytes: given.number("max-request-bytes")?,
         max_txn_ops: given.number("max-txn-ops")?,
@@ -84,13 +86,18 @@ fn server(given: &Given) -> Result<Config> {
             quota => u64::try_from(quota).ok(),
         },
         compaction: retention.context("--auto-compaction-retention")?,
-        max_concurrent_streams: given.number("max-concurrent-streams")?,
-        keep_alive_interval: Some(given.duration("grpc-keepalive-interval")?)
-            .filter(|every| !every.is_zero()),
-        keep_alive_timeout: given.duration("grpc-keepalive-timeout")?,
+        max_concurrent_streams: match given.number::<u32>("max-concurrent-streams")? {
+            0 => default.max_concurrent_streams,
+            most => most,
+        },
+        keep_alive_interval: (!every.is_zero() && !patience.is_zero()).then_some(every),
+        keep_alive_timeout: patience,
         // Three halves of an election, in whole seconds.
         min_lease_ttl: (election * 3 / 2).div_ceil(1000) as i64,
-        progress_interval: given.duration(progress)?,
+        progress_interval: match given.duration(progress)? {
+            Duration::ZERO => default.progress_interval,
+            interval => interval,
+        },
         common_name_is_user: given.switch("client-cert-auth"),
         gateway: given.switch("enable-grpc-gateway"),
         cors: given.list("cors"),
@@ -257,5 +264,17 @@ mod tests {
         assert_eq!(options.data, PathBuf::from("x.etcd"));
         let listen = Listen { address: "127.0.0.1:2379".parse().unwrap(), secure: false };
         assert_eq!((options.clients, options.metrics), (vec![listen], vec![]));
+    }
+
+    #[test]
+    fn zero_is_the_default_or_off() {
+        let args = [
+            "--max-concurrent-streams=0",
+            "--watch-progress-notify-interval=0",
+            "--grpc-keepalive-timeout=0",
+        ];
+        let server = options(&args).unwrap().server;
+        assert_eq!((server.max_concurrent_streams, server.keep_alive_interval), (u32::MAX, None));
+        assert_eq!(server.progress_interval, Duration::from_secs(600));
     }
 }

@@ -47,11 +47,12 @@ pub enum Tokens {
 
 impl Tokens {
     /// Reads etcd's `--auth-token`: `simple`, or `jwt` with options, and the files that they name. `ttl` is for simple
-    /// tokens.
+    /// tokens; zero is etcd's five minutes.
     ///
     /// # Errors
     /// See [`BadTokens`].
     pub fn parse(text: &str, ttl: Duration) -> Result<Tokens, BadTokens> {
+        let ttl = if ttl.is_zero() { Duration::from_secs(300) } else { ttl };
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options = HashMap::new();
@@ -187,5 +188,11 @@ mod tests {
         now.store(1898, Ordering::Relaxed);
         assert_eq!(user(&token, &original), None);
         assert_eq!(user(&token, &original), None);
+    }
+
+    #[test]
+    fn no_time_to_live_is_the_default() {
+        let tokens = Tokens::parse("simple", Duration::ZERO);
+        assert!(matches!(tokens, Ok(Tokens::Simple(Simple { ttl: 300, .. }))));
     }
 }
