@@ -12,8 +12,8 @@ mod wiring;
 use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
-use clap::{Parser, Subcommand};
-use components::command_line::as_in_go;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use components::command_line::{as_in_go, without_empty};
 use components::given::WithGiven;
 use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
     if let Err(error) = linux::process::raise_open_files() {
         eprintln!("corten: {error}");
     }
-    let done = match Cli::parse_from(by_program_name(std::env::args_os())).command {
+    let done = match Cli::parse_from(arguments(std::env::args_os())).command {
         Command::Up(flags) => commands::up::run(*flags),
         Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(flags),
@@ -127,6 +127,17 @@ fn let_no_others_write() {
     let others = Mode::S_IWGRP | Mode::S_IWOTH;
     let given = umask(others);
     umask(given | others);
+}
+
+/// The command line as clap is to read it.
+fn arguments(given: impl Iterator<Item = std::ffi::OsString>) -> Vec<std::ffi::OsString> {
+    let words: Vec<_> = by_program_name(given).collect();
+    let corten = Cli::command();
+    let program = words.get(1).and_then(|name| corten.find_subcommand(name));
+    match program {
+        Some(program) if program.get_display_name() == Some(KUBERNETES) => without_empty(program, words),
+        _ => words,
+    }
 }
 
 /// A link named `kube-apiserver` to this binary is that program.

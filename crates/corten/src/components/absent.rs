@@ -8,7 +8,7 @@ use apiserver::server::features::{Gates, boolean};
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 pub enum Rule {
-    /// Whatever the value, this is why not.
+    /// Unless the value is empty, this is why not.
     Refused(&'static str),
     /// One of these values asks for what is done anyway; for others, this is why not.
     Only(&'static [&'static str], &'static str),
@@ -145,6 +145,7 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
             let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
             let Some(last) = given.last() else { continue };
             let why = match rule {
+                Refused(_) if last.is_empty() => continue,
                 Refused(why) => *why,
                 Only(values, _) | IdleUnless(_, values, _) if is_among(values, last) => continue,
                 Only(_, why) => why,

@@ -1,9 +1,34 @@
-//! Command lines as Go reads them, where clap is stricter: installers write `--profiling=False`.
+//! Command lines as Go reads them, where clap is stricter: installers write `--profiling=False`, and templates leave
+//! `--node-ip=`.
 
 use std::any::TypeId;
+use std::ffi::{OsStr, OsString};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use apiserver::server::features::boolean;
-use clap::Arg;
+use clap::{Arg, ArgAction, Command};
+
+/// Flags that are not the same when empty as when left out, though clap knows no default of them.
+const MEANT_EMPTY: &[&str] = &[
+    // Refused: the built-in store in its place would be a cluster without its data.
+    "etcd-servers",
+    // None, and not the usual ones.
+    "requestheader-extra-headers-prefix",
+    "requestheader-group-headers",
+    "requestheader-username-headers",
+    // These take back what the kubelet's file or its defaults say.
+    "cgroup-root",
+    "cluster-domain",
+    "eviction-hard",
+    "eviction-minimum-reclaim",
+    "eviction-soft",
+    "eviction-soft-grace-period",
+    "provider-id",
+    "register-with-taints",
+    "resolv-conf",
+    "tls-min-version",
+];
 
 /// Lets a flag that is true or false take all of Go's words for that.
 pub fn as_in_go(flag: Arg) -> Arg {
@@ -14,14 +39,77 @@ fn truth(text: &str) -> Result<bool, &'static str> {
     boolean(text).ok_or("it is true or false")
 }
 
+/// What an empty value does in Go.
+enum Empty {
+    /// Nothing: to an address, and to a list that grows.
+    Idle,
+    /// The last counts, and is as if the flag had not been given.
+    Unsets,
+}
+
+/// `None` where the flag is to judge for itself: an empty value takes the place of a default, and is no number.
+fn empty(flag: &Arg) -> Option<Empty> {
+    let is = |types: [TypeId; 2]| types.iter().any(|one| flag.get_value_parser().type_id() == *one);
+    let is_list = flag.get_value_delimiter().is_some();
+    // Hidden ones have their rules in `absent`.
+    if flag.is_hide_set() || MEANT_EMPTY.contains(&flag.get_long()?) {
+        None
+    } else if !is_list && is([TypeId::of::<IpAddr>(), TypeId::of::<SocketAddr>()]) {
+        Some(Empty::Idle)
+    } else if !flag.get_default_values().is_empty() {
+        None
+    } else if matches!(flag.get_action(), ArgAction::Append) {
+        Some(Empty::Idle)
+    } else {
+        (is_list || is([TypeId::of::<String>(), TypeId::of::<PathBuf>()])).then_some(Empty::Unsets)
+    }
+}
+
+/// The words without those flags of `program` that say nothing because their value is empty.
+pub fn without_empty(
+    program: &Command,
+    words: impl IntoIterator<Item = impl Into<OsString>>,
+) -> Vec<OsString> {
+    let begins = |word: &OsStr, start: &str| word.as_encoded_bytes().starts_with(start.as_bytes());
+    let mut words = words.into_iter().map(Into::<OsString>::into).peekable();
+    let mut kept: Vec<OsString> = Vec::new();
+    while let Some(mut word) = words.next() {
+        let text = word.to_string_lossy().into_owned();
+        let name = text.split('=').next().and_then(|start| start.strip_prefix("--")).unwrap_or_default();
+        let flag = program.get_arguments().find(|flag| flag.get_long() == Some(name));
+        let Some(effect) = flag.and_then(empty) else {
+            kept.push(word);
+            continue;
+        };
+        // As one word it can be taken out again.
+        if !text.contains('=')
+            && let Some(value) = words.next_if(|next| !begins(next.as_os_str(), "--"))
+        {
+            word.push("=");
+            word.push(value);
+        }
+        let bare = format!("--{name}=");
+        if word != bare.as_str() {
+            kept.push(word);
+        } else if matches!(effect, Empty::Unsets) {
+            kept.retain(|earlier| !begins(earlier.as_os_str(), &bare));
+        }
+    }
+    kept
+}
+
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsString;
+
     use clap::{CommandFactory as _, Parser as _};
 
     use crate::Cli;
 
-    fn words(line: &str) -> impl Iterator<Item = &str> {
-        ["corten"].into_iter().chain(line.split_whitespace())
+    /// `''` is an empty word.
+    fn words(line: &str) -> Vec<OsString> {
+        let given = ["corten"].into_iter().chain(line.split_whitespace());
+        crate::arguments(given.map(|word| OsString::from(word.replace("''", ""))))
     }
 
     /// `refusal` is a part of what is said; empty if the line is taken.
@@ -51,6 +139,53 @@ mod tests {
             "kube-apiserver --service-account-signing-key-file=k --profiling=True",
             "profiling is not built",
         );
+    }
+
+    #[test]
+    fn empty_values_are_taken() {
+        let server = "kube-apiserver --service-account-signing-key-file=k";
+        for (program, flags, refusal) in [
+            (server, "--enable-admission-plugins= --disable-admission-plugins= --audit-policy-file=", ""),
+            (
+                server,
+                "--tls-cert-file= --tls-private-key-file= --advertise-address= --tracing-config-file=",
+                "",
+            ),
+            (server, "--tracing-config-file= --tracing-config-file=t", "tracing is not built"),
+            (server, "--service-account-signing-key-file=", "required arguments were not provided"),
+            ("kube-controller-manager --kubeconfig=k", "--root-ca-file= --bind-address=", ""),
+            ("kube-scheduler --kubeconfig=k", "--config= --client-ca-file ''", ""),
+            ("kubelet --kubeconfig=k", "--cluster-dns= --node-ip= --pod-manifest-path=", ""),
+            ("kubelet --kubeconfig=k", "--node-ip=10.0.0.1 --node-ip=10.0.0.2,fd00::2", ""),
+            ("kubelet --kubeconfig=k", "--max-pods=", "invalid value"),
+            ("kube-proxy --kubeconfig=k", "--config= --metrics-bind-address=", ""),
+        ] {
+            check(&format!("{program} {flags}"), refusal);
+        }
+    }
+
+    #[test]
+    fn what_is_left_of_empty_values() {
+        let left = |line: &str| words(line)[1..].join(std::ffi::OsStr::new(" ")).into_string().unwrap();
+        for (line, expect) in [
+            ("kube-apiserver --cors-allowed-origins= --tls-cipher-suites ''", "kube-apiserver"),
+            ("kube-apiserver --api-audiences=a --api-audiences=", "kube-apiserver --api-audiences=a"),
+            ("kube-apiserver --bind-address=::1 --bind-address=", "kube-apiserver --bind-address=::1"),
+            ("kube-apiserver --audit-log-path - -v 2 --audit-log-path=", "kube-apiserver -v 2"),
+            ("kubelet --config= --config c", "kubelet --config=c"),
+            ("kubelet --node-ip=10.0.0.1 --node-ip= --node-labels=a=", "kubelet --node-labels=a="),
+            ("kube-proxy --cluster-cidr=10.0.0.0/8 --cluster-cidr= --nodeport-addresses=", "kube-proxy"),
+        ] {
+            assert_eq!(left(line), expect, "{line}");
+        }
+        for line in [
+            "kube-apiserver --etcd-servers= --etcd-prefix= --data-dir= --nonsense=",
+            "kube-controller-manager --controllers= --authorization-always-allow-paths=",
+            "kubelet --resolv-conf= --eviction-hard= --config --help",
+            "up --etcd-servers= --node-ip=",
+        ] {
+            assert_eq!(left(line), line);
+        }
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub struct Flags {
     etcd: EtcdFlags,
     /// An EncryptionConfiguration: which resources are stored encrypted, and by what
     #[arg(long, value_name = "FILE")]
-    encryption_provider_config: Option<String>,
+    encryption_provider_config: Option<PathBuf>,
     /// Take up changes of that file while running
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     encryption_provider_config_automatic_reload: bool,
@@ -158,10 +158,13 @@ struct AuthenticationFlags {
 }
 
 impl AuthenticationFlags {
-    /// Whom tokens must be for. `--api-audiences=` names nobody, as in Go.
+    /// Whom tokens must be for.
     fn audiences(&self) -> Vec<String> {
-        let named: Vec<String> = self.api_audiences.iter().filter(|name| !name.is_empty()).cloned().collect();
-        if named.is_empty() { self.service_account_issuer.clone() } else { named }
+        if self.api_audiences.is_empty() {
+            self.service_account_issuer.clone()
+        } else {
+            self.api_audiences.clone()
+        }
     }
 }
 
@@ -277,7 +280,7 @@ async fn serve(
     shutdown: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
     let auditor = flags.audit.start()?;
-    let file = flags.encryption_provider_config.as_deref().filter(|file| !file.is_empty()).map(Path::new);
+    let file = flags.encryption_provider_config.as_deref();
     let reloads = flags.encryption_provider_config_automatic_reload;
     if reloads && file.is_none() {
         bail!("--encryption-provider-config-automatic-reload needs --encryption-provider-config");
@@ -470,9 +473,8 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
 
 /// Where relying parties find the keys, if a flag says so.
 fn jwks_uri(flags: &Flags) -> Option<String> {
-    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let at = |host: String| format!("https://{host}:{}/openid/v1/jwks", flags.secure_port);
-    given(&flags.authentication.service_account_jwks_uri).or(given(&flags.external_hostname).map(at))
+    let at = |host: &str| format!("https://{host}:{}/openid/v1/jwks", flags.secure_port);
+    flags.authentication.service_account_jwks_uri.clone().or(flags.external_hostname.as_deref().map(at))
 }
 
 /// Where other machines reach this server: as the flag says, else the address it listens on, else, where that
@@ -588,9 +590,10 @@ fn kubelets(shown: &Shown) -> api_server::Kubelets {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory as _, Parser};
 
     use super::*;
+    use crate::components::command_line::without_empty;
 
     #[derive(Parser)]
     struct Program {
@@ -661,7 +664,7 @@ mod tests {
     fn an_empty_value_is_none() {
         let parse = |more: &str| {
             let words = ["x"].into_iter().chain(KUBEADM.split_whitespace()).chain(more.split_whitespace());
-            Program::try_parse_from(words).unwrap().flags
+            Program::try_parse_from(without_empty(&Program::command(), words)).unwrap().flags
         };
         let empty = parse("--api-audiences= --external-hostname= --service-account-jwks-uri=");
         assert_eq!(empty.authentication.audiences(), ["https://kubernetes.default.svc.cluster.local"]);

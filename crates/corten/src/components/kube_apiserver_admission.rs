@@ -15,7 +15,7 @@ pub struct AdmissionFlags {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]
     enable_admission_plugins: Vec<String>,
     /// Plugins that are off though they are on by default
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names().chain([""])))]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]
     disable_admission_plugins: Vec<String>,
     /// An AdmissionConfiguration: how plugins are set, and what webhooks are shown
     #[arg(long, value_name = "FILE")]

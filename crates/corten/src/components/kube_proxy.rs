@@ -28,7 +28,7 @@ pub struct Flags {
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
     /// Ranges of all pods
-    #[arg(long, value_name = "RANGES", value_delimiter = ',')]
+    #[arg(long, value_name = "RANGES", value_delimiter = ',', action = clap::ArgAction::Set)]
     cluster_cidr: Option<Vec<String>>,
     /// Node ports answer on this machine's addresses in these ranges; primary: on the node's own [default: primary]
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]

@@ -58,7 +58,7 @@ pub struct Flags {
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
     /// The node's addresses: one, or one of each family
-    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', action = clap::ArgAction::Set)]
     node_ip: Vec<IpAddr>,
     /// Labels of the node when it is made
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels)]
@@ -130,7 +130,7 @@ pub struct Flags {
     minimum_image_ttl_duration: Option<Duration>,
 }
 
-/// The list may be empty, as kind gives it.
+/// Empty entries are passed over, as upstream does.
 fn labels(list: &str) -> Result<BTreeMap<String, String>, &'static str> {
     let label = |text: &str| match text.split_once('=').unwrap_or((text, "")) {
         ("", _) => Err("KEY=VALUE is wanted"),
@@ -307,9 +307,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory as _, Parser};
 
     use super::*;
+    use crate::components::command_line::without_empty;
 
     #[derive(Parser)]
     struct Line {
@@ -320,7 +321,7 @@ mod tests {
     fn parse(line: &str) -> Result<Config> {
         let words =
             ["kubelet", "--kubeconfig=k", "--hostname-override=n"].into_iter().chain(line.split_whitespace());
-        Ok(configure(Line::try_parse_from(words)?.flags)?.0)
+        Ok(configure(Line::try_parse_from(without_empty(&Line::command(), words))?.flags)?.0)
     }
 
     #[test]
@@ -345,5 +346,10 @@ mod tests {
         for bad in ["a=b", "a:Never", ":NoSchedule", "a/b/c:NoSchedule", "a=b=c:NoSchedule"] {
             assert!(parse(&format!("--register-with-taints={bad}")).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn an_empty_name_is_the_hosts() {
+        assert_eq!(parse("--hostname-override=").unwrap().node_name, node_name(None).unwrap());
     }
 }

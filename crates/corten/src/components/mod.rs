@@ -231,7 +231,8 @@ pub(crate) fn read(path: &Path) -> Result<String> {
 
 /// The node's name: what was given, else the host's name in lower case.
 fn node_name(given: Option<&str>) -> Result<String> {
-    match given.map(str::trim).filter(|name| !name.is_empty()) {
+    match given.map(str::trim) {
+        Some("") => bail!("empty hostname is invalid"),
         Some(name) => Ok(name.to_lowercase()),
         None => Ok(nix::unistd::gethostname()
             .context("reading the host name")?
@@ -253,8 +254,8 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_name_is_the_hosts() {
-        assert_eq!(super::node_name(Some("")).unwrap(), super::node_name(None).unwrap());
+    fn names_of_nodes() {
+        assert!(super::node_name(Some(" ")).is_err());
         assert_eq!(super::node_name(Some("A")).unwrap(), "a");
     }
 }

@@ -47,15 +47,38 @@ impl RequestHeaderFlags {
     /// The proxies in front that are believed.
     pub fn verifier(&self) -> Result<Option<Verifier>> {
         let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
-        let names = Names {
-            username: self.requestheader_username_headers.clone(),
-            uid: self.requestheader_uid_headers.clone(),
-            group: self.requestheader_group_headers.clone(),
-            extra_prefix: self.requestheader_extra_headers_prefix.clone(),
+        let named = |given: &[String]| -> Vec<String> {
+            given.iter().filter(|name| !name.is_empty()).cloned().collect()
         };
-        let allowed =
-            self.requestheader_allowed_names.iter().filter(|name| !name.is_empty()).cloned().collect();
+        let names = Names {
+            username: named(&self.requestheader_username_headers),
+            uid: named(&self.requestheader_uid_headers),
+            group: named(&self.requestheader_group_headers),
+            extra_prefix: named(&self.requestheader_extra_headers_prefix),
+        };
+        let allowed = named(&self.requestheader_allowed_names);
         let verifier = Verifier::new(names, allowed, read(ca)?.as_bytes());
         verifier.map(Some).context("--requestheader-client-ca-file and its headers")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches as _};
+
+    use super::*;
+    use crate::components::command_line::without_empty;
+
+    #[test]
+    fn an_empty_list_of_headers_is_not_the_usual_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
+        let authority = format!("--requestheader-client-ca-file={}", file.path().display());
+        let command = RequestHeaderFlags::augment_args(Command::new("x"));
+        let words = without_empty(&command, ["x", authority.as_str(), "--requestheader-group-headers="]);
+        let flags = RequestHeaderFlags::from_arg_matches(&command.get_matches_from(words)).unwrap();
+        let verifier = flags.or_usual().verifier().unwrap().unwrap();
+        assert!(verifier.names().group.is_empty());
+        assert_eq!(verifier.names().username, ["x-remote-user"]);
     }
 }
