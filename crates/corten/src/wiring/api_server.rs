@@ -220,6 +220,10 @@ pub fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
     let one = |cidr: &str| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a service range"));
     let all: Vec<Cidr> = text.split(',').map(one).collect::<Result<_>>()?;
     match &all[..] {
+        // Upstream asks this of the first alone, in which the `kubernetes` Service lies.
+        [first, ..] if first.prefix > if first.address.is_ipv4() { 29 } else { 125 } => {
+            anyhow::bail!("--service-cluster-ip-range {text}: the range must be at least 8 IP addresses")
+        }
         [_] => Ok(all),
         [first, second] if first.address.is_ipv4() != second.address.is_ipv4() => Ok(all),
         _ => anyhow::bail!(
@@ -267,6 +271,10 @@ mod tests {
             ("10.0.0.0/24,10.1.0.0/24", None),
             ("10.0.0.0/24,fd00::/112,10.1.0.0/24", None),
             ("", None),
+            ("10.0.0.0/29", Some(1)),
+            ("10.0.0.0/30", None),
+            ("fd00::/125,10.0.0.0/30", Some(2)),
+            ("fd00::/126,10.0.0.0/24", None),
         ] {
             assert_eq!(super::service_ranges(text).ok().map(|all| all.len()), expect, "{text}");
         }
