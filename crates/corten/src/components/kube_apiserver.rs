@@ -286,6 +286,8 @@ async fn serve(
         bail!("--encryption-provider-config-automatic-reload needs --encryption-provider-config");
     }
     let encryption = api_server::encryption(file, reloads, Some(&flags.etcd), &opened.store, world).await?;
+    // Before the server reads it, so that no change falls in between.
+    let believed = flags.authentication.access.files().0.and_then(|file| read(file).ok());
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
         config.auditor = auditor.clone();
@@ -295,7 +297,7 @@ async fn serve(
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
-    follow_authentication(flags, &server, shutdown.clone());
+    follow_authentication(flags, believed, &server, shutdown.clone());
     let serving = api_server::start_with(server, address, certificates, &agreement).await?;
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
@@ -367,15 +369,15 @@ fn watched(
 }
 
 /// Follows `--authentication-config`. The old one stays until every issuer of the new one has given its keys: a wrong
-/// address or authority, or an issuer that is down, would lock its users out.
+/// address or authority, or an issuer that is down, would lock its users out. `text` is that of the start.
 fn follow_authentication(
     flags: &Flags,
+    text: Option<String>,
     server: &Arc<ApiServer>,
     shutdown: tokio_util::sync::CancellationToken,
 ) {
     let who = &flags.authentication;
     let (Some(file), _) = who.access.files() else { return };
-    let text = read(file).ok();
     server.metrics.authentication_config.begin(text.as_deref().unwrap_or_default());
     let (access, own) = (who.access.clone(), who.service_account_issuer.clone());
     let (server, counting) = (server.clone(), server.clone());
@@ -411,7 +413,11 @@ fn configuration(
     Watched::new(vec![file.into()], move |texts| {
         let text = texts.concat();
         let taken = apply(&server, &text);
-        reloads(&server.metrics).tried(taken.is_ok().then_some(&text), server.clock.now());
+        let counted = reloads(&server.metrics);
+        // The text that is in use is no reload, as upstream.
+        if taken.is_err() || !counted.is_in_use(&text) {
+            counted.tried(taken.is_ok().then_some(&text), server.clock.now());
+        }
         taken
     })
 }

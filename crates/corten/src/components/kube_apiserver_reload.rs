@@ -27,7 +27,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// The files as they are now are what is in use.
+    /// Applies the files at once: they may have changed since the caller read them.
     pub fn new(files: Vec<PathBuf>, apply: impl Fn(&[String]) -> Result<()> + Send + 'static) -> Self {
         Self::read_by(super::read, files, apply)
     }
@@ -38,29 +38,39 @@ impl Watched {
         files: Vec<PathBuf>,
         apply: impl Fn(&[String]) -> Result<()> + Send + 'static,
     ) -> Self {
-        let texts = files.iter().map(|file| read(file).ok()).collect();
-        Self { files, texts, read, apply: Box::new(apply) }
+        let mut watched = Self { files, texts: Vec::new(), read, apply: Box::new(apply) };
+        watched.take_over();
+        watched
     }
 
     /// Whether something was applied.
     pub fn look(&mut self) -> bool {
+        let applied = self.take_over();
+        if applied {
+            tracing::info!(files = self.names(), "read again");
+        }
+        applied
+    }
+
+    fn names(&self) -> String {
+        self.files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Applies the texts if they are others. Only a failure is told.
+    fn take_over(&mut self) -> bool {
         let texts: Vec<Option<String>> = self.files.iter().map(|file| (self.read)(file).ok()).collect();
         if texts == self.texts {
             return false;
         }
         self.texts = texts;
-        let names: Vec<_> = self.files.iter().map(|file| file.display().to_string()).collect();
         let Some(texts) = self.texts.iter().cloned().collect::<Option<Vec<String>>>() else {
-            tracing::warn!(files = names.join(", "), "not read again: a file is missing or cannot be read");
+            tracing::warn!(files = self.names(), "not read again: a file is missing or cannot be read");
             return false;
         };
         match (self.apply)(&texts) {
-            Ok(()) => {
-                tracing::info!(files = names.join(", "), "read again");
-                true
-            }
+            Ok(()) => true,
             Err(error) => {
-                tracing::error!(files = names.join(", "), "not read again: {error:#}");
+                tracing::error!(files = self.names(), "not read again: {error:#}");
                 false
             }
         }
@@ -166,6 +176,6 @@ mod tests {
         assert!(!watched.look(), "half of it says nothing");
         std::fs::write(&a, "4").unwrap();
         assert!(watched.look());
-        assert_eq!(*seen.lock().unwrap(), ["13", "bad3", "43"]);
+        assert_eq!(*seen.lock().unwrap(), ["12", "13", "bad3", "43"]);
     }
 }
