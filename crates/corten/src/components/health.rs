@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::guard::{Delegation, Guard};
+use super::kube_apiserver_reload::{Watched, follow};
 use super::read;
 use super::tls_names::HandshakeFlags;
 use crate::certificates::Pair;
@@ -147,13 +148,23 @@ pub struct Serving {
 }
 
 impl Serving {
-    fn tls(&self, world: &World) -> Result<Arc<rustls::ServerConfig>> {
-        let pair = match (&self.tls_cert_file, &self.tls_private_key_file) {
-            (Some(certificate), Some(key)) => Pair { certificate: read(certificate)?, key: read(key)? },
-            (None, None) => self_signed(self.bind_address, world)?,
+    /// Files are followed until `shutdown`.
+    fn identity(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<Identity>> {
+        match (&self.tls_cert_file, &self.tls_private_key_file) {
+            (Some(certificate), Some(key)) => {
+                let identity = Identity::new(&Pair { certificate: read(certificate)?, key: read(key)? })?;
+                let files = Watched::pair([certificate.clone(), key.clone()], identity.clone());
+                tokio::spawn(follow(vec![files], shutdown.clone()));
+                Ok(identity)
+            }
+            (None, None) => Identity::new(&self_signed(self.bind_address, world)?),
             _ => bail!("--tls-cert-file and --tls-private-key-file go together"),
-        };
-        tls::server_config(Identity::new(&pair)?, &self.handshake.agreement()?).context("preparing TLS")
+        }
+    }
+
+    fn tls(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<rustls::ServerConfig>> {
+        let identity = self.identity(world, shutdown)?;
+        tls::server_config(identity, &self.handshake.agreement()?).context("preparing TLS")
     }
 
     /// Listens from now on until `shutdown`.
@@ -169,7 +180,7 @@ impl Serving {
         if port == 0 {
             return Ok(());
         }
-        let config = self.tls(world)?;
+        let config = self.tls(world, shutdown)?;
         let guard = self.delegation.guard(name, world)?;
         guard.look_up().await?;
         let listener = bind(SocketAddr::new(self.bind_address, port), self.permit_port_sharing).await?;
@@ -362,7 +373,8 @@ pub(super) mod tests {
     #[tokio::test]
     async fn what_a_client_of_tls_1_2_gets() {
         let suite = async |flag: &str| {
-            let acceptor = TlsAcceptor::from(serving(&[flag]).tls(&World::real()).unwrap());
+            let acceptor =
+                TlsAcceptor::from(serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap());
             let client = rustls::ClientConfig::builder_with_provider(tls::provider())
                 .with_protocol_versions(&[&rustls::version::TLS12])
                 .unwrap()
@@ -389,5 +401,24 @@ pub(super) mod tests {
             let started = flags.start("test", port, ok(), &World::real(), &CancellationToken::new()).await;
             assert_eq!(started.is_ok(), expect, "{flag}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_certificate_is_taken_up() {
+        let (directory, world) = (tempfile::tempdir().unwrap(), World::real());
+        let [certificate, key] = ["crt", "key"].map(|name| directory.path().join(name).display().to_string());
+        let renew = || {
+            let pair = self_signed(Ipv4Addr::LOCALHOST.into(), &world).unwrap();
+            std::fs::write(&certificate, &pair.certificate).unwrap();
+            std::fs::write(&key, &pair.key).unwrap();
+            Identity::new(&pair).unwrap().key()
+        };
+        renew();
+        let flags =
+            serving(&["--tls-cert-file", certificate.as_str(), "--tls-private-key-file", key.as_str()]);
+        let identity = flags.identity(&world, &CancellationToken::new()).unwrap();
+        let new = renew();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(identity.key().cert, new.cert);
     }
 }

@@ -316,16 +316,9 @@ fn watched(
     shown: &Shown,
     certificates: &ByName,
 ) -> Vec<Watched> {
-    let pair = |files: [PathBuf; 2], identity: &Arc<Identity>| {
-        let identity = identity.clone();
-        Watched::new(files.into(), move |texts| match texts {
-            [certificate, key] => identity.set(&Pair { certificate: certificate.clone(), key: key.clone() }),
-            _ => Ok(()),
-        })
-    };
-    let mut all = vec![pair(flags.tls.files(), identity)];
-    all.extend(certificates.named().map(|(files, identity)| pair(files.clone(), identity)));
-    all.extend(shown.all().map(|(files, identity)| pair(files.clone(), identity)));
+    let mut all = vec![Watched::pair(flags.tls.files(), identity.clone())];
+    all.extend(certificates.named().map(|(files, identity)| Watched::pair(files.clone(), identity.clone())));
+    all.extend(shown.all().map(|(files, identity)| Watched::pair(files.clone(), identity.clone())));
     if let Some((file, authorities)) =
         flags.kubelet.kubelet_certificate_authority.clone().zip(shown.of_kubelets.clone())
     {

@@ -2,12 +2,16 @@
 //! authorization. What does not read leaves things as they were, and is told once.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::certificates::Pair;
+use crate::certificates::tls::Identity;
 
 /// How often files are looked at; tests do not wait so long.
 const LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
@@ -41,6 +45,14 @@ impl Watched {
         let mut watched = Self { files, texts: Vec::new(), read, apply: Box::new(apply) };
         watched.take_over();
         watched
+    }
+
+    /// The files of a certificate and of its key.
+    pub fn pair(files: [PathBuf; 2], identity: Arc<Identity>) -> Self {
+        Self::new(files.into(), move |texts| match texts {
+            [certificate, key] => identity.set(&Pair { certificate: certificate.clone(), key: key.clone() }),
+            _ => Ok(()),
+        })
     }
 
     /// Whether something was applied.
@@ -131,7 +143,7 @@ pub async fn follow_patiently(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use super::*;
 
