@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
 use super::feature_gates::{Features, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE};
+use super::kube_controller_manager_tuning::at_least_one;
 use super::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_horizontal_pod_autoscaler_syncs: usize,
     /// How often every autoscaler is looked at
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = positive_duration)]
@@ -33,27 +34,32 @@ pub struct Autoscaler {
 
 #[derive(Args, Clone, Debug)]
 pub struct Endpoints {
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_endpoint_syncs: usize,
     /// Gather changes of pods for so long before Endpoints change
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     endpoint_updates_batch_period: Duration,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_service_endpoint_syncs: usize,
     /// Gather changes of pods for so long before EndpointSlices change
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     endpointslice_updates_batch_period: Duration,
     /// Endpoints in one slice, at most
-    #[arg(long, value_name = "N", default_value_t = 100)]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = slice_size)]
     max_endpoints_per_slice: usize,
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     mirroring_concurrent_service_endpoint_syncs: usize,
     /// Gather changes of mirrored slices for so long
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     mirroring_endpointslice_updates_batch_period: Duration,
     /// Addresses of a subset that are mirrored, at most
-    #[arg(long, value_name = "N", default_value_t = 1000)]
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = slice_size)]
     mirroring_max_endpoints_per_subset: usize,
+}
+
+/// The API server takes no larger slice.
+fn slice_size(text: &str) -> Result<usize, &'static str> {
+    at_least_one(text).ok().filter(|size| *size <= 1000).ok_or("it must be a number from 1 to 1000")
 }
 
 #[derive(Args, Clone, Debug)]
@@ -90,30 +96,6 @@ impl Controllers {
     pub fn apply(&self, config: Config) -> Result<Config> {
         let Controllers { features, autoscaler, endpoints, nodes } = self;
         let gates = features.gates()?;
-        let workers = [
-            (
-                "concurrent-horizontal-pod-autoscaler-syncs",
-                autoscaler.concurrent_horizontal_pod_autoscaler_syncs,
-            ),
-            ("concurrent-endpoint-syncs", endpoints.concurrent_endpoint_syncs),
-            ("concurrent-service-endpoint-syncs", endpoints.concurrent_service_endpoint_syncs),
-            ("max-endpoints-per-slice", endpoints.max_endpoints_per_slice),
-            (
-                "mirroring-concurrent-service-endpoint-syncs",
-                endpoints.mirroring_concurrent_service_endpoint_syncs,
-            ),
-            ("mirroring-max-endpoints-per-subset", endpoints.mirroring_max_endpoints_per_subset),
-        ];
-        for (flag, number) in workers {
-            ensure!(number > 0, "--{flag} must be greater than 0");
-        }
-        // The API server takes no larger slice.
-        for (flag, number) in [
-            ("max-endpoints-per-slice", endpoints.max_endpoints_per_slice),
-            ("mirroring-max-endpoints-per-subset", endpoints.mirroring_max_endpoints_per_subset),
-        ] {
-            ensure!(number <= 1000, "--{flag} must not be more than 1000");
-        }
         Ok(Config {
             autoscaler: AutoscalerConfig {
                 sync_period: autoscaler.horizontal_pod_autoscaler_sync_period,
@@ -180,6 +162,7 @@ mod tests {
         let several = config(&["--feature-gates", "MaxUnavailableStatefulSet=true"]).unwrap();
         assert!(several.max_unavailable_stateful_set);
         assert!(config(&["--feature-gates", "StorageVersionAPI=true"]).unwrap().storage_version_api);
+        assert!(config(&["--concurrent-endpoint-syncs=0"]).is_err());
         assert!(config(&["--max-endpoints-per-slice=0"]).is_err());
         assert!(config(&["--max-endpoints-per-slice=1001"]).is_err());
         assert!(config(&["--mirroring-max-endpoints-per-subset=1001"]).is_err());

@@ -55,7 +55,7 @@ pub struct Tuning {
 }
 
 /// For the controllers that upstream does not start without a worker.
-fn at_least_one(text: &str) -> Result<usize, &'static str> {
+pub(super) fn at_least_one(text: &str) -> Result<usize, &'static str> {
     text.parse::<usize>().ok().filter(|workers| *workers > 0).ok_or("it must be a number greater than 0")
 }
 
