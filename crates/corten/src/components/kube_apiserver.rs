@@ -242,7 +242,8 @@ pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
         let options = options(&flags, advertised, &shown)?;
         flags.tls.provide(&subject(&flags, advertised), world.clock.now())?;
         let [certificate, key] = flags.tls.files();
-        let identity = Identity::new(&Pair { certificate: read(&certificate)?, key: read(&key)? })?;
+        let pair = Pair { certificate: read(&certificate)?, key: read(&key)? };
+        let identity = Identity::new(&pair).with_context(|| certificate.display().to_string())?;
         let opened = match flags.etcd.mirror() {
             Some(config) => store::connect(config).await?,
             None => store::open(&flags.data_dir, &world)?,

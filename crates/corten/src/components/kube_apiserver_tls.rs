@@ -74,7 +74,8 @@ impl TlsFlags {
             let files = [PathBuf::from(certificate), PathBuf::from(key)];
             let pair = Pair { certificate: read(&files[0])?, key: read(&files[1])? };
             let names = names.split(',').filter(|name| !name.is_empty()).map(str::to_lowercase).collect();
-            Ok(Named { names, files, identity: Identity::new(&pair).with_context(wrong)? })
+            let identity = Identity::new(&pair).with_context(|| format!("--tls-sni-cert-key {text:?}"))?;
+            Ok(Named { names, files, identity })
         });
         let named: Vec<Named> = named.collect::<Result<_>>()?;
         Ok(Arc::new(ByName { named, default }))
