@@ -139,6 +139,24 @@ async fn what_is_asked() {
 }
 
 #[tokio::test]
+async fn a_request_that_runs_out_of_time_is_no_failure_of_its_hook() {
+    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let w = World::new().await;
+    // With whole seconds the two times end closest together.
+    let path = format!("{MAPS}?timeout=1s");
+    for policy in ["Fail", "Ignore"] {
+        let patient = hook(hooks.url("v"), json!({"failurePolicy": policy, "timeoutSeconds": 30}));
+        configure(&w, "validating", "v", vec![patient].into()).await;
+        let posts = (0..20).map(|_| w.post(&path, config_map("a", &[])));
+        for answer in futures::future::join_all(posts).await {
+            assert_eq!(answer.code, 504, "{policy}");
+        }
+        forget(&w, "validating", "v").await;
+        assert_eq!(w.get(&format!("{MAPS}/a")).await.code, 404, "{policy}");
+    }
+}
+
+#[tokio::test]
 async fn the_service_level_is_judged_without_them() {
     let hooks = Hooks::new(|_, _| allow()).await;
     for kind in ["mutating", "validating"] {

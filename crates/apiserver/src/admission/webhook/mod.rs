@@ -408,6 +408,11 @@ impl<'a> Asking<'a> {
             }
             Err(error) => Err(error),
         };
+        // The hook's time may be up in the same tick as the request's. That is no failure for its policy to let pass:
+        // whoever has set the deadline ends the request.
+        if answer.is_err() && scope.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            std::future::pending::<()>().await;
+        }
         let answer = answer.map_err(|error: CallError| failed(error.to_string(), error.code()))?;
         let answer = review::read(version, mutating, &uid, &answer);
         let answer = answer.map_err(|error| failed(error.to_string(), 503))?;
@@ -471,8 +476,8 @@ impl<'a> Asking<'a> {
     }
 }
 
-/// A hook's own time, or what the request has left. Rounded up to seconds, in which the hook is told: the request then
-/// ends first, and no failure policy lets it pass.
+/// A hook's own time, or what the request has left. Rounded up to seconds, in which the hook is told: the request's time
+/// is then up first.
 fn patience(own: Duration, deadline: Option<Instant>) -> Duration {
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     left.map_or(own, |left| own.min(Duration::from_secs(left.as_secs() + 1)))
