@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::guard::{Delegation, Guard};
-use super::kube_apiserver_reload::{Watched, follow};
 use super::read;
+use super::reload::{Watched, follow};
 use super::tls_names::HandshakeFlags;
 use crate::certificates::Pair;
 use crate::certificates::issue::{Authority, Subject};

@@ -16,7 +16,7 @@ use super::options::{Cluster, Listen, Options};
 use super::repair::{self, Damage};
 use super::sources::Given;
 use super::tls;
-use crate::components::kube_apiserver_reload::Watched;
+use crate::components::reload::Watched;
 use crate::wiring::World;
 use crate::wiring::store::new_id;
 

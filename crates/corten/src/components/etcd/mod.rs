@@ -22,7 +22,7 @@ use etcd::server::{CLUSTER_VERSION, Server, TimedDisk, Tokens, VERSION};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::kube_apiserver_reload::follow;
+use super::reload::follow;
 use crate::commands::up::cancel_on_signal;
 use crate::logging;
 use crate::wiring::World;

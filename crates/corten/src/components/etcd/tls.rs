@@ -16,7 +16,7 @@ use super::auto::Made;
 use super::sources::Given;
 use crate::certificates::Pair;
 use crate::certificates::tls::{Identity, certificates};
-use crate::components::kube_apiserver_reload::Watched;
+use crate::components::reload::Watched;
 
 /// The files and what a handshake may agree on.
 pub struct Files {

@@ -1,4 +1,4 @@
-//! Files that `kube-apiserver` reads again when they change: certificates, and the configuration of authentication and
+//! Files that components read again when they change: certificates, and the configuration of authentication and
 //! authorization. What does not read leaves things as they were, and is told once.
 
 use std::path::{Path, PathBuf};
