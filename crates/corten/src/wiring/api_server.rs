@@ -30,7 +30,7 @@ pub struct Options {
     pub request_header: Option<request_header::Verifier>,
     /// Of service account tokens: the first signs, all are believed.
     pub issuers: Vec<String>,
-    /// Whom tokens must be for; empty: the issuers.
+    /// Whom tokens must be for.
     pub audiences: Vec<String>,
     pub service_account_signing_key: String,
     pub service_account_keys: Vec<String>,
@@ -79,9 +79,8 @@ pub fn build_with(
     }
     let issuers = options.issuers;
     let issuer = issuers.first().cloned().context("an issuer of service account tokens is needed")?;
-    let audiences = if options.audiences.is_empty() { issuers.clone() } else { options.audiences };
     let lookup = options.service_account_lookup;
-    let verifier = service_account::Verifier::new(issuers, audiences, keys, lookup);
+    let verifier = service_account::Verifier::new(issuers, options.audiences, keys, lookup);
     let signing = jwt::SigningKey::from_pem(options.service_account_signing_key.as_bytes())
         .context("reading the key that signs service account tokens")?;
     let tokens = match &options.token_file {

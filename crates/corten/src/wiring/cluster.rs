@@ -80,11 +80,12 @@ async fn begin(
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
     let opened = store::of_cluster(directory, settings, &world).await?;
+    let issuers = vec![format!("https://kubernetes.default.svc.{}", settings.cluster_domain)];
     let options = api_server::Options {
         client_authority: Some(bundle.authority.certificate.clone()),
         request_header: Some(front_proxy(&bundle)?),
-        issuers: vec![format!("https://kubernetes.default.svc.{}", settings.cluster_domain)],
-        audiences: Vec::new(),
+        audiences: issuers.clone(),
+        issuers,
         service_account_signing_key: bundle.service_account_key.clone(),
         service_account_keys: vec![bundle.service_account_public_key.clone()],
         service_account_lookup: true,
