@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use apimachinery::time::parse_duration;
 use clap::Args;
 use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorder, Secret};
 use prometheus_client::registry::Registry;
@@ -191,16 +192,12 @@ impl Leadership {
     }
 }
 
-/// Go's durations as far as they are used here: `40s`, `1m30s`, `500ms`.
+/// Go's durations, but for negative ones: `40s`, `1m30s`, `500ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    // The one number that needs no unit, in Go.
-    let text = if text == "0" { "0s" } else { text };
-    let span: jiff::SignedDuration = text.parse().map_err(|error| format!("{error}"))?;
-    // Go's bound. Far beyond it, a deadline could not be worked out.
-    if span.as_nanos() > i128::from(i64::MAX) {
-        return Err("it is longer than 292 years".to_owned());
-    }
-    Duration::try_from(span).map_err(|error| format!("{error}"))
+    let nanos = parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok());
+    nanos
+        .map(Duration::from_nanos)
+        .ok_or_else(|| "it is a duration, such as 1m30s, from 0s to 292 years".to_owned())
 }
 
 /// A duration of which zero would do harm.
@@ -249,8 +246,9 @@ mod tests {
         for (text, expect) in [("0", 0), ("40s", 40), ("1m30s", 90), ("2h", 7200)] {
             assert_eq!(super::duration(text).unwrap().as_secs(), expect, "{text}");
         }
-        assert!(super::duration("-1s").is_err());
-        assert!(super::duration("soon").is_err());
+        for text in ["-1s", "soon", "5 minutes", "PT5M"] {
+            assert!(super::duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use tree::Value;
 
 use super::flags::{Effect, FLAGS, Flag, Kind, find};
+use crate::components::duration;
 
 /// What was given, by the flags' names.
 #[derive(Debug, Default)]
@@ -38,7 +39,7 @@ impl Given {
     }
 
     pub fn duration(&self, name: &str) -> Result<std::time::Duration> {
-        etcd::server::duration(self.get(name)).with_context(|| format!("--{name} is no duration"))
+        duration(self.get(name)).ok().with_context(|| format!("--{name} is no duration"))
     }
 
     /// The parts between commas.
@@ -57,7 +58,7 @@ impl Given {
         let fits = match flag.kind {
             Kind::Text => true,
             Kind::Number => text.parse::<i64>().is_ok(),
-            Kind::Duration => etcd::server::duration(&text).is_some(),
+            Kind::Duration => duration(&text).is_ok(),
             Kind::Switch => truth(&text).is_some(),
         };
         if !fits {
