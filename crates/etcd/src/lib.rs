@@ -20,6 +20,7 @@ pub mod client;
 pub mod ctl;
 pub mod disk;
 mod error;
+mod go;
 mod hash;
 pub mod http;
 mod kv;

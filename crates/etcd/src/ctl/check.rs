@@ -12,8 +12,9 @@ use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Call, Exit, go, kv, output, session};
+use super::{Call, Exit, kv, output, session};
 use crate::client::{self, Client};
+use crate::go;
 use crate::proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };

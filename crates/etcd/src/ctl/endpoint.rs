@@ -6,8 +6,9 @@ use tonic::{Code, Status};
 
 use super::json::{self, Json, Object};
 use super::output::{self, Format};
-use super::{Call, Exit, fields, go, session};
+use super::{Call, Exit, fields, session};
 use crate::client::Client;
+use crate::go;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
     AlarmRequest, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest, RangeRequest, StatusRequest,

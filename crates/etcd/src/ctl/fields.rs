@@ -1,7 +1,7 @@
 //! The format `fields`: a line for each field.
 
-use super::go::quote;
 use super::output::line;
+use crate::go::quote;
 use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::response_op::Response as Op;
 use crate::proto::etcdserverpb::*;

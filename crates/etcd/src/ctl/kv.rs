@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::flags::Values;
 use super::output::{self, Format, line};
-use super::{Call, Exit, go};
+use super::{Call, Exit};
+use crate::go;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,

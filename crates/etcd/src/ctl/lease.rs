@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::output::{self, Format, line};
-use super::{Call, Exit, go, session};
+use super::{Call, Exit, session};
+use crate::go;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };

@@ -8,8 +8,9 @@ use clap::Parser as _;
 use sha2::{Digest as _, Sha256};
 
 use super::output::line;
-use super::{API_VERSION, Call, Exit, VERSION, endpoint, go, output, session};
+use super::{API_VERSION, Call, Exit, VERSION, endpoint, output, session};
 use crate::client::Client;
+use crate::go;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::proto::etcdserverpb::{

@@ -1,7 +1,8 @@
 //! `member` and `move-leader`.
 
 use super::output::{self, Format, line};
-use super::{Call, Exit, go, kv};
+use super::{Call, Exit, kv};
+use crate::go;
 use crate::proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, MoveLeaderRequest, ResponseHeader, StatusRequest,

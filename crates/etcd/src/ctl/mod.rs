@@ -9,7 +9,6 @@ mod completion;
 mod endpoint;
 mod fields;
 mod flags;
-mod go;
 mod json;
 mod kv;
 mod lease;
@@ -33,6 +32,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use crate::go;
 use flags::{Argument, Values};
 use session::Exit;
 use tree::{Command, ROOT};

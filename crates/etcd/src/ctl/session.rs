@@ -7,8 +7,9 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tonic::{Code, Response, Status};
 
-use super::{Call, go, output};
+use super::{Call, output};
 use crate::client::{self, Client, Tls};
+use crate::go;
 
 /// Why the program ends, and with which code.
 #[derive(Debug)]

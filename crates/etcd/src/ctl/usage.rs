@@ -1,8 +1,8 @@
 //! Help, in the columns that upstream's has.
 
 use super::flags::{Flag, Kind};
-use super::go;
 use super::tree::{Command, ROOT};
+use crate::go;
 
 /// The help of the command at the end of `path`, which begins with the program.
 pub(super) fn text(path: &[&'static Command]) -> String {

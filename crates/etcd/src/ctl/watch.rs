@@ -8,8 +8,9 @@ use tokio::process::Command;
 use super::fields::event_type;
 use super::flags::{self, Argument, Values};
 use super::output::{self, line};
-use super::{Call, Exit, go, kv, session, txn};
+use super::{Call, Exit, kv, session, txn};
 use crate::client::{Progress, Watcher};
+use crate::go;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
 /// What to watch, and what to run for each event.

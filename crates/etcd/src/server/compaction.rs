@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{Server, duration};
+use super::Server;
 use crate::error::Error;
+use crate::go;
 
 /// What of the past is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +34,7 @@ impl Compaction {
     /// See [`BadRetention`].
     pub fn parse(mode: &str, retention: &str) -> Result<Option<Compaction>, BadRetention> {
         let number = if retention.is_empty() { Some(0) } else { retention.parse::<u32>().ok() };
-        let period = || duration(retention).ok_or_else(|| BadRetention::Retention(retention.into()));
+        let period = || go::parse_duration(retention).map_err(|_| BadRetention::Retention(retention.into()));
         let compaction = match (mode, number) {
             ("periodic", Some(hours)) => Compaction::Periodic(HOUR * hours),
             ("periodic", None) => Compaction::Periodic(period()?),

@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use auth::{BadTokens, Tokens};
 pub use compaction::{BadRetention, Compaction};
-pub use config::{Config, duration};
+pub use config::Config;
 pub use connection::{Listener, Tls};
 pub use metrics::TimedDisk;
 

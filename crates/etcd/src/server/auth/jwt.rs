@@ -16,6 +16,7 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
 use super::rules::Who;
 use super::tokens::BadTokens;
+use crate::go;
 
 /// etcd's `DefaultTTL`, in seconds.
 const TTL: u64 = 300;
@@ -107,9 +108,7 @@ impl Jwt {
             given(name).map(file).transpose()
         };
         let ttl = match given("ttl") {
-            Some(text) => {
-                crate::server::duration(text).ok_or_else(|| BadTokens::Duration(text.into()))?.as_secs()
-            }
+            Some(text) => go::parse_duration(text).map_err(|_| BadTokens::Duration(text.into()))?.as_secs(),
             None => TTL,
         };
         Ok(Jwt { method, key: Key::new(&method.algorithm, read("priv-key")?, read("pub-key")?)?, ttl })

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use crate::go;
+
 /// A flag: its names, and whether a value follows.
 pub(super) struct Flag {
     pub names: &'static [&'static str],
@@ -84,8 +86,7 @@ impl Args {
         if text.is_empty() {
             return Ok(default);
         }
-        crate::server::duration(text)
-            .ok_or_else(|| format!("invalid value {text:?} for flag -{name}: parse error"))
+        go::parse_duration(text).map_err(|_| format!("invalid value {text:?} for flag -{name}: parse error"))
     }
 }
 

@@ -1,9 +1,9 @@
-//! How Go writes and reads text, where it shows in upstream's output.
+//! How Go writes and reads text, where it shows in upstream's settings and output.
 
 use std::time::Duration;
 
 /// As `%q` writes bytes.
-pub(super) fn quote(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
     for chunk in bytes.utf8_chunks() {
@@ -34,7 +34,7 @@ pub(super) fn quote(bytes: &[u8]) -> String {
 }
 
 /// Reads a string as Go's source has them, in `"` or `` ` ``, from the beginning of `text`; gives it with what follows.
-pub(super) fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+pub(crate) fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (first, mut rest) = text.split_first()?;
     let mut out = Vec::new();
     if *first == b'`' {
@@ -90,8 +90,8 @@ fn text_from(text: &[u8], len: usize) -> Option<&[u8]> {
     text.get(text.len().checked_sub(len)?..)
 }
 
-/// As `time.ParseDuration` reads it: `1m30s`, `1.5h`, `300ms`.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+/// As `time.ParseDuration` reads it: `1m30s`, `1.5h`, `300ms`. Negative ones are none for us.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let fail = |what: &str| format!("time: {what} duration {}", quote(text.as_bytes()));
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
@@ -121,14 +121,16 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
             }
         };
         let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| fail("invalid"))?;
-        total = total.checked_add(part).ok_or_else(|| fail("invalid"))?;
+        // Go's bound. Far beyond it, a deadline could not be worked out.
+        let sum = total.checked_add(part).filter(|sum| i64::try_from(sum.as_nanos()).is_ok());
+        total = sum.ok_or_else(|| fail("invalid"))?;
         rest = after;
     }
     Ok(total)
 }
 
 /// As `time.Duration` prints itself.
-pub(super) fn duration(time: Duration) -> String {
+pub(crate) fn duration(time: Duration) -> String {
     let nanos = time.as_nanos();
     let scaled = |unit: u32, name: &str| {
         let text = format!("{:.*}", unit as usize, nanos as f64 / 10f64.powi(unit as i32));
@@ -155,7 +157,7 @@ pub(super) fn duration(time: Duration) -> String {
 }
 
 /// A size in bytes as the tables of `endpoint status` show it.
-pub(super) fn size(bytes: i64) -> String {
+pub(crate) fn size(bytes: i64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
@@ -173,11 +175,11 @@ pub(super) fn size(bytes: i64) -> String {
 }
 
 /// An integer in the words of `strconv` when it is none.
-pub(super) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
+pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(text, radix).map_err(|error| number_error("ParseInt", text, &error))
 }
 
-pub(super) fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
+pub(crate) fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
     u64::from_str_radix(text, radix).map_err(|error| number_error("ParseUint", text, &error))
 }
 
@@ -224,6 +226,11 @@ mod tests {
         check("1m30s", 90_000_000_000, "1m30s");
         check("1.5h", 5_400_000_000_000, "1h30m0s");
         check("2.5s", 2_500_000_000, "2.5s");
+        check("300ms", 300_000_000, "300ms");
+        check("1m0.5s", 60_500_000_000, "1m0.5s");
+        for text in ["", "s", "-1s", "1s5", "1..2s", "soon", "2562048h"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
         assert_eq!(parse_duration("5").unwrap_err(), r#"time: missing unit in duration "5""#);
         assert_eq!(parse_duration("5x").unwrap_err(), r#"time: unknown unit "x" in duration "5x""#);
     }
