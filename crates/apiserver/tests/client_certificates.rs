@@ -189,6 +189,19 @@ fn how_long_one_has_left_is_told() {
     );
 }
 
+#[test]
+fn certificates_without_an_end_have_long_left() {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(9999, 12, 31);
+    let own = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let verifier = Verifier::new(own.pem().as_bytes()).unwrap();
+    verifier.authenticate(&vec![own.der().to_vec()].into(), "2027-06-01T00:00:00Z".parse().unwrap()).unwrap();
+    let mut text = String::new();
+    verifier.write_metrics(&mut text);
+    assert!(text.contains("_bucket{le=\"3.1104e+07\"} 0\n") && text.contains("_count 1\n"), "{text}");
+}
+
 /// A client that keeps which authorities it was told of.
 #[derive(Debug, Default)]
 struct Told(std::sync::Mutex<Vec<Vec<u8>>>);

@@ -106,14 +106,10 @@ impl Verifier {
         let intermediates: Vec<_> =
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
+        let end_of = |der: &[u8]| end(&X509Certificate::from_der(der).ok()?.1, now);
         // To webpki a root is a name and a key, without an end.
-        let is_valid = |der: &&CertificateDer<'_>| {
-            let times = X509Certificate::from_der(der).map(|(_, root)| root.validity().clone());
-            times.is_ok_and(|it| {
-                (it.not_before.timestamp()..=it.not_after.timestamp()).contains(&now.as_second())
-            })
-        };
-        let valid: Vec<_> = trust.authorities.iter().filter(is_valid).cloned().collect();
+        let (valid, ends): (Vec<_>, Vec<_>) =
+            trust.authorities.iter().filter_map(|der| Some((der.clone(), end_of(der.as_ref())?))).unzip();
         let verifier = match valid.len() {
             0 => return Err("every authority of clients has expired or is not yet valid".into()),
             all if all == trust.authorities.len() => trust.verifier.clone(),
@@ -128,12 +124,11 @@ impl Verifier {
         let (_, cert) =
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
         let Some(user) = user(&cert, leaf, uid(&cert)?) else { return Ok(None) };
-        let not_after = Timestamp::from_second(cert.validity().not_after.timestamp()).unwrap_or(now);
+        let not_after = end(&cert, now).unwrap_or(now);
         let left = not_after.duration_since(now).as_secs_f64();
         self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LEFT, left);
         // Which of them vouch for it is not told, so the next end of any counts.
-        let ends = intermediates.iter().chain(&valid).filter_map(|der| end(der.as_ref()));
-        let ends = ends.filter(|end| end.as_second() >= now.as_second());
+        let ends = intermediates.iter().filter_map(|der| end_of(der.as_ref())).chain(ends);
         let until = ends.fold(not_after.min(now + KNOWN_FOR), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_ENTRIES {
@@ -152,10 +147,12 @@ impl Verifier {
     }
 }
 
-/// The last second of a certificate.
-fn end(der: &[u8]) -> Option<Timestamp> {
-    let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
+/// The last second of a certificate, if it holds now.
+fn end(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Timestamp> {
+    let times = certificate.validity();
+    let (first, last) = (times.not_before.timestamp(), times.not_after.timestamp());
+    // One without an end names the last day of 9999, which is beyond a `Timestamp`.
+    (first..=last).contains(&now.as_second()).then(|| Timestamp::from_second(last).unwrap_or(Timestamp::MAX))
 }
 
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
