@@ -240,6 +240,17 @@ async fn who_hangs_up_has_nobody_charged_twice() {
     assert_eq!(used(&w, "count").await, json!({"pods": "3"}));
 }
 
+#[tokio::test]
+async fn nothing_comes_into_a_namespace_that_went_while_a_quota_was_charged() {
+    let (w, store) = stepped().await;
+    quota(&w, "count", json!({"hard": {"pods": "3"}})).await;
+    let mut request = Box::pin(w.post(PODS, pod("a", "1")));
+    assert!(futures::poll!(&mut request).is_pending());
+    store.delete(etcd::KeyRange::key("/registry/namespaces/default")).await.unwrap();
+    assert_eq!(request.await.code, 404);
+    assert!(store.get(b"/registry/pods/default/a").is_none());
+}
+
 /// The quota controller reads a quota, lists, and writes what it has counted.
 #[tokio::test]
 async fn a_list_has_all_that_a_quota_was_charged_for() {

@@ -397,13 +397,9 @@ impl Scope<'_> {
         Err(Status::forbidden(group, plural, name, why))
     }
 
-    /// A namespace can be emptied and gone while a webhook thinks; what comes then would stay for ever.
+    /// A namespace can be emptied and gone while a request waits, as for a webhook; what comes then would stay for ever.
     fn check_namespace(&self, object: &Value, options: &WriteOptions) -> Result<(), Status> {
-        let chain = &self.server.admission;
-        let may_have_waited = chain.webhooks().are_configured()
-            || chain.has(image_policy_webhook::NAME)
-            || custom::needs_webhook(self.resource);
-        if !may_have_waited || !chain.has(namespace_lifecycle::NAME) {
+        if !self.server.admission.has(namespace_lifecycle::NAME) {
             return Ok(());
         }
         let attributes = self.attributes(Operation::Create, None, options.into());

@@ -119,11 +119,6 @@ impl Configurations {
         Self { plural, known: ArcSwap::default() }
     }
 
-    /// Whether there were hooks when somebody last asked for them.
-    pub fn had_hooks(&self) -> bool {
-        !self.known.load().hooks.is_empty()
-    }
-
     /// Every hook, as they are stored now. Cheap when nothing has changed, and cheaper when nothing is configured.
     pub fn current(&self, server: &ApiServer) -> Arc<[Arc<Hook>]> {
         let Some(resource) = api::resource("admissionregistration.k8s.io", "v1", self.plural) else {

@@ -68,11 +68,6 @@ impl Webhooks {
             validating: validating.then(|| Configurations::new("validatingwebhookconfigurations")),
         }
     }
-
-    /// Whether there are any, so that a request may have waited for one. The store is not asked.
-    pub fn are_configured(&self) -> bool {
-        self.mutating.iter().chain(&self.validating).any(Configurations::had_hooks)
-    }
 }
 
 fn hooks(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, of: Option<&Configurations>) -> Arc<[Arc<Hook>]> {
