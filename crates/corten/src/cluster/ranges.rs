@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+/// How far into the range of Services `kube-dns` lies.
+const DNS: u32 = 10;
+
 /// An IPv4 range, `10.96.0.0/16`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -80,7 +83,7 @@ impl Ranges {
 
     /// The Service `kube-dns`.
     pub fn dns_address(self) -> IpAddr {
-        IpAddr::V4(self.services.nth(10))
+        IpAddr::V4(self.services.nth(DNS))
     }
 }
 
@@ -92,6 +95,10 @@ pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Re
     };
     let sixteen = |second: u8| Range { address: Ipv4Addr::new(10, second, 0, 0), prefix: 16 };
     let services = match services {
+        Some(range) if !range.overlaps(Range { address: range.nth(DNS), prefix: 32 }) => bail!(
+            "--service-cluster-ip-range {range} is too small for the cluster's DNS, at {}; a /28 is the smallest",
+            range.nth(DNS)
+        ),
         Some(range) => range,
         None => (96..112).map(sixteen).find(|range| free(range, pods)).context(
             "no range for Services is free between 10.96.0.0 and 10.111.0.0; choose one with \
@@ -131,6 +138,8 @@ mod tests {
         check("", "", &["10.0.0.0/8"], "no range for Services");
         check("10.96.0.0/16", "", &[], "10.96.0.0/16 10.97.0.0/16");
         check("10.1.0.0/16", "10.1.2.0/24", &[], "the ranges for pods (10.1.0.0/16) and Services");
+        check("", "10.96.0.16/28", &[], "10.244.0.0/16 10.96.0.16/28");
+        check("", "10.96.0.0/29", &[], "--service-cluster-ip-range 10.96.0.0/29 is too small");
         assert!("10.96.0.1/16".parse::<Range>().is_err());
         assert!("10.96.0.0/33".parse::<Range>().is_err());
         assert!("fd00::/64".parse::<Range>().is_err());
