@@ -266,8 +266,8 @@ impl Queue {
         self.events.add(change.clone());
     }
 
-    /// Room is being made for a popped pod. Tried again before that is done, it would pick further victims: events count
-    /// only from [`Queue::release`] on.
+    /// A popped pod is being told why it is refused, and room may be made for it. Tried again before that is done, it could
+    /// be bound first and told then, or pick further victims: events count only from [`Queue::release`] on.
     pub fn hold(&mut self, uid: Uid) {
         if let Some(entry) = self.entries.get_mut(&uid) {
             entry.held = Some(Worth::Nothing);

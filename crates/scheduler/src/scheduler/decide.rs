@@ -55,6 +55,8 @@ pub(super) struct Failed {
     pub nominated: Option<Box<str>>,
     /// What remains to be done to make room.
     pub work: Option<BoxFuture<'static, bool>>,
+    /// The queue holds the pod back until that is done and the pod is told.
+    pub held: bool,
 }
 
 impl Failed {
@@ -64,6 +66,7 @@ impl Failed {
             message: rejection.message(),
             nominated: Some(Box::default()),
             work: None,
+            held: false,
         }
     }
 
@@ -73,6 +76,7 @@ impl Failed {
             message: diagnosis.to_string(),
             nominated: Some(Box::default()),
             work: None,
+            held: false,
         }
     }
 }
@@ -202,11 +206,10 @@ impl Shared {
         if let Some(node) = &done.nominated {
             core.cluster.nominated_mut().set(pod, node);
         }
-        if done.work.is_some() {
-            core.queue.hold(pod.uid);
-        }
+        core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
-        Outcome::Refused(Failed { nominated: done.nominated, work: done.work, ..Failed::unfit(&diagnosis) })
+        let unfit = Failed::unfit(&diagnosis);
+        Outcome::Refused(Failed { nominated: done.nominated, work: done.work, held: true, ..unfit })
     }
 
     /// Takes the pod's place, on the node and with the plugins.

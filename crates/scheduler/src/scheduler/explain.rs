@@ -8,7 +8,7 @@ use tree::json;
 
 use super::Shared;
 use super::decide::Failed;
-use crate::pod::PodInfo;
+use crate::pod::{PodInfo, Uid};
 
 impl Shared {
     /// `was_nominated`: its binding has written a nomination, which the informer may not show yet.
@@ -16,22 +16,34 @@ impl Shared {
         self: &Arc<Shared>,
         pod: &Arc<PodInfo>,
         recorder: &Recorder,
-        failed: Failed,
+        mut failed: Failed,
         was_nominated: bool,
     ) {
-        let Failed { reason, message, nominated, work } = failed;
+        let (work, held) = (failed.work.take().map(tokio::spawn), failed.held);
+        self.write_why(pod, recorder, failed, was_nominated).await;
         if let Some(work) = work {
             let (shared, uid) = (self.clone(), pod.uid);
             tokio::spawn(async move {
-                let done = work.await;
-                let mut core = shared.core();
-                core.queue.release(uid, shared.now());
-                if !done {
-                    core.queue.retry(uid, shared.now());
-                }
-                shared.wake.notify_one();
+                let done = work.await.unwrap_or(false);
+                shared.release(uid, done);
             });
+        } else if held {
+            self.release(pod.uid, true);
         }
+    }
+
+    /// The pod may be tried again. `done`: nothing that was begun to make room for it has failed.
+    fn release(&self, uid: Uid, done: bool) {
+        let mut core = self.core();
+        core.queue.release(uid, self.now());
+        if !done {
+            core.queue.retry(uid, self.now());
+        }
+        self.wake.notify_one();
+    }
+
+    async fn write_why(&self, pod: &PodInfo, recorder: &Recorder, failed: Failed, was_nominated: bool) {
+        let Failed { reason, message, nominated, .. } = failed;
         // Gone, made anew, or bound all the same: nothing to explain.
         let Some(current) = self.pods.store().get_key(&pod.key()) else { return };
         if current.uid != pod.uid || !current.node_name.is_empty() {

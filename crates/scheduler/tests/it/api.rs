@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Body, Client, Transport, TransportError};
@@ -27,6 +28,8 @@ struct Inner {
     refusals: VecDeque<(u16, &'static str)>,
     bindings: usize,
     silent: Silent,
+    /// How long the next write to a pod's status is on its way.
+    delay: Option<Duration>,
 }
 
 /// What happens to bindings, and to whoever asks where a pod is.
@@ -171,6 +174,11 @@ impl Api {
         self.inner.lock().unwrap().refusals.push_back((code, reason));
     }
 
+    /// The next write to a pod's status arrives so much later.
+    pub fn delay_status(&self, seconds: u64) {
+        self.inner.lock().unwrap().delay = Some(Duration::from_secs(seconds));
+    }
+
     /// From now on.
     pub fn be_silent(&self, silent: Silent) {
         self.inner.lock().unwrap().silent = silent;
@@ -193,6 +201,14 @@ impl Transport for Api {
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
         let mut inner = self.inner.lock().unwrap();
         let path = request.uri().path();
+        let tells = path.contains("/pods/") && path.ends_with("/status");
+        if let Some(delay) = inner.delay.take_if(|_| tells) {
+            let api = self.clone();
+            return Box::pin(async move {
+                tokio::time::sleep(delay).await;
+                api.send(request).await
+            });
+        }
         let binds = path.ends_with("/binding");
         let asks = request.method() == "GET" && path.contains("/pods/");
         let lost = match inner.silent {

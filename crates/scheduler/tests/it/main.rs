@@ -216,3 +216,18 @@ async fn another_reason_is_no_transition() {
     assert!(told()["message"].as_str().unwrap().contains("Insufficient cpu"));
     assert!(told()["lastTransitionTime"].is_null());
 }
+
+/// Else it would be told that it has no node when it has one.
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_bound_while_its_refusal_is_on_the_way() {
+    let api = Api::default();
+    api.delay_status(10);
+    api.put("pods", pod("p", "1"));
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    api.put("nodes", node("one", "1"));
+    pass(5).await;
+    assert_eq!(api.bindings(), 0);
+    pass(10).await;
+    assert_eq!(node_of(&api, "p"), "one");
+}
