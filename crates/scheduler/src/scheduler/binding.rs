@@ -121,7 +121,7 @@ impl Shared {
     ) -> Result<(), Rejection> {
         for plugin in profile.at(Point::PreBind) {
             let Some(step) = plugin.pre_bind(&place.state, pod, &place.node) else { continue };
-            let lost = self.handle.waiting.add(pod.clone(), BTreeSet::from([plugin.name()]));
+            let mut lost = self.handle.waiting.add(pod.clone(), BTreeSet::from([plugin.name()]));
             let step = async {
                 self.nominate(pod, place).await;
                 step.await
@@ -129,9 +129,12 @@ impl Shared {
             let done = tokio::select! {
                 biased;
                 done = step => done,
-                lost = lost => lost.unwrap_or(Ok(())),
+                lost = &mut lost => lost.unwrap_or(Ok(())),
             };
             self.handle.waiting.allow(pod.uid, plugin.name());
+            // Whoever has taken the node away just as the step ended counts on it.
+            lost.close();
+            let done = done.and(lost.try_recv().unwrap_or(Ok(())));
             done.map_err(|rejection| rejection.during(&format!("PreBind plugin {:?}", plugin.name())))?;
         }
         Ok(())

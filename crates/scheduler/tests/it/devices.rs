@@ -43,6 +43,16 @@ fn make_claim(api: &Api, name: &str) {
     api.put("pods", pod);
 }
 
+/// The device of pod `p` is prepared.
+fn attach(api: &Api) {
+    let mut claim = api.get("resourceclaims", "p-gpu");
+    let condition = json!({"type": "attached", "status": "True", "reason": "", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    claim["status"]["devices"] =
+        json!([{"driver": "d", "pool": "b", "device": "x", "conditions": [condition]}]);
+    api.put("resourceclaims", claim);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_device_goes_from_one_pod_to_the_next() {
     let api = cluster(json!(null));
@@ -108,12 +118,7 @@ async fn a_pod_waits_until_its_device_is_prepared() {
     assert_eq!(node_of(&api, "p"), "");
     let told = "BindingConditionsPending p: waiting for binding conditions for device on node b";
     assert_eq!(api.events(), [told]);
-    let mut claim = api.get("resourceclaims", "p-gpu");
-    let condition = json!({"type": "attached", "status": "True", "reason": "", "message": "",
-        "lastTransitionTime": "2026-01-01T00:00:00Z"});
-    claim["status"]["devices"] =
-        json!([{"driver": "d", "pool": "b", "device": "x", "conditions": [condition]}]);
-    api.put("resourceclaims", claim);
+    attach(&api);
     pass(1).await;
     assert_eq!(node_of(&api, "p"), "b");
 }
@@ -165,4 +170,17 @@ async fn a_nomination_that_the_binding_replaces_frees_its_node() {
     make_claim(&api, "p");
     pass(1).await;
     assert_eq!([node_of(&api, "p"), node_of(&api, "large")], ["b", "a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_loses_its_node_as_its_wait_ends_is_not_bound() {
+    let api = cluster(json!(["attached"]));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    api.delete("nodes", "b");
+    attach(&api);
+    pass(1).await;
+    assert_eq!(api.bindings(), 0);
 }
