@@ -184,3 +184,39 @@ async fn a_pod_that_loses_its_node_as_its_wait_ends_is_not_bound() {
     pass(1).await;
     assert_eq!(api.bindings(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_is_made_anew_does_not_get_what_was_found_for_the_old_one() {
+    let api = cluster(json!(null));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    // The claim is written after the nomination.
+    api.delay_status(5);
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    let mut claim = api.get("resourceclaims", "p-gpu");
+    api.delete("resourceclaims", "p-gpu");
+    claim["metadata"]["uid"] = "other".into();
+    claim["spec"]["devices"]["requests"][0]["exactly"]["count"] = json!(2);
+    api.put("resourceclaims", claim);
+    pass(20).await;
+    assert!(api.get("resourceclaims", "p-gpu")["status"]["allocation"].is_null());
+    assert_eq!(api.bindings(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_loses_its_devices_is_not_ready() {
+    let api = cluster(json!(["attached"]));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    let mut claim = api.get("resourceclaims", "p-gpu");
+    claim["status"] = json!({});
+    api.put("resourceclaims", claim);
+    pass(10).await;
+    assert_eq!(api.bindings(), 0);
+    attach(&api);
+    pass(1).await;
+    assert_eq!(node_of(&api, "p"), "b");
+}

@@ -156,6 +156,7 @@ impl Binder {
         pod: &PodInfo,
     ) -> Result<ResourceClaim, String> {
         let (key, mut why) = (key_of(&claim), String::new());
+        let decided = uid(&claim).to_owned();
         for _ in 0..ATTEMPTS {
             match self.reserve_once(claim, allocation, pod).await {
                 Ok(claim) => return Ok(claim),
@@ -165,6 +166,10 @@ impl Binder {
             tokio::time::sleep(PAUSE).await;
             let newest = self.handle.read::<ResourceClaim>(&key).await;
             claim = newest.map_err(|error| format!("get updated claim {key} after conflict: {error}"))?;
+            // Another one of its name may ask for other devices.
+            if uid(&claim) != decided {
+                return Err(format!("claim {key} got deleted in the meantime"));
+            }
             if is_reserved_for(&claim, pod) && super::allocation(&claim).is_some() {
                 return Ok(claim);
             }
@@ -249,11 +254,16 @@ impl Binder {
     /// The name of a claim whose devices are not ready, and how much longer it has; nothing when all are.
     fn waiting(&self, taken: &[Taken]) -> Result<Option<(String, Duration)>, String> {
         for it in taken {
-            let Key { namespace, name } = key_of(&*it.claim());
+            let before = it.claim();
+            let Key { namespace, name } = key_of(&*before);
             let claim = self.claims.get(&namespace, &name);
             let claim =
                 claim.ok_or_else(|| format!("could not find ResourceClaim \"{namespace}/{name}\""))?;
             it.set(claim.clone());
+            // Without devices there are no conditions either, and it would pass for ready.
+            if uid(&claim) != uid(&before) || allocation(&claim).is_none() {
+                return Err(format!("claim {namespace}/{name} got deallocated elsewhere in the meantime"));
+            }
             match conditions::progress(&claim) {
                 Progress::Ready => {}
                 Progress::Failed(why) => return Err(why),

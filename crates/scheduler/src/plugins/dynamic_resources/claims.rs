@@ -98,8 +98,9 @@ impl Claims {
 
     /// The newest that is known of a claim.
     pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
-        let shown = self.informer.store().get(namespace, name)?;
+        // In this order, or the informer could show what was written, and have it forgotten, between the two.
         let known = self.known();
+        let shown = self.informer.store().get(namespace, name)?;
         let written = known.written.get(&Key::new(namespace, name));
         let newer =
             written.filter(|written| uid(written) == uid(&shown) && version(written) > version(&shown));
