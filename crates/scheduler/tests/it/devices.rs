@@ -220,3 +220,21 @@ async fn a_claim_that_loses_its_devices_is_not_ready() {
     pass(1).await;
     assert_eq!(node_of(&api, "p"), "b");
 }
+
+/// So the scheduler removes its own claims, and so a new list shows any that was freed and then deleted.
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_goes_with_its_device_is_noticed() {
+    let api = cluster(json!(null));
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    for name in ["p", "q"] {
+        api.put("pods", claiming(name));
+        make_claim(&api, name);
+        pass(20).await;
+    }
+    assert_eq!([node_of(&api, "p"), node_of(&api, "q")], ["b", ""]);
+    api.delete("pods", "p");
+    api.delete("resourceclaims", "p-gpu");
+    pass(1).await;
+    assert_eq!(node_of(&api, "q"), "b");
+}

@@ -46,7 +46,7 @@ pub(super) fn is_reserved_for(claim: &ResourceClaim, pod: &PodInfo) -> bool {
 }
 
 /// Whether the claim was made for the pod.
-fn is_owned_by(claim: &ResourceClaim, pod: &PodInfo) -> bool {
+pub(super) fn is_owned_by(claim: &ResourceClaim, pod: &PodInfo) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.meta.uid.as_ref())
 }

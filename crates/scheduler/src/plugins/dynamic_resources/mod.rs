@@ -37,7 +37,7 @@ use self::allocator::{Refusal, allocate};
 use self::binding::{Binder, Taken};
 use self::claimed::{Claimed, Found};
 pub(crate) use self::claims::Claims;
-use self::claims::uid;
+use self::claims::{is_owned_by, uid};
 use self::request::Sources;
 use self::selectors::Expressions;
 pub(crate) use self::stock::{Offered, Stock};
@@ -181,7 +181,7 @@ impl Plugin for DynamicResources {
         let node = Action::ADD | Action::UPDATE_NODE_LABEL | Action::UPDATE_NODE_ALLOCATABLE;
         vec![
             ClusterEvent::new(Resource::Node, node),
-            ClusterEvent::new(Resource::ResourceClaim, new_or_changed),
+            ClusterEvent::new(Resource::ResourceClaim, Action::ALL),
             ClusterEvent::new(Resource::Pod, Action::UPDATE_POD_GENERATED_RESOURCE_CLAIM),
             ClusterEvent::new(Resource::DeviceClass, new_or_changed),
             ClusterEvent::new(Resource::ResourceSlice, new_or_changed),
@@ -192,9 +192,12 @@ impl Plugin for DynamicResources {
         if let Some(changed) = change.after::<PodInfo>() {
             return changed.uid == pod.uid && self.binder.claims.of_pod(changed).is_ok();
         }
-        let Some(claim) = change.after::<ResourceClaim>() else { return true };
-        let Ok(own) = self.binder.claims.of_pod(pod) else { return false };
         let before = change.before::<ResourceClaim>();
+        let Some(claim) = change.after::<ResourceClaim>() else {
+            // A claim may go with its devices, or be one that an earlier attempt has left in the pod's way.
+            return before.is_none_or(|gone| allocation(gone).is_some() || is_owned_by(gone, pod));
+        };
+        let Ok(own) = self.binder.claims.of_pod(pod) else { return false };
         let freed = before.is_some_and(|before| allocation(before).is_some()) && allocation(claim).is_none();
         let is_own = own.iter().any(|own| uid(own) == uid(claim));
         freed || is_own && before.is_none_or(|before| before.status != claim.status)
