@@ -125,6 +125,11 @@ impl Shared {
         let core = &mut self.core();
         match event {
             Event::Added(pod) => self.pod_added(core, pod),
+            // The store was restored to a time before its binding: it must not be in its own way.
+            Event::Updated { old, new } if new.node_name.is_empty() && !old.node_name.is_empty() => {
+                self.pod_deleted(core, old);
+                self.pod_added(core, new);
+            }
             Event::Updated { old, new } if new.node_name.is_empty() => {
                 self.waiting_pod_updated(core, old, new)
             }

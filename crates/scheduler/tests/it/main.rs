@@ -231,3 +231,16 @@ async fn a_pod_is_not_bound_while_its_refusal_is_on_the_way() {
     pass(10).await;
     assert_eq!(node_of(&api, "p"), "one");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_whose_binding_a_restore_has_undone_is_bound_again() {
+    let api = Api::default();
+    api.put("nodes", node("one", "1"));
+    api.put("pods", pod("p", "1"));
+    let saved = api.pod("p");
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    api.put("pods", saved);
+    pass(1).await;
+    assert_eq!((node_of(&api, "p"), api.bindings()), ("one".to_owned(), 2));
+}
