@@ -140,6 +140,11 @@ impl RequestInfo {
         self.is_resource_request && self.verb != "proxy" && !passed_on
     }
 
+    /// Whether the verb is one of those that only read objects.
+    pub fn reads(&self) -> bool {
+        matches!(self.verb.as_str(), "get" | "list" | "watch")
+    }
+
     /// Requests that may stay open: no time-out, not counted against the in-flight limit.
     pub fn is_long_running(&self) -> bool {
         matches!(self.verb.as_str(), "watch" | "proxy")

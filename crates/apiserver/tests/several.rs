@@ -78,6 +78,23 @@ async fn who_names_no_version_reads_what_another_has_just_written() {
 }
 
 #[tokio::test]
+async fn who_writes_finds_what_another_has_just_written_whatever_the_query() {
+    if World::is_elsewhere() {
+        return;
+    }
+    let w = cluster(true).await;
+    let (store, mirror) = mirror_of(&w).await;
+    let behind = w.another_on(store, config(true));
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let made = w.post(maps, json!({"metadata": {"name": "new"}})).await.ok();
+    let version = made["metadata"]["resourceVersion"].as_str().unwrap();
+    let request = Request::delete(format!("{maps}/new?resourceVersion={version}"));
+    let request = request.header("authorization", "Bearer root-token").body(body("")).unwrap();
+    tokio::spawn(async { mirror.run().await.unwrap() });
+    assert_eq!(behind.handle(Peer::Plain, request).await.status(), 200);
+}
+
+#[tokio::test]
 async fn a_server_starts_over_an_etcd_that_is_full() {
     if World::is_elsewhere() {
         return;

@@ -181,9 +181,10 @@ impl ApiServer {
         mut request: Request<Body>,
         arrived: &Arrived<'_>,
     ) -> Result<Response<Body>, Status> {
-        // Others may write to the same store: what somebody has seen there must be seen here. Who names a version takes
-        // it from here, or waits for it.
-        if info.is_resource_request && query.get("resourceVersion").is_none_or(str::is_empty) {
+        // Others may write to the same store: what somebody has seen there must be seen here. A reader who names a
+        // version takes it from here, or waits for it.
+        let names_version = query.get("resourceVersion").is_some_and(|version| !version.is_empty());
+        if info.is_resource_request && !(names_version && info.reads()) {
             self.storage.store().linearizable().await.map_err(|e| storage::store_error(&e))?;
         }
         let attributes = authorization::Attributes::from(info);

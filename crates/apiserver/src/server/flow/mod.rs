@@ -174,8 +174,7 @@ impl FlowControl {
         if info.is_long_running() {
             return Ok(Admitted::default());
         }
-        let reads = matches!(info.verb.as_str(), "get" | "list" | "watch");
-        let (limit, in_flight, dropped) = match reads {
+        let (limit, in_flight, dropped) = match info.reads() {
             true => (self.limits.0, &self.in_flight.0, &self.dropped.0),
             false => (self.limits.1, &self.in_flight.1, &self.dropped.1),
         };
