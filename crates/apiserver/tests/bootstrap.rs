@@ -1,8 +1,12 @@
 //! What is there from the start, and what the server says of itself.
 
+use std::sync::Arc;
+
+use tokio::sync::Notify;
 use tree::{Value, json};
 
 use crate::access::{cluster, config, get};
+use crate::hooks::{Hooks, Reply};
 use crate::world::World;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
@@ -292,6 +296,60 @@ async fn a_webhook_that_is_down_hinders_no_start() {
     assert_eq!((world.get("/readyz").await.code, world.get(&role).await.code), (200, 404));
     world.delete(&format!("{hooks}/w")).await.ok();
     until(&world, &role, |role| role["rules"].is_array()).await;
+}
+
+/// While a server that starts is about to delete `first`, `next` takes its place; that one stays.
+async fn check_replaced_during_a_start(world: &World, collection: &str, first: Value, next: Value) {
+    let path = format!("{collection}/{}", first["metadata"]["name"].as_str().unwrap());
+    world.post(collection, first).await.ok();
+    let asked = Arc::new(Notify::new());
+    let tell = asked.clone();
+    let hooks = Hooks::new(move |_, _| {
+        tell.notify_one();
+        Reply::Response(json!({"allowed": true}))
+    })
+    .await;
+    let plural = collection.rsplit('/').next().unwrap();
+    let hook = json!({"name": "w.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": hooks.url("w"), "timeoutSeconds": 30,
+        "rules": [{"operations": ["DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [plural]}]});
+    let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    world.post(configurations, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    let other = world.another(config(true));
+    let mut start = Box::pin(apiserver::bootstrap::run(&other));
+    // It stands still from its question on.
+    tokio::select! {
+        biased;
+        () = asked.notified() => {}
+        _ = &mut start => panic!("nothing was to be deleted"),
+    }
+    world.delete(&path).await.ok();
+    let made = world.post(collection, next).await.ok();
+    start.await.unwrap();
+    assert_eq!(world.get(&path).await.ok()["metadata"]["uid"], made["metadata"]["uid"]);
+}
+
+#[tokio::test]
+async fn a_start_leaves_the_successor_of_a_wrong_binding_alone() {
+    let world = cluster(true).await;
+    let bindings = format!("{RBAC}/clusterrolebindings");
+    world.delete(&format!("{bindings}/system:discovery")).await.ok();
+    let wrong = json!({"metadata": {"name": "system:discovery"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}});
+    let mut own = wrong.clone();
+    own["metadata"]["annotations"] = json!({"rbac.authorization.kubernetes.io/autoupdate": "false"});
+    Box::pin(check_replaced_during_a_start(&world, &bindings, wrong, own)).await;
+}
+
+#[tokio::test]
+async fn a_start_leaves_the_successor_of_an_old_api_service_alone() {
+    let world = cluster(true).await;
+    let own = json!({"metadata": {"name": "v1.old.test"},
+        "spec": {"group": "old.test", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}});
+    let mut old = own.clone();
+    old["metadata"]["labels"] = json!({"kube-aggregator.kubernetes.io/automanaged": "onstart"});
+    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    Box::pin(check_replaced_during_a_start(&world, services, old, own)).await;
 }
 
 #[tokio::test]

@@ -50,8 +50,13 @@ pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
     // Versions that were served before and are no longer.
     for service in server.aggregator.services(server.storage.store()) {
         let of = &service.description;
-        if of.managed == "onstart" && !wanted.iter().any(|object| object["metadata"]["name"] == of.name) {
-            write(server, Method::DELETE, &of.name, "", None).await?;
+        if of.managed == "onstart"
+            && !wanted.iter().any(|object| object["metadata"]["name"] == of.name)
+            && let Some(object) = still_ours(server, &of.name, "onstart")?
+        {
+            // Not by its version: nobody would come by again after a write of its status.
+            let only = json!({"preconditions": {"uid": object["metadata"]["uid"]}});
+            settled(write(server, Method::DELETE, &of.name, "", Some(&only)).await)?;
         }
     }
     bootstrap::ensure_all(server, wanted, registration::put_right).await
@@ -139,14 +144,14 @@ async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), 
         let done = match step {
             Step::Create(object) => write(server, Method::POST, "", "", Some(&object)).await,
             Step::Delete(name) => {
-                let Some(object) = still_ours(server, &name)? else { continue };
+                let Some(object) = still_ours(server, &name, "true")? else { continue };
                 let version = &object["metadata"]["resourceVersion"];
                 let only = json!({"preconditions": {"resourceVersion": version.clone()}});
                 write(server, Method::DELETE, &name, "", Some(&only)).await
             }
             Step::Update(expected) => {
                 let name = expected["metadata"]["name"].as_str().unwrap_or_default();
-                let Some(mut object) = still_ours(server, name)? else { continue };
+                let Some(mut object) = still_ours(server, name, "true")? else { continue };
                 object["spec"] = expected["spec"].clone();
                 write(server, Method::PUT, name, "", Some(&object)).await
             }
@@ -174,9 +179,9 @@ fn stored(server: &ApiServer, name: &str) -> Result<Option<Value>, Status> {
     resource.map_or(Ok(None), |resource| server.storage.read(resource, "", name))
 }
 
-/// The APIService of a step, unless somebody has taken it over since the plan, or put their own in its place.
-fn still_ours(server: &ApiServer, name: &str) -> Result<Option<Value>, Status> {
-    Ok(stored(server, name)?.filter(|object| object["metadata"]["labels"][MANAGED] == "true"))
+/// An APIService that was seen to be `managed` so, unless somebody has taken it over since, or put their own in its place.
+fn still_ours(server: &ApiServer, name: &str, managed: &str) -> Result<Option<Value>, Status> {
+    Ok(stored(server, name)?.filter(|object| object["metadata"]["labels"][MANAGED] == managed))
 }
 
 async fn write(

@@ -389,7 +389,7 @@ async fn ensure(server: &Arc<ApiServer>, expected: &Value, reconcile: Reconcile)
             Some(existing) => match reconcile(&existing, expected) {
                 Change::Nothing => return Ok(()),
                 Change::Update(object) => write(server, resource, Method::PUT, &object).await,
-                Change::Recreate => match write(server, resource, Method::DELETE, expected).await {
+                Change::Recreate => match write(server, resource, Method::DELETE, &existing).await {
                     Ok(()) => write(server, resource, Method::POST, expected).await,
                     refused => refused,
                 },
@@ -423,8 +423,11 @@ async fn write_to(
     if !subresource.is_empty() {
         path.push_str(&format!("/{subresource}"));
     }
-    let body = (method != Method::DELETE).then_some(object);
-    server.call(UserInfo::loopback(), method, &path, body).await.map(|_| ())
+    // What has changed since it was read is not meant, nor is another of its name.
+    let options = (method == Method::DELETE)
+        .then(|| json!({"preconditions": {"resourceVersion": object["metadata"]["resourceVersion"]}}));
+    let body = options.as_ref().unwrap_or(object);
+    server.call(UserInfo::loopback(), method, &path, Some(body)).await.map(|_| ())
 }
 
 /// Where a write of this object goes. Escaped: a role's name may have blanks and question marks in it.

@@ -203,7 +203,8 @@ async fn collect(server: &Arc<ApiServer>) -> Result<(), Status> {
     for lease in server.storage.read_all(resource, "kube-system") {
         if is_expired(&lease, now) {
             match write(server, resource, Method::DELETE, &lease).await {
-                Err(status) if status.is_not_found() => {}
+                // Somebody else was quicker, or its server is back.
+                Err(status) if status.is_not_found() || status.is_conflict() => {}
                 other => other?,
             }
         }

@@ -15,10 +15,10 @@ use http::Method;
 use kinds::check::text;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
-use tree::{Value, json};
+use tree::Value;
 
 use self::plan::Plan;
-use super::{path_of, write};
+use super::write;
 use crate::registry::meta;
 use crate::request::UserInfo;
 use crate::server::ApiServer;
@@ -135,9 +135,7 @@ async fn step(
 
 /// Deletes a candidate, unless it has just come back.
 async fn collect(server: &Arc<ApiServer>, candidates: &Resource, candidate: &Value) -> Result<(), Status> {
-    let path = path_of(candidates, &Method::DELETE, candidate);
-    let options = json!({"preconditions": {"resourceVersion": candidate["metadata"]["resourceVersion"]}});
-    server.call(UserInfo::loopback(), Method::DELETE, &path, Some(&options)).await.map(|_| ())
+    write(server, candidates, Method::DELETE, candidate).await
 }
 
 /// Tells of a failure. That somebody else was quicker is none: the next round sees what they did.
