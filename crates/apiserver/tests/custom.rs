@@ -862,6 +862,33 @@ async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
 }
 
 #[tokio::test]
+async fn a_definition_that_is_made_again_keeps_its_names_from_a_controller_that_lags() {
+    let world = World::new().await;
+    let mut controller = Box::pin(apiserver::custom::controller::keep(world.server.clone()));
+    world.post(DEFINITIONS, widgets()).await.ok();
+    // After this it stands still.
+    tokio::select! {
+        () = &mut controller => panic!("the controller has ended"),
+        () = until(&world, "/apis/example.com/v1", |code| code == 200) => {}
+    }
+    let path = format!("{DEFINITIONS}/widgets.example.com");
+    let status = world.get(&path).await.ok()["status"].clone();
+    world.delete(&path).await.ok();
+    world.patch("merge", &path, json!({"metadata": {"finalizers": null}})).await.ok();
+    let mut other = widgets();
+    other["metadata"]["name"] = "gadgets.example.com".into();
+    other["spec"]["names"] = json!({"plural": "gadgets", "kind": "Gadget", "shortNames": ["w"]});
+    world.post(DEFINITIONS, other).await.ok();
+    world.post(DEFINITIONS, widgets()).await.ok();
+    // As another server would.
+    world.patch("merge", &format!("{path}/status"), json!({"status": status})).await.ok();
+    tokio::spawn(controller);
+    let gadgets = format!("{DEFINITIONS}/gadgets.example.com");
+    crate::bootstrap::until(&world, &gadgets, |it| it["status"]["conditions"][0].is_object()).await;
+    assert_eq!(world.get(&gadgets).await.ok()["status"]["conditions"][0]["reason"], "ShortNamesConflict");
+}
+
+#[tokio::test]
 async fn metrics_go_with_their_definition() {
     let world = world().await;
     let counted = async |labels: &str| {

@@ -10,7 +10,7 @@ use std::{
 
 use apiextensions::status::{self, Deletion};
 use apimachinery::{schema::Resource, status::Status};
-use etcd::{EventKind, KeyRange, Range, Watch};
+use etcd::{KeyRange, Range, Watch};
 use futures::StreamExt as _;
 use http::Method;
 use tree::Value;
@@ -30,23 +30,37 @@ const RETRY: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is kept of every definition: all but its schemas, which are most of it.
+/// What is kept of every definition: its revision, and all but its schemas, which are most of it.
 #[derive(Default)]
-struct Known(BTreeMap<String, Value>);
+struct Known(BTreeMap<String, (i64, Value)>);
 
 impl Known {
-    fn note(&mut self, definition: &Value) {
-        let mut brief = definition.clone();
-        brief["spec"]["versions"] = Value::Null;
-        self.0.insert(meta::name(definition).to_owned(), brief);
+    /// Takes in what is stored now. Events would not do: they lag, and a name that is taken would look free meanwhile.
+    fn catch_up(&mut self, server: &ApiServer, crds: &Resource) {
+        let all = server.storage.all(crds, "");
+        let there: BTreeSet<&str> = all.iter().map(|kv| storage::name_in(crds, &kv.key).1).collect();
+        self.0.retain(|name, _| there.contains(name.as_str()));
+        for kv in &all {
+            let name = storage::name_in(crds, &kv.key).1;
+            if self.0.get(name).is_none_or(|(revision, _)| *revision != kv.mod_revision)
+                && let Ok(mut brief) = server.storage.decode(crds, kv)
+            {
+                brief["spec"]["versions"] = Value::Null;
+                self.0.insert(name.to_owned(), (kv.mod_revision, brief));
+            }
+        }
+    }
+
+    fn definitions(&self) -> impl Iterator<Item = &Value> {
+        self.0.values().map(|(_, brief)| brief)
     }
 
     /// Definitions of the same group whose names were not all to be had.
     fn waiting(&self, group: &str) -> Vec<String> {
-        let waits = |(_, other): &(&String, &Value)| {
+        let waits = |other: &&Value| {
             other["spec"]["group"] == group && !status::is_true(&other["status"], "NamesAccepted")
         };
-        self.0.iter().filter(waits).map(|(name, _)| name.clone()).collect()
+        self.definitions().filter(waits).map(|other| meta::name(other).to_owned()).collect()
     }
 }
 
@@ -60,16 +74,12 @@ pub async fn keep(server: Arc<ApiServer>) {
     while !server.shutdown.is_cancelled() {
         let store = server.storage.store();
         let mut known = Known::default();
-        let mut again = BTreeSet::new();
-        let Ok(found) = store.range(&Range::prefix(prefix.clone())) else { return };
-        let mut stream =
-            store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(found.revision + 1));
-        for kv in &found.kvs {
-            if let Ok(definition) = server.storage.decode(crds, kv) {
-                known.note(&definition);
-                again.insert(meta::name(&definition).to_owned());
-            }
-        }
+        let Ok(from) = store.range(&Range::prefix(prefix.clone())).map(|found| found.revision + 1) else {
+            return;
+        };
+        let mut stream = store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(from));
+        known.catch_up(&server, crds);
+        let mut again: BTreeSet<String> = known.0.keys().cloned().collect();
         loop {
             let todo = std::mem::take(&mut again);
             for name in todo {
@@ -90,12 +100,10 @@ pub async fn keep(server: Arc<ApiServer>) {
                 () = tokio::time::sleep(wait) => continue,
             };
             let Some(Ok(batch)) = next else { break };
+            known.catch_up(&server, crds);
             for event in &batch.events {
                 let name = storage::name_in(crds, &event.kv.key).1;
-                match event.kind {
-                    EventKind::Delete => drop(known.0.remove(name)),
-                    EventKind::Put => drop(again.insert(name.to_owned())),
-                }
+                again.insert(name.to_owned());
                 // It may have given up a name.
                 again.extend(known.waiting(name.split_once('.').unwrap_or_default().1));
             }
@@ -115,7 +123,8 @@ async fn look_after(
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
     let bad_bundle = kinds::apiextensions::has_bad_bundle(&definition);
-    if let Some(status) = status::plan(&definition, known.0.values(), bad_bundle, &now) {
+    known.catch_up(server, crds);
+    if let Some(status) = status::plan(&definition, known.definitions(), bad_bundle, &now) {
         definition["status"] = status;
         match put_status(server, &definition).await {
             // Somebody was faster: theirs is an event, and we come by again.
@@ -123,7 +132,6 @@ async fn look_after(
             other => definition = other?,
         }
     }
-    known.note(&definition);
     let uid = meta::text(&definition, "uid");
     if waits_for_us(&definition)
         && going.lock().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned())
