@@ -30,7 +30,6 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
 }
 
 async fn once(context: &Context, pods: &Pods) {
-    // Before the look at the runtime, so that what comes in between is not taken for an orphan.
     let overview = match context.runtime.overview().await {
         Ok(overview) => overview,
         Err(error) => {
@@ -38,12 +37,14 @@ async fn once(context: &Context, pods: &Pods) {
             return;
         }
     };
-    let claimed: BTreeSet<String> = pods.uids().into_iter().collect();
+    let known: BTreeSet<String> = pods.uids().into_iter().collect();
+    // Removing takes time, and pods come meanwhile. Each has its worker before it has anything else.
+    let claimed = |uid: &str| known.contains(uid) || pods.get(uid).is_some();
     let owner = context.owner();
     let client = &context.runtime.client;
     let mut alive: BTreeSet<&String> = BTreeSet::new();
     for (uid, pod) in &overview {
-        if claimed.contains(uid) {
+        if claimed(uid) {
             continue;
         }
         if pod.owner != owner {
@@ -68,7 +69,7 @@ async fn once(context: &Context, pods: &Pods) {
             }
         }
     }
-    let orphan = |uid: &str| !claimed.contains(uid) && !alive.contains(&uid.to_owned());
+    let orphan = |uid: &str| !claimed(uid) && !alive.contains(&uid.to_owned());
     directories(context, orphan);
     if let Some(links) = &context.config.container_logs_dir {
         dangling(links, &context.config.pod_logs_dir);

@@ -727,6 +727,42 @@ async fn what_others_made_and_what_came_from_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_comes_while_orphans_go_is_none_of_them() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("orphans").await;
+    let spec = json!({"terminationGracePeriodSeconds": 1, "containers": [shell(WAIT)]});
+    let all = node.config.root_dir.join("pods");
+    let dir_of = |pod: Value| all.join(pod["metadata"]["uid"].as_str().expect("a uid"));
+    let names = ["a", "b", "c", "d"];
+    let mut orphans = Vec::new();
+    for name in names {
+        node.create(name, spec.clone());
+        orphans.push(dir_of(until_ready(&node, name).await));
+    }
+    node.stop_kubelet().await;
+    for name in names {
+        node.api.forget_pod(name);
+    }
+    node.start_kubelet().await;
+    // Until the first of them has gone.
+    for _ in 0..1000 {
+        if node.cri.list_pod_sandboxes(None).await.expect("list").len() < names.len() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    node.create("new", spec);
+    let mark = dir_of(node.api.pod("new").expect("a pod")).join("mark");
+    node.api.until("its directory", |_| std::fs::write(&mark, "").ok()).await;
+    node.api.until("the orphans gone", |_| orphans.iter().all(|dir| !dir.exists()).then_some(())).await;
+    until_ready(&node, "new").await;
+    assert!(mark.exists());
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_static_pod_with_its_own_uid_is_changed_in_place() {
     if !node::possible() {
         return;
