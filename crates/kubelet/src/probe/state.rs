@@ -8,7 +8,7 @@ use api::core::v1::Probe;
 pub enum Outcome {
     Success,
     Failure,
-    /// It could not be carried out; counts as a failure, in a series of its own.
+    /// It could not be carried out; that says nothing of the container, and does not count.
     Unknown,
 }
 
@@ -49,6 +49,9 @@ impl Series {
 
     /// Adds an outcome; answers with the result once the series is long enough.
     pub fn push(&mut self, outcome: Outcome) -> Option<bool> {
+        if outcome == Outcome::Unknown {
+            return None;
+        }
         self.run = if self.last == Some(outcome) { self.run.saturating_add(1) } else { 1 };
         self.last = Some(outcome);
         let good = outcome == Outcome::Success;
@@ -69,8 +72,8 @@ mod tests {
             (1, 3, "fff", "--f"),
             (1, 3, "ffsff", "--s--"),
             (2, 1, "sfss", "-f-s"),
-            (1, 2, "fufu", "----"),
-            (1, 2, "uu", "-f"),
+            (1, 2, "fufu", "--f-"),
+            (1, 2, "uu", "--"),
         ] {
             let probe = Probe {
                 success_threshold: Some(success),
