@@ -105,14 +105,13 @@ impl Probes {
         self: &Arc<Self>,
         pod: &Arc<Pod>,
         observed: &Observed,
+        host_ips: &[String],
         was_ready: impl Fn(&str) -> bool,
         wake: &Arc<Notify>,
     ) {
         let uid = spec::uid(pod);
-        let ip = match spec::host_network(pod) {
-            true => "127.0.0.1".to_owned(),
-            false => observed.ips().first().cloned().unwrap_or_default(),
-        };
+        let ips = if spec::host_network(pod) { host_ips } else { observed.ips() };
+        let ip = ips.first().cloned().unwrap_or_default();
         let mut containers = lock(&self.containers);
         containers.retain(|id, e| e.uid != uid || observed.running().any(|c| &c.id == id));
         for seen in observed.running() {

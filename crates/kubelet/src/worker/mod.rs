@@ -239,7 +239,7 @@ impl Worker {
             let all = known.container_statuses.iter().chain(&known.init_container_statuses).flatten();
             all.filter(|s| s.ready).any(|s| s.container_id.as_deref().is_some_and(|i| i.ends_with(id)))
         };
-        self.context.probes.sync(pod, &observed, was_ready, &self.wake);
+        self.context.probes.sync(pod, &observed, &self.context.host_ips, was_ready, &self.wake);
         let status = self.show(pod, &observed, false);
         if spec::is_terminal(status.phase.as_deref()) {
             self.stage = Stage::Terminating;

@@ -631,6 +631,25 @@ async fn probes_decide() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pod_on_the_node_s_network_is_probed_at_the_node_s_address() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("first").await;
+    node.stop_kubelet().await;
+    node.config.node_name = "second".into();
+    node.config.node_ips = vec![[127, 0, 0, 2].into()];
+    node.start_kubelet().await;
+    let listener = std::net::TcpListener::bind("127.0.0.2:0").expect("a port");
+    let port = i64::from(listener.local_addr().expect("an address").port());
+    let mut probed = shell(WAIT);
+    probed["readinessProbe"] = json!({"tcpSocket": {"port": port}, "periodSeconds": 1});
+    node.create("host", json!({"hostNetwork": true, "containers": [probed]}));
+    assert_eq!(until_ready(&node, "host").await["status"]["podIP"], "127.0.0.2");
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_others_made_and_what_came_from_files() {
     if !node::possible() {
         return;
