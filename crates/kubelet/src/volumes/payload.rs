@@ -54,6 +54,11 @@ pub fn budget() -> Budget {
     Budget::new("the files of the pod's volumes", 256 << 20)
 }
 
+/// Validation lets `./a` and `a//b` pass.
+fn plain(path: &str) -> String {
+    path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
+}
+
 /// A file takes a page more than its data at most.
 fn file(data: &[u8], mode: u32, budget: &Budget) -> Result<File, String> {
     budget.spend(data.len() + 4096).map(|()| File { data: data.to_vec(), mode, uid: None })
@@ -96,7 +101,7 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option
                 let uid = common_user(pod);
                 let fs_group = spec::spec(pod).security_context.as_ref().and_then(|c| c.fs_group);
                 let mode = if uid.is_some() || fs_group.is_some() { 0o600 } else { default };
-                files.insert(s.path.clone(), File { uid, ..file(token.as_bytes(), mode, resolved.budget)? });
+                files.insert(plain(&s.path), File { uid, ..file(token.as_bytes(), mode, resolved.budget)? });
             } else {
                 return Err(format!("volume {:?} has a source that this kubelet does not know", volume.name));
             }
@@ -161,7 +166,7 @@ impl Ask<'_> {
             match data.get(item.key.as_str()) {
                 Some(data) => {
                     let mode = item.mode.map_or(self.mode, |m| m as u32);
-                    files.insert(item.path.clone(), file(data, mode, budget)?);
+                    files.insert(plain(&item.path), file(data, mode, budget)?);
                 }
                 None if self.optional == Some(true) => {}
                 None => return Err(format!("{what} references non-existent {what} key: {}", item.key)),
@@ -203,7 +208,7 @@ fn downward(
             continue;
         };
         let mode = item.mode.map_or(mode, |m| m as u32);
-        files.insert(item.path.clone(), file(text.as_bytes(), mode, resolved.budget)?);
+        files.insert(plain(&item.path), file(text.as_bytes(), mode, resolved.budget)?);
     }
     Ok(())
 }
@@ -249,6 +254,10 @@ mod tests {
         check(
             json!({"name": "v", "configMap": {"name": "m", "items": [{"key": "no", "path": "x"}]}}),
             Err("configmap references non-existent configmap key: no"),
+        );
+        check(
+            json!({"name": "v", "configMap": {"name": "m", "items": [{"key": "a", "path": "./x"}, {"key": "b", "path": "y//./z/"}]}}),
+            Ok("x:644=1 y/z:644=2"),
         );
         check(json!({"name": "v", "configMap": {"name": "no"}}), Err("configmap \"no\" not found"));
         check(json!({"name": "v", "configMap": {"name": "no", "optional": true}}), Ok(""));
