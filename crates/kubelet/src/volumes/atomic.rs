@@ -23,39 +23,23 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
     if let Some(current) = &current
         && same(&dir.join(current), files, group)
     {
-        return Ok(false);
+        // A kubelet may have been killed before it had made the links.
+        return show(dir, files).map(|_| false);
     }
     let fresh = PathBuf::from(format!("..{stamp}"));
     let base = dir.join(&fresh);
     fs::create_dir(&base)?;
-    set(&base, 0o755, None, group)?;
-    for (path, file) in files {
-        let mut parent = base.clone();
-        if let Some(above) = Path::new(path).parent() {
-            for part in above.components() {
-                parent.push(part);
-                if !parent.exists() {
-                    fs::create_dir(&parent)?;
-                    set(&parent, 0o755, None, group)?;
-                }
-            }
-        }
-        let at = base.join(path);
-        fs::write(&at, &file.data)?;
-        set(&at, file.mode, file.uid, group)?;
-    }
     let _ = fs::remove_file(dir.join(DATA_NEW));
-    symlink(&fresh, dir.join(DATA_NEW))?;
-    fs::rename(dir.join(DATA_NEW), dir.join(DATA))?;
-
-    let first = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
-    let visible: BTreeSet<String> = files.keys().map(first).collect();
-    for name in &visible {
-        let link = dir.join(name);
-        if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA).join(name), link)?;
-        }
+    let made = fill(&base, files, group)
+        .and_then(|()| symlink(&fresh, dir.join(DATA_NEW)))
+        .and_then(|()| fs::rename(dir.join(DATA_NEW), dir.join(DATA)));
+    if let Err(error) = made {
+        // It is tried again and again, and most volumes lie in memory.
+        let _ = super::remove::tree(&base);
+        return Err(error);
     }
+
+    let visible = show(dir, files)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -70,6 +54,39 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
         }
     }
     Ok(true)
+}
+
+fn fill(base: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
+    set(base, 0o755, None, group)?;
+    for (path, file) in files {
+        let mut parent = base.to_owned();
+        if let Some(above) = Path::new(path).parent() {
+            for part in above.components() {
+                parent.push(part);
+                if !parent.exists() {
+                    fs::create_dir(&parent)?;
+                    set(&parent, 0o755, None, group)?;
+                }
+            }
+        }
+        let at = base.join(path);
+        fs::write(&at, &file.data)?;
+        set(&at, file.mode, file.uid, group)?;
+    }
+    Ok(())
+}
+
+/// Makes the links that are missing, and answers with all visible names.
+fn show(dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
+    let first = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
+    let visible: BTreeSet<String> = files.keys().map(first).collect();
+    for name in &visible {
+        let link = dir.join(name);
+        if fs::symlink_metadata(&link).is_err() {
+            symlink(Path::new(DATA).join(name), link)?;
+        }
+    }
+    Ok(visible)
 }
 
 fn check(path: &str) -> io::Result<()> {
@@ -156,6 +173,23 @@ mod tests {
         names.sort();
         assert_eq!(names, ["..data", "..t3", "a", "b"]);
         assert_eq!(fs::read_to_string(dir.join("a")).expect("read"), "3");
+    }
+
+    #[test]
+    fn a_write_that_was_cut_short_is_finished() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let dir = dir.path();
+        write(dir, &files(&[("a", "1")]), "t1", None).expect("write");
+        fs::remove_file(dir.join("a")).expect("remove");
+        write(dir, &files(&[("a", "1")]), "t2", None).expect("write");
+        assert_eq!(fs::read_to_string(dir.join("a")).expect("read"), "1");
+    }
+
+    #[test]
+    fn a_write_that_fails_leaves_nothing() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        assert!(write(dir.path(), &files(&[("a", "1"), ("a/b", "2")]), "t", None).is_err());
+        assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 0);
     }
 
     #[test]
