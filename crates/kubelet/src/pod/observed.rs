@@ -84,12 +84,17 @@ impl Observed {
         self.running().next().is_some()
     }
 
-    /// Puts everything into order: newest first.
+    /// Puts everything into order: newest first, of the containers among those of a name. The clock may have been
+    /// set back between two, so their numbers come first.
     pub fn sort(&mut self) {
         self.sandboxes.sort_by(|a, b| {
             (b.attempt, b.created_at).cmp(&(a.attempt, a.created_at)).then_with(|| a.id.cmp(&b.id))
         });
-        self.containers.sort_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
+        self.containers.sort_by(|a, b| {
+            (b.restart_count, b.created_at)
+                .cmp(&(a.restart_count, a.created_at))
+                .then_with(|| a.id.cmp(&b.id))
+        });
     }
 }
 
@@ -149,6 +154,19 @@ pub fn container(status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_newest_life_does_not_go_by_the_clock() {
+        let life = |restart_count: i32, created_at: i64| Container {
+            name: "c".into(),
+            restart_count,
+            created_at,
+            ..Container::default()
+        };
+        let mut observed = Observed { containers: vec![life(0, 100), life(1, 50)], ..Observed::default() };
+        observed.sort();
+        assert_eq!(observed.container("c"), Some(&life(1, 50)));
+    }
 
     #[test]
     fn every_new_death_counts() {
