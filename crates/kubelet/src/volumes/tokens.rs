@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use api::core::v1::{Pod, ServiceAccount};
 use apimachinery::clock::Clock;
 use client::Client;
 use jiff::{SignedDuration, Timestamp};
+use tokio::time::Instant;
 
 use super::payload::TokenKey;
 use crate::pod::spec;
@@ -15,11 +17,14 @@ use crate::pod::spec;
 /// A token is asked for anew after this time, however long it lasts.
 const OLDEST: SignedDuration = SignedDuration::from_hours(24);
 
+/// Each with when it came.
+type Cache = BTreeMap<(String, TokenKey), (Token, Instant)>;
+
 /// Tokens that were asked for, by pod.
 pub struct Tokens {
     client: Client,
     clock: Arc<dyn Clock>,
-    cache: Mutex<BTreeMap<(String, TokenKey), Token>>,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Clone)]
@@ -47,6 +52,12 @@ impl Token {
         let day = self.issued.checked_add(OLDEST).unwrap_or(self.expires);
         early.min(day)
     }
+
+    /// By both clocks: that of the wall may be set back, and the `age` stands still while a machine sleeps.
+    fn is_fresh(&self, now: Timestamp, age: Duration) -> bool {
+        let due = self.refresh_at();
+        now < due && age < due.duration_since(self.issued).unsigned_abs()
+    }
 }
 
 impl Tokens {
@@ -59,18 +70,18 @@ impl Tokens {
         let id = (spec::uid(pod).to_owned(), key.clone());
         let now = self.clock.now();
         let cached = self.cache().get(&id).cloned();
-        if let Some(token) = cached.as_ref().filter(|t| now < t.refresh_at()) {
+        if let Some((token, _)) = cached.as_ref().filter(|(t, came)| t.is_fresh(now, came.elapsed())) {
             return Ok((token.text.clone(), token.refresh_at()));
         }
         match self.request(pod, key).await {
             Ok(token) => {
                 let answer = (token.text.clone(), token.refresh_at());
-                self.cache().insert(id, token);
+                self.cache().insert(id, (token, Instant::now()));
                 Ok(answer)
             }
             // The old one still works: try again in a while.
-            Err(error) => match cached.filter(|t| now < t.expires) {
-                Some(token) => {
+            Err(error) => match cached.filter(|(t, _)| now < t.expires) {
+                Some((token, _)) => {
                     tracing::warn!(pod = spec::full(pod), "a token could not be renewed: {error}");
                     let again = now.checked_add(SignedDuration::from_secs(30)).unwrap_or(now);
                     Ok((token.text, again))
@@ -110,7 +121,7 @@ impl Tokens {
         self.cache().retain(|(of, _), _| of != uid);
     }
 
-    fn cache(&self) -> std::sync::MutexGuard<'_, BTreeMap<(String, TokenKey), Token>> {
+    fn cache(&self) -> std::sync::MutexGuard<'_, Cache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -127,6 +138,17 @@ mod tests {
         for now in [0, 86_400, 2 * 86_400] {
             let token = Token::of(tree::from_value(&answer).expect("an answer"), at(now));
             assert_eq!(token.expect("a token").refresh_at(), at(now + 2880));
+        }
+    }
+
+    #[test]
+    fn renewal_does_not_wait_for_a_clock_that_was_set_back() {
+        let at = |s: i64| Timestamp::from_second(s).expect("in range");
+        let token = Token { text: String::new(), issued: at(10_000), expires: at(13_600) };
+        for (now, age, expect) in
+            [(10_060, 60, true), (60, 60, true), (2880, 2880, false), (12_880, 60, false)]
+        {
+            assert_eq!(token.is_fresh(at(now), Duration::from_secs(age)), expect, "{now} {age}");
         }
     }
 
