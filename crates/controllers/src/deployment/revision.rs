@@ -80,13 +80,16 @@ pub(super) fn annotate_new(d: &Deployment, rs: &mut ReplicaSet, new_revision: i6
 }
 
 fn extend_history(history: &str, revision: &str) -> Option<String> {
-    let mut parts: Vec<&str> = history.split(',').filter(|part| !part.is_empty()).collect();
-    parts.push(revision);
-    let length = |parts: &[&str]| parts.iter().map(|part| part.len() + 1).sum::<usize>().saturating_sub(1);
-    while length(&parts) > HISTORY && parts.len() > 1 {
-        parts.remove(0);
+    let mut room = HISTORY.checked_sub(revision.len())?;
+    let mut parts = vec![revision];
+    // From the newest, as far as there is room: a user may have written a hundred thousand.
+    for part in history.rsplit(',').filter(|part| !part.is_empty()) {
+        let Some(left) = room.checked_sub(part.len() + 1) else { break };
+        room = left;
+        parts.push(part);
     }
-    (length(&parts) <= HISTORY).then(|| parts.join(","))
+    parts.reverse();
+    Some(parts.join(","))
 }
 
 /// Notes the Deployment's size on a ReplicaSet. Answers whether anything changed.
@@ -178,6 +181,9 @@ mod tests {
         let next = extend_history(&long, "1400").unwrap();
         assert_eq!(next.len(), 1999);
         assert!(next.starts_with("1001,") && next.ends_with(",1400"));
+        // As long as an annotation may be.
+        assert_eq!(extend_history(&"1,".repeat(130_000), "22"), Some("1,".repeat(999) + "22"));
+        assert_eq!(extend_history("1", &"0".repeat(HISTORY + 1)), None);
     }
 
     /// The subjects of upstream's `TestDeploymentController_cleanupDeployment`.
