@@ -19,6 +19,8 @@ impl Failures {
     /// long. After a quiet time of twice the longest pause all is forgotten.
     pub(super) fn pause(&mut self, key: String, now: Timestamp) -> Option<Duration> {
         let since = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
+        // After the clock was set back a pause would last until it has caught up.
+        self.by_key.values_mut().for_each(|(_, at)| *at = now.min(*at));
         self.by_key.retain(|_, (_, at)| since(*at) <= LONGEST * 2);
         let next = match self.by_key.get(&key) {
             Some((pause, at)) if since(*at) < *pause => return Some(*pause),
@@ -52,5 +54,8 @@ mod tests {
         check(205, Some(8));
         check(10_000, None);
         check(10_000, Some(1));
+        // The clock is set back.
+        check(5_000, Some(1));
+        check(5_001, None);
     }
 }

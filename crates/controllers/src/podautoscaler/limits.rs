@@ -58,8 +58,12 @@ pub(super) struct Limits<'a> {
 }
 
 impl History {
-    /// The size that an autoscaler finds counts as recommended.
+    /// Begins a look. The size that an autoscaler finds at its first counts as recommended.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
+        // After the clock was set back these would count as recent until it has caught up.
+        for (_, at) in self.recommended.iter_mut().chain(&mut self.added).chain(&mut self.removed) {
+            *at = now.min(*at);
+        }
         if self.recommended.is_empty() {
             self.recommended.push((current, now));
         }

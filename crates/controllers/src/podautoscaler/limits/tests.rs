@@ -121,3 +121,18 @@ fn what_is_remembered() {
     history.scaled(&spec, 5, 6, at(70));
     assert_eq!((history.added, history.removed), (vec![(1, at(70))], vec![(2, at(150))]));
 }
+
+#[test]
+fn a_clock_that_is_set_back_costs_one_window() {
+    let rules = rules("Max", json!(0), &[("Pods", 4, 60)]);
+    let spec = spec(json!({"scaleUp": rules, "scaleDown": rules}));
+    let mut history = History::default();
+    history.begin(3, at(0));
+    history.scaled(&spec, 3, 7, at(0));
+    let mut look = |before: i64| {
+        history.begin(7, at(before));
+        history.limit(&limits(&spec, before), 7, 20).replicas
+    };
+    assert_eq!(look(86_400), 7);
+    assert_eq!(look(86_400 - 61), 11);
+}
