@@ -11,6 +11,7 @@
 
 mod bootstrap;
 mod certificates;
+mod clock_jumps;
 mod clusterroleaggregation;
 mod config;
 mod context;

@@ -17,7 +17,7 @@ use crate::context::{Context, name, namespace, uid};
 use crate::error::Doing;
 use crate::metrics::Metric;
 use crate::written::Written;
-use crate::{Error, Result, owners};
+use crate::{Error, Result, clock_jumps, owners};
 use plan::Next;
 use schedule::Schedule;
 
@@ -51,6 +51,7 @@ pub(crate) fn start(context: &Context) {
         this.owner_changed(event.object());
     });
     let queue = controller.queue.clone();
+    clock_jumps::requeue(context, &controller.crons, &queue);
     context.work("cronjob", &queue, context.config.concurrency.cron_job, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }

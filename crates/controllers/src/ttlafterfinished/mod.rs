@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::context::Context;
 use crate::error::Doing;
 use crate::metrics::Metric;
-use crate::{Result, job};
+use crate::{Result, clock_jumps, job};
 
 const LATE: Metric = Metric::histogram(
     "ttl_after_finished_controller_job_deletion_duration_seconds",
@@ -37,6 +37,7 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let queue = controller.queue.clone();
+    clock_jumps::requeue(context, &controller.jobs, &queue);
     context.work("ttl_jobs_to_delete", &queue, context.config.concurrency.ttl_after_finished, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }

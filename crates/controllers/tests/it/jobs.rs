@@ -373,6 +373,19 @@ async fn a_cron_job_that_is_gone_starts_nothing_though_its_informer_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cron_job_follows_a_clock_that_is_set_forward() {
+    let fake = World::cluster();
+    fake.put("cronjobs", cron_job(json!({"schedule": "0 0 * * *"})));
+    let world = World::over(fake, &["cronjob"]).await;
+    assert_eq!(made(&world.fake).len(), 0);
+    // To a little after midnight.
+    world.clock.1.store(2 * 3600, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(made(&world.fake).len(), 1);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_ended_job_goes_when_its_time_is_over() {
     let world = World::start().await;
     world.fake.put("jobs", job(json!({"ttlSecondsAfterFinished": 100, "completions": 1, "parallelism": 1})));
