@@ -18,8 +18,9 @@ use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{CertificateParams, CertifiedIssuer, KeyPair};
 use rustls::{ServerConfig, pki_types::PrivateKeyDer};
-use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tree::{Value, json};
 
 /// What a path answers to a review: a `response` without its uid, or something else altogether.
@@ -41,6 +42,7 @@ pub struct Hooks {
     pub bundle: String,
     asked: Arc<Mutex<Vec<(String, Value)>>>,
     connections: Arc<AtomicUsize>,
+    frames: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 impl Hooks {
@@ -86,14 +88,20 @@ impl Hooks {
         let port = listener.local_addr().unwrap().port();
         let asked = Arc::new(Mutex::new(Vec::new()));
         let connections = Arc::new(AtomicUsize::new(0));
-        let (record, count) = (asked.clone(), connections.clone());
+        let frames = Arc::new(Mutex::new(Vec::<Vec<u8>>::new()));
+        let (record, count, left) = (asked.clone(), connections.clone(), frames.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, answer, record, count) =
                     (acceptor.clone(), answer.clone(), record.clone(), count.clone());
+                let frame = left.lock().unwrap().pop();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     count.fetch_add(1, Ordering::Relaxed);
+                    if let Some(frame) = frame {
+                        let _ = say_only(stream, &frame).await;
+                        return;
+                    }
                     let service = service_fn(move |request: Request<Incoming>| {
                         respond(request, answer.clone(), record.clone())
                     });
@@ -103,7 +111,7 @@ impl Hooks {
                 });
             }
         });
-        Self { port, bundle: STANDARD.encode(pem), asked, connections }
+        Self { port, bundle: STANDARD.encode(pem), asked, connections, frames }
     }
 
     /// Paths and reviews' requests, since the last time, with the Authorization header if there was one.
@@ -115,9 +123,31 @@ impl Hooks {
         self.connections.load(Ordering::Relaxed)
     }
 
+    /// Each of the next connections says one of these frames of HTTP/2 to its first request, and no more.
+    pub fn meet_with(&self, frames: Vec<Vec<u8>>) {
+        *self.frames.lock().unwrap() = frames;
+    }
+
     pub fn url(&self, path: &str) -> Value {
         json!({"url": format!("https://127.0.0.1:{}/{path}", self.port), "caBundle": self.bundle})
     }
+}
+
+async fn say_only(mut stream: TlsStream<TcpStream>, frame: &[u8]) -> std::io::Result<u64> {
+    const HEADERS: u8 = 1;
+    const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    stream.write_all(&NO_SETTINGS).await?;
+    stream.flush().await?;
+    let (mut preface, mut head) = ([0u8; 24], [0u8; 9]);
+    stream.read_exact(&mut preface).await?;
+    while head[3] != HEADERS {
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        stream.read_exact(&mut payload).await?;
+    }
+    stream.write_all(frame).await?;
+    stream.flush().await?;
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
 type Out = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, std::io::Error>>;

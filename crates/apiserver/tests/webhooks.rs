@@ -976,3 +976,25 @@ async fn the_end_of_a_registration_leaves_its_successor_alone() {
     }
     assert_eq!(w.get(&path).await.code, 200);
 }
+
+#[tokio::test]
+async fn what_a_hook_has_turned_away_unread_is_sent_again() {
+    let goaway = || vec![0u8, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let reset = |code: u8| vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code];
+    let (internal_error, refused_stream) = (2, 7);
+    let hooks = Hooks::new(|_, _| allow()).await;
+    let w = World::new().await;
+    ask_about(&w, &hooks, "validating", "CREATE", "configmaps").await;
+    for (frames, code, tries) in [
+        // The hook may have acted on this one.
+        (vec![reset(internal_error)], 500, 1),
+        (vec![goaway(); 20], 500, 11),
+        (vec![goaway(), reset(refused_stream)], 201, 3),
+    ] {
+        let before = hooks.connections();
+        hooks.meet_with(frames);
+        assert_eq!(w.post(MAPS, config_map("a", &[])).await.code, code);
+        assert_eq!(hooks.connections() - before, tries);
+    }
+    assert_eq!(hooks.asked().len(), 1);
+}

@@ -340,6 +340,12 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
+/// Whether this fault of [`Server::send`] says that the server has not acted on the request: its GOAWAY left the request
+/// out, or it refused the stream (RFC 9113, 8.7). hyper tells that only in words.
+pub(crate) fn is_turned_away(why: &str) -> bool {
+    why.starts_with("connection error received: ") || why.starts_with("stream error received: refused stream")
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Error, ErrorKind};

@@ -119,7 +119,7 @@ pub struct Client {
 /// How long a target is remembered that nobody keeps.
 const FORGET: Duration = Duration::from_secs(300);
 
-/// How often a busy server is asked again, as by client-go.
+/// How often a server is asked again, as client-go asks a busy one.
 const RETRIES: usize = 10;
 
 /// Authority, bundle, the credential by its address, and whether it is a URL's: that may spell a Service's name, and is reached
@@ -239,7 +239,7 @@ impl Client {
         }
     }
 
-    /// [`Client::ask`], and again where a busy server says when to come back.
+    /// [`Client::ask`], and again where the server has turned the request away, or is busy and says when to come back.
     async fn ask_until_heard(
         &self,
         target: &Target,
@@ -249,7 +249,12 @@ impl Client {
     ) -> Result<Response<Bytes>, Fault> {
         let mut retries = 0..RETRIES;
         loop {
-            let answer = self.ask(target, path_and_query, content.clone(), largest).await?;
+            let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
+                Err(Fault::Before(why)) if connection::is_turned_away(&why) && retries.next().is_some() => {
+                    continue;
+                }
+                answer => answer?,
+            };
             match client::retry_after(&answer) {
                 Some(pause) if retries.next().is_some() => tokio::time::sleep(pause).await,
                 _ => return Ok(answer),
