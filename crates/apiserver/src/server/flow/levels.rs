@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::classify::{Level, Limited};
 use super::dump::heads;
-use super::queues::{Queues, Waiter};
+use super::queues::{Queues, Turn, Waiter};
 use crate::metrics::{Wait, Waiting};
 use crate::request::{RequestInfo, UserInfo};
 
@@ -84,12 +84,19 @@ pub struct Seat {
     level: Arc<str>,
     schema: Arc<str>,
     width: u32,
+    /// If it came out of a queue, and when.
+    turn: Option<(Turn, Instant)>,
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
-        state.vacate(&self.level, |room| room.leave(&self.schema, self.width));
+        state.vacate(&self.level, |room| {
+            room.leave(&self.schema, self.width);
+            if let Some((turn, began)) = self.turn.take() {
+                room.queues.end(turn, began.elapsed());
+            }
+        });
         state.dispatch();
     }
 }
@@ -137,20 +144,21 @@ impl Levels {
                 }
             }
         };
-        let seat = || Seat { levels: self.clone(), level: level.clone(), schema: schema.clone(), width };
-        let Some(mut turn) = turn else { return Ok(seat()) };
+        let seat =
+            |turn| Seat { levels: self.clone(), level: level.clone(), schema: schema.clone(), width, turn };
+        let Some(mut turn) = turn else { return Ok(seat(None)) };
         // A request whose client goes away while it waits leaves a waiter that is skipped, or seats that were
         // just given to it: `abandoned` gives those back.
         let mut abandoned = Abandoned { levels: self, level, schema, width, turn: &mut turn, late: false };
         let (began, _waiting) = (Instant::now(), Waiting::begin(Wait::Queue));
         let waited = timeout(patience, &mut *abandoned.turn).await;
         if let Some(room) = self.lock().levels.get_mut(level) {
-            room.has_waited(schema, matches!(waited, Ok(Ok(()))), began.elapsed());
+            room.has_waited(schema, matches!(waited, Ok(Ok(_))), began.elapsed());
         }
         match waited {
-            Ok(Ok(())) => {
+            Ok(Ok(turn)) => {
                 std::mem::forget(abandoned);
-                Ok(seat())
+                Ok(seat(Some((turn, Instant::now()))))
             }
             _ => {
                 abandoned.late = true;
@@ -216,7 +224,7 @@ impl Levels {
                             name.to_string(),
                             at.to_string(),
                             queue.waiters.len().to_string(),
-                            format!("{}ss", queue.next()),
+                            format!("{:.8}ss", Duration::from_micros(queue.begin()).as_secs_f64()),
                             seats.clone(),
                             seats,
                         ]
@@ -235,7 +243,7 @@ struct Abandoned<'a> {
     level: &'a Arc<str>,
     schema: &'a str,
     width: u32,
-    turn: &'a mut oneshot::Receiver<()>,
+    turn: &'a mut oneshot::Receiver<Turn>,
     /// It waited to the end of its patience.
     late: bool,
 }
@@ -244,14 +252,15 @@ impl Drop for Abandoned<'_> {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
         self.turn.close();
-        let given = self.turn.try_recv().is_ok();
+        let given = self.turn.try_recv().ok();
         state.vacate(self.level, |room| {
             if !self.late {
                 room.cancelled += 1;
             }
-            if given {
+            if let Some(turn) = given {
                 // It got its seats in the same moment.
                 room.leave(self.schema, self.width);
+                room.queues.end(turn, Duration::ZERO);
             } else {
                 room.queues.forget_the_gone();
                 room.waiting = room.queues.waiting();
@@ -341,7 +350,7 @@ impl State {
     }
 
     /// How many seats, and what to wait for if it is not at once.
-    fn enter(&mut self, claim: Claim<'_>) -> Result<(Option<oneshot::Receiver<()>>, u32), Refusal> {
+    fn enter(&mut self, claim: Claim<'_>) -> Result<(Option<oneshot::Receiver<Turn>>, u32), Refusal> {
         let (level, schema) = (claim.level, claim.schema);
         let width = match claim.width {
             0 | 1 => 1,
@@ -356,11 +365,20 @@ impl State {
         let Some(queuing) = room.limited.and_then(|limited| limited.queue) else {
             return Err(Refusal::ConcurrencyLimit);
         };
+        let arrived = room.queues.now();
         // Before it is described: refusing has to be cheap.
         let line = room.queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
         let (turn, receiver) = oneshot::channel();
         let (since, details) = (Instant::now(), waiting::details(claim.user, claim.info));
-        line.push_back(Waiter { schema: schema.clone(), flow: claim.flow, width, since, details, turn });
+        line.push_back(Waiter {
+            schema: schema.clone(),
+            flow: claim.flow,
+            width,
+            since,
+            arrived,
+            details,
+            turn,
+        });
         room.waiting += 1;
         // With room for the first of those who waited, it is their turn.
         self.dispatch();
@@ -392,10 +410,11 @@ impl State {
             let next = self.levels.iter().filter(is_served).min_by_key(|(_, room)| borrowed(room));
             let next = next.map(|(name, _)| name.clone());
             let Some(room) = next.and_then(|name| self.levels.get_mut(&name)) else { return };
-            let Some(waiter) = room.queues.pop() else { return };
+            let Some((waiter, turn)) = room.queues.pop() else { return };
             room.waiting -= 1;
-            if waiter.turn.send(()).is_ok() {
-                room.begin(&waiter.schema, waiter.width);
+            match waiter.turn.send(turn) {
+                Ok(()) => room.begin(&waiter.schema, waiter.width),
+                Err(turn) => room.queues.end(turn, Duration::ZERO),
             }
         }
     }
@@ -466,6 +485,20 @@ mod tests {
         assert!(levels.lock().levels.is_empty());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_is_charged_for_the_time_of_its_seats() {
+        let levels = Levels::new(1);
+        let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
+        levels.set([&only].into_iter());
+        let keep = async |seconds| {
+            let _seat = levels.enter(claim(&only.name, &only.name), PATIENCE).await.ok().unwrap();
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+        };
+        // The first does not wait.
+        tokio::join!(keep(5), keep(2));
+        assert_eq!(levels.dump("dump_queues").unwrap()[1][3], "2.00000000ss");
+    }
+
     #[test]
     fn parts_of_a_level_are_rounded() {
         let levels = Levels::new(3);
@@ -492,7 +525,13 @@ mod tests {
         let _waiting: Vec<_> = [0, 1].into_iter().flat_map(|at| [at; 9]).map(ask).collect();
         assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (5, 1));
         for _ in 0..4 {
-            drop(Seat { levels: levels.clone(), level: "a".into(), schema: "a".into(), width: 1 });
+            drop(Seat {
+                levels: levels.clone(),
+                level: "a".into(),
+                schema: "a".into(),
+                width: 1,
+                turn: None,
+            });
         }
         assert_eq!((counts(&levels, "a").0, counts(&levels, "b").0), (3, 3));
     }

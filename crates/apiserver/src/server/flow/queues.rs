@@ -1,14 +1,19 @@
 //! The queues of a level: a flow is dealt a hand of them by its name and waits in the shortest (KEP-1040, shuffle
-//! sharding), and the queues take turns by the seats that they were given. No clock: virtual time goes by seats.
+//! sharding), and the queues take turns by their work: seats times how long they were kept. Virtual time is such work, in
+//! microseconds of a seat. Requests that did not have to wait are not counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::classify::Queuing;
+
+/// What a request is taken to last until it is known, as by upstream.
+const GUESS: Duration = Duration::from_millis(3);
 
 /// Who waits.
 pub struct Waiter {
@@ -17,23 +22,38 @@ pub struct Waiter {
     /// Seats.
     pub width: u32,
     pub since: Instant,
+    /// [`Queues::now`] when it came. Its turn does not begin earlier, so nobody saves up turns.
+    pub arrived: u64,
     /// Its last cells in the table of those who wait.
     pub details: Vec<String>,
-    pub turn: oneshot::Sender<()>,
+    pub turn: oneshot::Sender<Turn>,
+}
+
+/// A request that has left its queue, until [`Queues::end`].
+#[derive(Debug)]
+pub struct Turn {
+    queue: usize,
+    width: u32,
 }
 
 #[derive(Default)]
 pub struct Queue {
     pub waiters: VecDeque<Waiter>,
-    /// When its first waiter's turn begins, in seats given before.
+    /// Turns that have begun and not ended.
+    at_work: u32,
+    /// Where its last turn ends.
     next: u64,
 }
 
 #[derive(Default)]
 pub struct Queues {
     queues: Vec<Queue>,
-    /// The beginning of the latest turn.
+    /// How far a queue would have come that had always got its fair part.
     now: u64,
+}
+
+fn work(width: u32, kept: Duration) -> u64 {
+    u64::try_from(kept.as_micros()).unwrap_or(u64::MAX).saturating_mul(width.into())
 }
 
 /// The queues of a flow, upstream's `shufflesharding` over the same hash.
@@ -63,6 +83,10 @@ impl Queues {
         self.queues.iter().map(|queue| queue.waiters.len()).sum()
     }
 
+    pub fn now(&self) -> u64 {
+        self.now
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Queue> {
         self.queues.iter()
     }
@@ -78,17 +102,17 @@ impl Queues {
         };
         let shortest = deal(queuing, schema, flow).into_iter().min_by_key(|at| seats(*at))?;
         let queue = self.queues.get_mut(shortest).filter(|queue| queue.waiters.len() < queuing.length)?;
-        if queue.waiters.is_empty() {
-            // Nobody saves up turns by being away.
-            queue.next = queue.next.max(self.now);
+        if queue.is_idle() {
+            // Flows share queues: one that is slow now and then leaves no debts to the next.
+            queue.next = self.now;
         }
         Some(&mut queue.waiters)
     }
 
     fn first(&self) -> Option<usize> {
-        let waits = self.queues.iter().enumerate().filter(|(_, queue)| !queue.waiters.is_empty());
-        let ends = |queue: &Queue| queue.next + queue.waiters.front().map_or(0, |w| u64::from(w.width));
-        waits.min_by_key(|(at, queue)| (ends(queue), *at)).map(|(at, _)| at)
+        let ends = |queue: &Queue| Some(queue.begin() + work(queue.waiters.front()?.width, GUESS));
+        let waits = self.queues.iter().enumerate().filter_map(|(at, queue)| Some((ends(queue)?, at)));
+        waits.min().map(|(_, at)| at)
     }
 
     /// The seats of whoever is next.
@@ -97,12 +121,26 @@ impl Queues {
     }
 
     /// Takes whoever is next out: of the queues, the one whose turn would end first.
-    pub fn pop(&mut self) -> Option<Waiter> {
-        let queue = self.first().and_then(|at| self.queues.get_mut(at))?;
+    pub fn pop(&mut self) -> Option<(Waiter, Turn)> {
+        let at = self.first()?;
+        let queue = self.queues.get_mut(at)?;
+        let begin = queue.begin();
         let waiter = queue.waiters.pop_front()?;
-        self.now = self.now.max(queue.next);
-        queue.next += u64::from(waiter.width);
-        Some(waiter)
+        self.now = self.now.max(begin);
+        queue.next = begin + work(waiter.width, GUESS);
+        queue.at_work += 1;
+        let turn = Turn { queue: at, width: waiter.width };
+        Some((waiter, turn))
+    }
+
+    /// Charges a turn's queue for as long as its seats were `kept`, in place of the guess.
+    pub fn end(&mut self, turn: Turn, kept: Duration) {
+        let busy = self.queues.iter().filter(|queue| !queue.is_idle()).count().max(1);
+        let Some(queue) = self.queues.get_mut(turn.queue) else { return };
+        let done = work(turn.width, kept);
+        queue.next = (queue.next + done).saturating_sub(work(turn.width, GUESS));
+        queue.at_work = queue.at_work.saturating_sub(1);
+        self.now += done.div_ceil(busy as u64);
     }
 
     pub fn forget_the_gone(&mut self) {
@@ -117,8 +155,13 @@ impl Queue {
         self.waiters.iter().map(|waiter| waiter.width).sum()
     }
 
-    pub fn next(&self) -> u64 {
-        self.next
+    /// When its next turn begins.
+    pub fn begin(&self) -> u64 {
+        self.waiters.front().map_or(self.next, |waiter| self.next.max(waiter.arrived))
+    }
+
+    fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && self.at_work == 0
     }
 }
 
@@ -140,16 +183,26 @@ mod tests {
         }
     }
 
+    fn push(queues: &mut Queues, queuing: &Queuing, flow: &str, width: u32) -> bool {
+        let arrived = queues.now();
+        let Some(line) = queues.line_for(queuing, "s", flow) else { return false };
+        let (since, details, turn) = (Instant::now(), Vec::new(), oneshot::channel().0);
+        line.push_back(Waiter {
+            schema: "s".into(),
+            flow: flow.into(),
+            width,
+            since,
+            arrived,
+            details,
+            turn,
+        });
+        true
+    }
+
     #[test]
     fn turns_go_by_seats() {
         let queuing = Queuing { queues: 2, hand: 1, length: 3 };
         let mut queues = Queues::default();
-        let mut push = |flow: &str, width| {
-            let Some(line) = queues.line_for(&queuing, "s", flow) else { return false };
-            let (since, details, turn) = (Instant::now(), Vec::new(), oneshot::channel().0);
-            line.push_back(Waiter { schema: "s".into(), flow: flow.into(), width, since, details, turn });
-            true
-        };
         // Two flows in different queues: one asks for much, the other for little.
         let of = |flow: &str| deal(&queuing, "s", flow).first().copied();
         let little = (0..).map(|n| n.to_string()).find(|name| of(name) != of("much")).unwrap();
@@ -163,10 +216,46 @@ mod tests {
             (&little, 1, true),
         ];
         for (flow, width, taken) in table {
-            assert_eq!(push(flow, width), taken);
+            assert_eq!(push(&mut queues, &queuing, flow, width), taken);
         }
         assert_eq!((queues.waiting(), queues.next_width()), (6, Some(1)));
-        let order: Vec<u32> = std::iter::from_fn(|| queues.pop()).map(|waiter| waiter.width).collect();
+        let order: Vec<u32> = std::iter::from_fn(|| queues.pop()).map(|(waiter, _)| waiter.width).collect();
         assert_eq!(order, [1, 1, 1, 4, 4, 4]);
+    }
+
+    /// The part of one seat's time, in percent, that the second of two flows gets. Each is so many clients that ask again
+    /// at once, and the milliseconds that their requests take.
+    fn part_of_the_second(flows: [(usize, u64); 2]) -> u64 {
+        let queuing = Queuing { queues: 64, hand: 1, length: 50 };
+        let names = ["a", "b"];
+        assert_ne!(deal(&queuing, "s", "a"), deal(&queuing, "s", "b"));
+        let mut queues = Queues::default();
+        for (name, (clients, _)) in names.into_iter().zip(flows) {
+            (0..clients).for_each(|_| assert!(push(&mut queues, &queuing, name, 1)));
+        }
+        let mut had = [0, 0];
+        for _ in 0..2_000 {
+            let (waiter, turn) = queues.pop().unwrap();
+            let of = usize::from(waiter.flow == "b");
+            had[of] += flows[of].1;
+            queues.end(turn, Duration::from_millis(flows[of].1));
+            assert!(push(&mut queues, &queuing, &waiter.flow, 1));
+        }
+        had[1] * 100 / (had[0] + had[1])
+    }
+
+    #[test]
+    fn slow_requests_do_not_crowd_out_quick_ones() {
+        for flows in [
+            [(16, 400), (8, 20)],
+            [(8, 20), (16, 400)],
+            [(16, 20), (2, 20)],
+            // A lone client's queue is idle in between and has no debts, yet the other is served too.
+            [(16, 400), (1, 20)],
+            [(16, 20), (1, 400)],
+        ] {
+            let got = part_of_the_second(flows);
+            assert!((40..=60).contains(&got), "{flows:?}: {got}");
+        }
     }
 }
