@@ -121,7 +121,7 @@ impl Controller {
         let Some(quota) = self.quotas.get_key(&key) else { return Ok(()) };
         let value = tree::to_value(&*quota).map_err(|error| Error::NotYet(error.to_string()))?;
         let limited = self.limited(&value).await?;
-        let mut objects = Vec::new();
+        let (mut objects, mut counted, mut done) = (Vec::new(), Vec::new(), Ok(()));
         for resource in &limited {
             self.follow(resource);
             let (group, name) = (&*resource.gvr.group, &*resource.gvr.resource);
@@ -139,10 +139,18 @@ impl Controller {
                 }
             } else {
                 let found = self.listed(resource, all.list_metadata(&key.namespace, &params).await);
-                let count = found.doing(doing)?.items.len();
+                let count = match found.doing(doing) {
+                    Ok(found) => found.items.len(),
+                    // A kind whose conversion webhook or server is down keeps its count, and holds up no other.
+                    Err(error) => {
+                        done = Err(error);
+                        continue;
+                    }
+                };
                 let one = Object::read(group, name, &Value::Null).ok().map(Object::into_owned);
                 objects.extend(one.iter().cycle().take(count * usize::from(one.is_some())).cloned());
             }
+            counted.push((group, name));
         }
         if objects.iter().any(|object| matches!(object, Object::ResourceClaim(..))) {
             let classes = self.client.list::<DeviceClass>("", &ListParams::default()).await;
@@ -150,7 +158,6 @@ impl Controller {
             let classes: Vec<Value> = classes.iter().filter_map(|class| tree::to_value(class).ok()).collect();
             charge_extended(&mut objects, classes.iter(), self.context.clock.now());
         }
-        let counted: Vec<_> = limited.iter().map(|r| (&*r.gvr.group, &*r.gvr.resource)).collect();
         if let Some(status) = recount::status(&value, &counted, &objects, self.context.clock.now()) {
             let status = tree::from_value(status).map_err(|error| Error::NotYet(error.to_string()))?;
             let wanted = ResourceQuota { status: Some(status), ..ResourceQuota::clone(&quota) };
@@ -164,7 +171,7 @@ impl Controller {
         if !period.is_zero() {
             self.queue.add_after(key, period);
         }
-        Ok(())
+        done
     }
 
     /// A kind that is no longer served is followed no longer; the next try finds out what there is.

@@ -80,6 +80,8 @@ struct Inner {
     muted: Vec<String>,
     /// Paths whose answers take half a minute.
     slow: Vec<String>,
+    /// Paths whose requests are done, but answered with an error.
+    spoiled: Vec<String>,
     /// `example.com` has a version v2 beside v1, and prefers it.
     newer: bool,
     /// Answers of other servers, by path.
@@ -147,6 +149,11 @@ impl Fake {
     /// From now on the answers for a path take half a minute.
     pub fn delay(&self, path: &str) {
         self.inner.lock().unwrap().slow.push(path.into());
+    }
+
+    /// From now on the requests for a path are done, but answered with an error.
+    pub fn spoil(&self, path: &str) {
+        self.inner.lock().unwrap().spoiled.push(path.into());
     }
 
     /// Serves `example.com/v2` beside v1, and before it, or does so no longer.
@@ -509,7 +516,10 @@ impl Transport for Fake {
         &self,
         request: http::Request<Bytes>,
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
-        let answer = self.inner.lock().unwrap().handle(&request);
+        let mut answer = self.inner.lock().unwrap().handle(&request);
+        if self.inner.lock().unwrap().spoiled.iter().any(|path| path == request.uri().path()) {
+            answer = Err(Failure(500, "InternalError", "something went wrong".into()));
+        }
         let passed_on = self.inner.lock().unwrap().served.contains_key(request.uri().path());
         let slow = self.inner.lock().unwrap().slow.iter().any(|path| path == request.uri().path());
         let inner = self.inner.clone();

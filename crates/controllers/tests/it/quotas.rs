@@ -79,3 +79,21 @@ async fn without_a_period_the_controller_comes_to_rest() {
     assert_eq!(world.fake.get("resourcequotas", "n", "q").unwrap()["status"]["used"]["pods"], "0");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_kind_that_does_not_list_holds_up_no_other() {
+    let (fake, name) = (World::cluster(), "count/widgets.example.com");
+    let meta = || json!({"name": "a", "namespace": "n"});
+    fake.put("widgets", json!({"metadata": meta()}));
+    fake.put("pods", json!({"metadata": meta(), "spec": {"nodeName": "node", "containers": []}}));
+    fake.put("resourcequotas", json!({"metadata": meta(), "spec": {"hard": {name: "5", "pods": "5"}}}));
+    let world = World::over(fake, &["resourcequota-controller"]).await;
+    let used = || world.fake.get("resourcequotas", "n", "a").unwrap()["status"]["used"].clone();
+    assert_eq!(used(), json!({name: "1", "pods": "1"}));
+
+    world.fake.spoil("/apis/example.com/v1/namespaces/n/widgets");
+    world.fake.delete("pods", "n", "a", json!({}));
+    world.settle().await;
+    assert_eq!(used(), json!({name: "1", "pods": "0"}));
+    world.stop().await;
+}
