@@ -51,7 +51,8 @@ pub(crate) fn start(context: &Context) {
     let handler_queue = queue.clone();
     maps.add_handler(move |event| {
         let map = event.object();
-        if name(&**map) == NAME && !matches!(event, Event::Added(_)) {
+        // A new one too: who restores a namespace from another cluster may have been faster.
+        if name(&**map) == NAME {
             handler_queue.add(Key::new("", namespace(&**map)));
         }
     });

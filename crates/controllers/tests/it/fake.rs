@@ -146,6 +146,11 @@ impl Fake {
         self.inner.lock().unwrap().muted.push(plural.into());
     }
 
+    /// Informers hear of what changes from now on.
+    pub fn unmute(&self) {
+        self.inner.lock().unwrap().muted.clear();
+    }
+
     /// From now on the answers for a path take half a minute.
     pub fn delay(&self, path: &str) {
         self.inner.lock().unwrap().slow.push(path.into());

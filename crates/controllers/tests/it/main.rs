@@ -167,6 +167,23 @@ async fn namespaces_and_nodes_get_what_is_theirs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn root_certificates_that_somebody_else_made_first_are_put_right() {
+    let world = World::over(World::cluster(), &["root-ca-certificate-publisher-controller"]).await;
+    let name = "kube-root-ca.crt";
+    world.fake.mute("configmaps");
+    world.fake.put("namespaces", json!({"metadata": {"name": "m"}}));
+    let data = json!({"ca.crt": "OTHER"});
+    world.fake.put("configmaps", json!({"metadata": {"name": name, "namespace": "m"}, "data": data}));
+    world.settle().await;
+    // Only now the informer hears of it.
+    world.fake.unmute();
+    world.fake.edit("configmaps", "m", name, |_| ());
+    world.settle().await;
+    assert_eq!(world.fake.get("configmaps", "m", name).unwrap()["data"]["ca.crt"], "PEM");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_clock_that_is_set_forward_loses_no_node() {
     let world = World::start().await;
     world.clock.1.store(3600, Ordering::Relaxed);
