@@ -51,8 +51,10 @@ pub(super) fn observe(
 ) -> Health {
     let heartbeat =
         condition(node.status.as_ref(), "Ready").and_then(|ready| ready.last_heartbeat_time.clone());
+    // An earlier time is a renewal too: the node's clock was set back.
+    let same_lease = |before: &Health| renewed.is_none() || before.renewed == renewed;
     match before {
-        Some(before) if before.heartbeat == heartbeat && before.renewed >= renewed => before.clone(),
+        Some(before) if before.heartbeat == heartbeat && same_lease(before) => before.clone(),
         // One that has never reported is given its startup time from its creation on.
         None if heartbeat.is_none() && renewed.is_none() => {
             let created = node.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
@@ -245,7 +247,9 @@ mod tests {
         let leased = observe(Some(&same), &node("True", 5, json!({})), Some(at(130)), at(141));
         assert_eq!(leased.at, at(141));
         let older = observe(Some(&leased), &node("True", 5, json!({})), Some(at(129)), at(150));
-        assert_eq!(older.at, at(141));
+        assert_eq!(older.at, at(150));
+        assert_eq!(observe(Some(&older), &node("True", 5, json!({})), Some(at(129)), at(155)), older);
+        assert_eq!(observe(Some(&older), &node("True", 5, json!({})), None, at(155)), older);
         let beat = observe(Some(&leased), &node("True", 6, json!({})), Some(at(130)), at(160));
         assert_eq!(beat.at, at(160));
         let bare: Node =
