@@ -134,7 +134,7 @@ struct State {
     health: BTreeMap<String, Health>,
     /// Uids of the nodes known so far.
     known: BTreeMap<String, String>,
-    /// Nodes whose pods could not all be marked.
+    /// Nodes whose pods may not all have been marked.
     unmarked: BTreeSet<String>,
     zones: BTreeMap<String, ZoneState>,
     /// No node of any zone is ready: more likely it is this process that hears nothing.
@@ -296,6 +296,10 @@ impl Controller {
         });
         let health = {
             let mut state = self.state();
+            // The leader before may have ended between the node and its pods.
+            if !state.health.contains_key(name(node)) && plan::ready(node) == Some("Unknown") {
+                state.unmarked.insert(name(node).to_owned());
+            }
             let health = plan::observe(state.health.get(name(node)), node, renewed, now);
             state.health.insert(name(node).to_owned(), health.clone());
             health
@@ -312,6 +316,10 @@ impl Controller {
             && let Some(status) = plan::unknown(&node, &self.context.now())
         {
             node.status = Some(status);
+            // A write that fails may have been done: then no later pass sees the node ready.
+            if was_ready {
+                self.state().unmarked.insert(name(&node).to_owned());
+            }
             node = self.client.update_status(&node).await.doing(|| "writing the node's status".into())?;
         }
         let lost = was_ready && plan::ready(&node) != Some("True");

@@ -5,6 +5,7 @@ mod claims;
 mod fake;
 mod garbage;
 mod jobs;
+mod nodes;
 mod policies;
 mod quotas;
 mod roles;

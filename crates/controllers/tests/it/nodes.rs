@@ -1,0 +1,40 @@
+//! The pods of a lost node are not ready, whatever comes between the writes.
+
+use std::time::Duration;
+
+use tree::{Value, json};
+
+use crate::World;
+
+async fn with_a_ready_pod_on(node: &str) -> World {
+    let fake = World::cluster();
+    let spec = json!({"nodeName": node, "containers": []});
+    let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    fake.put("pods", json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec, "status": status}));
+    World::over(fake, &["node-lifecycle-controller"]).await
+}
+
+fn readiness(world: &World) -> Value {
+    world.fake.get("pods", "n", "p").unwrap()["status"]["conditions"][0]["status"].clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_are_marked_though_the_write_of_their_node_seemed_to_fail() {
+    let world = with_a_ready_pod_on("node").await;
+    world.fake.spoil("/api/v1/nodes/node/status");
+    assert_eq!(readiness(&world), "True");
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(readiness(&world), "False");
+    world.stop().await;
+}
+
+/// As a new leader sees it.
+#[tokio::test(start_paused = true)]
+async fn pods_are_marked_if_their_node_is_lost_at_first_sight() {
+    let world = with_a_ready_pod_on("lost").await;
+    let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+    world.fake.put("nodes", json!({"metadata": {"name": "lost"}, "spec": {}, "status": status}));
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(readiness(&world), "False");
+    world.stop().await;
+}
