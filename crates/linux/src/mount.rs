@@ -239,8 +239,13 @@ pub fn unmount_lazily(target: &Path) -> Result<()> {
 
 /// Unmounts everything at and below `path`, deepest first, also stacked mounts. Nothing there is success.
 pub fn unmount_below(path: &Path) -> Result<()> {
-    for target in mounts_below(path)? {
-        match unmount(&target) {
+    unmount_all(&mounts_below(path)?)
+}
+
+/// Unmounts these, in this order. One that is gone already is success.
+pub fn unmount_all(targets: &[PathBuf]) -> Result<()> {
+    for target in targets {
+        match unmount(target) {
             // Propagation may have removed it together with its peer.
             Err(e) if e.errno() == Some(nix::libc::EINVAL) || e.kind() == io::ErrorKind::NotFound => {}
             other => other?,

@@ -448,16 +448,6 @@ async fn ensure_slice(admin: &Client, mut slice: EndpointSlice) -> Result<()> {
     Ok(())
 }
 
-/// Unmounts the volumes of pods that are gone.
-pub fn unmount_volumes(directory: &Directory) -> Result<()> {
-    for root in [directory.kubelet(), directory.containerd()] {
-        if root.exists() {
-            linux::mount::unmount_below(&root)?;
-        }
-    }
-    Ok(())
-}
-
 /// How long processes that were killed may take to go.
 const ENDING: std::time::Duration = std::time::Duration::from_secs(5);
 

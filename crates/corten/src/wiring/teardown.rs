@@ -27,9 +27,28 @@ pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
     network::routes::cleanup(&node::routes_config(settings))
         .await
         .context("removing the routes to other nodes")?;
-    node::unmount_volumes(directory).context("unmounting the pods' volumes")?;
+    unmount_volumes(directory).context("unmounting the pods' volumes")?;
     node::remove_cgroups(settings).context("removing the pods' control groups")?;
     Ok(())
+}
+
+/// Unmounts the volumes of pods that are gone.
+fn unmount_volumes(directory: &Directory) -> Result<()> {
+    for root in [directory.kubelet(), directory.containerd()] {
+        if root.exists() {
+            let real = root.canonicalize()?;
+            let mut mounts = linux::mount::mounts_below(&real)?;
+            mounts.retain(|mount| is_of_pod(mount, &real));
+            linux::mount::unmount_all(&mounts)?;
+        }
+    }
+    Ok(())
+}
+
+/// Pods' mounts lie deep. One at `root` or right in it is a disk that the user has given: without it the next start
+/// would find no images.
+fn is_of_pod(mount: &Path, root: &Path) -> bool {
+    mount.strip_prefix(root).is_ok_and(|rest| rest.components().count() > 1)
 }
 
 /// Ends shims that containerd has lost sight of, which it does when it is stopped while it makes many containers at
@@ -76,5 +95,16 @@ mod tests {
         check("grep containerd-shim-runc-v2 -address /d/c.sock", false);
         check("/usr/bin/containerd-shim-runc-v2 -address", false);
         check("", false);
+    }
+
+    #[test]
+    fn a_disk_of_the_users_stays_mounted() {
+        for (mount, expect) in [
+            ("/d/containerd", false),
+            ("/d/containerd/root", false),
+            ("/d/containerd/state/io.containerd.grpc.v1.cri/netns/cni-1", true),
+        ] {
+            assert_eq!(is_of_pod(Path::new(mount), Path::new("/d/containerd")), expect, "{mount}");
+        }
     }
 }
