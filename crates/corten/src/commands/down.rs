@@ -1,7 +1,7 @@
 //! `corten down`: the process first, then its containers, then what it laid on the machine.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -44,8 +44,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     runtime.block_on(wiring::teardown::run(&directory, &settings))?;
     println!("stopped; nothing of the cluster runs any more");
     if flags.purge {
-        purge(&directory.root, &directory.settings_path())
-            .with_context(|| format!("deleting {}", directory.root.display()))?;
+        purge(&directory).with_context(|| format!("deleting {}", directory.root.display()))?;
         let root = directory.root.display();
         if directory.root.exists() {
             println!("deleted the cluster; {root} stays, since other files are in it or it is a mount");
@@ -56,17 +55,18 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Deletes what is the cluster's, and `root` if that was all. No link is followed, not even if `root` is one. The
-/// `settings` go last: without them a purge that was cut off could not be repeated.
-fn purge(root: &Path, settings: &Path) -> Result<()> {
+/// Deletes what is the cluster's, and the directory if that was all. No link is followed, not even if it is one.
+fn purge(directory: &Directory) -> Result<()> {
+    let root = directory.root.as_path();
     // A slash at the end would hide a link.
     if root.components().as_path().is_symlink() {
         let real = root.canonicalize()?;
         bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
-    remove_own_but(root, settings)?;
-    std::fs::remove_file(settings)?;
+    for file in remove_all_but_the_last(directory)? {
+        std::fs::remove_file(file)?;
+    }
     match std::fs::remove_dir(root) {
         Err(error) if matches!(error.kind(), ErrorKind::DirectoryNotEmpty | ErrorKind::ResourceBusy) => {
             Ok(())
@@ -75,8 +75,11 @@ fn purge(root: &Path, settings: &Path) -> Result<()> {
     }
 }
 
-fn remove_own_but(root: &Path, kept: &Path) -> Result<()> {
-    for entry in std::fs::read_dir(root)? {
+/// Answers with what is left to remove, in order. Without the settings a purge that was cut off could not be repeated;
+/// without the pid file and its lock a cluster could start in what is being deleted.
+fn remove_all_but_the_last(directory: &Directory) -> Result<Vec<PathBuf>> {
+    let last = [directory.settings_path(), directory.pid_file()];
+    for entry in std::fs::read_dir(&directory.root)? {
         let entry = entry?;
         if !contents::is_own(&entry.file_name()) {
             continue;
@@ -84,11 +87,11 @@ fn remove_own_but(root: &Path, kept: &Path) -> Result<()> {
         if entry.file_type()?.is_dir() {
             // Volumes are as deep as their containers liked.
             kubelet::volumes::remove::tree(&entry.path())?;
-        } else if entry.path() != kept {
+        } else if !last.contains(&entry.path()) {
             std::fs::remove_file(entry.path())?;
         }
     }
-    Ok(())
+    Ok(last.into_iter().filter(|file| file.exists()).collect())
 }
 
 /// The cluster's own mounts are gone by now. What is left is somebody's disk or share, which would be emptied.
@@ -133,28 +136,32 @@ mod tests {
             std::fs::rename(&outer, &root).unwrap();
         }
         std::os::unix::fs::symlink(&root, &link).unwrap();
-        let settings = root.join("cluster.json");
-        std::fs::write(&settings, "").unwrap();
+        std::fs::write(root.join("cluster.json"), "").unwrap();
         for given in [link.clone(), link.join("")] {
-            assert!(purge(&given, &settings).unwrap_err().to_string().contains("is a link"));
+            assert!(purge(&Directory { root: given }).unwrap_err().to_string().contains("is a link"));
         }
         assert!(link.is_symlink() && root.join("volumes").exists());
         // Too little stack for a call at each level, however many descriptors are allowed.
         let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
-        thread.spawn(move || purge(&purged, &settings)).unwrap().join().unwrap().unwrap();
+        thread.spawn(move || purge(&Directory { root: purged })).unwrap().join().unwrap().unwrap();
         assert!(!root.exists());
     }
 
     #[test]
-    fn the_settings_outlast_all_else() {
+    fn the_settings_and_the_claim_outlast_all_else() {
         let dir = tempfile::tempdir().unwrap();
         let [settings, file, store] =
             ["cluster.json", "admin.conf", "store"].map(|name| dir.path().join(name));
         std::fs::write(&settings, "").unwrap();
         std::fs::write(&file, "").unwrap();
         std::fs::create_dir(&store).unwrap();
-        remove_own_but(dir.path(), &settings).unwrap();
+        let directory = Directory { root: dir.path().to_owned() };
+        let _claim = process::claim(&directory.pid_file()).unwrap().unwrap();
+        remove_all_but_the_last(&directory).unwrap();
         assert!(settings.exists() && !file.exists() && !store.exists());
+        assert!(process::claim(&directory.pid_file()).unwrap().is_err());
+        purge(&directory).unwrap();
+        assert!(!dir.path().exists());
     }
 
     #[test]
@@ -173,7 +180,7 @@ mod tests {
         std::fs::write(&notes, "").unwrap();
         std::fs::create_dir(&lost).unwrap();
         std::fs::create_dir(&store).unwrap();
-        purge(dir.path(), &settings).unwrap();
+        purge(&Directory { root: dir.path().to_owned() }).unwrap();
         assert!(notes.exists() && lost.exists() && !settings.exists() && !store.exists());
     }
 }
