@@ -1,7 +1,7 @@
 //! The data directory: where everything of one cluster lies, and the facts that must stay the same.
 
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -32,6 +32,9 @@ pub struct Settings {
     pub ranges: Ranges,
     /// A few characters that keep the names of bridges, tables and cgroups of several clusters apart.
     pub id: String,
+    /// The path of the data directory, as it was spelled when the cluster first started there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_dir: Option<String>,
     /// Where the API server is when this machine is a node of a cluster whose control plane runs elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
@@ -98,6 +101,20 @@ impl Directory {
             );
         }
         Ok(Directory { root })
+    }
+
+    /// Under the path that its cluster knows it by. The bridge, the rules and containerd are found by that path's bytes, so
+    /// a slash at the end, a `..` or a link would miss them.
+    pub fn under_known_path(self) -> Directory {
+        // Whoever needs the settings says what is wrong with them.
+        let known = self.settings().ok().flatten().and_then(|settings| settings.data_dir);
+        known.map(|root| Directory { root: root.into() }).filter(|known| known.is(&self)).unwrap_or(self)
+    }
+
+    /// Whether both paths lead to one directory.
+    fn is(&self, other: &Directory) -> bool {
+        let place = |root: &Path| root.metadata().ok().map(|it| (it.dev(), it.ino()));
+        place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
     /// Makes the directory, or takes one that is there.

@@ -32,10 +32,11 @@ pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
 
 /// What the flags make of the settings that were kept. Saves nothing.
 pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
-    match kept {
-        Some(kept) => again(kept, flags),
-        None => first(directory, flags),
-    }
+    let settings = match kept {
+        Some(kept) => again(kept, flags)?,
+        None => first(directory, flags)?,
+    };
+    Ok(Settings { data_dir: directory.root.to_str().map(str::to_owned), ..settings })
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
@@ -63,6 +64,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         ranges,
         server: None,
         id: digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect(),
+        data_dir: None,
         kubeconfig: flags.write_kubeconfig.clone(),
         container_runtime_endpoint: flags.container_runtime_endpoint.clone(),
         registry_mirrors: mirrors(flags)?.unwrap_or_default(),
@@ -234,7 +236,38 @@ fn routes(table: &str) -> Vec<Range> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use clap::Parser;
+
     use super::*;
+
+    #[derive(Parser)]
+    struct Up {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    /// What `corten up` decides in this directory, and keeps.
+    fn up(root: &Path, more: &[&str]) -> Settings {
+        let fixed = ["up", "--node-name=a", "--secure-port=0", "--data-dir", root.to_str().unwrap()];
+        let flags = Up::parse_from(fixed.iter().chain(more)).flags;
+        std::fs::create_dir_all(root).unwrap();
+        decide(&flags.which.directory().unwrap(), &flags).unwrap()
+    }
+
+    #[test]
+    fn a_directory_has_one_path_however_it_is_spelled() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, link, moved] = ["d", "link", "moved"].map(|name| temporary.path().join(name));
+        up(&root, &[]);
+        std::os::unix::fs::symlink(&root, &link).unwrap();
+        for given in [root.join(""), root.join("../d"), link] {
+            assert_eq!(up(&given, &[]).data_dir.as_deref(), root.to_str(), "{given:?}");
+        }
+        std::fs::rename(&root, &moved).unwrap();
+        assert_eq!(up(&moved, &[]).data_dir.as_deref(), moved.to_str());
+    }
 
     #[test]
     fn the_routing_table_is_read() {

@@ -44,6 +44,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     runtime.block_on(wiring::teardown::run(&directory, &settings))?;
     println!("stopped; nothing of the cluster runs any more");
     if flags.purge {
+        // As it was given: the path that the cluster knows may be a link.
+        let directory = Directory::new(&flags.which.data_dir)?;
         purge(&directory).with_context(|| format!("deleting {}", directory.root.display()))?;
         let root = directory.root.display();
         if directory.root.exists() {

@@ -26,6 +26,6 @@ pub struct Which {
 
 impl Which {
     pub fn directory(&self) -> anyhow::Result<crate::cluster::Directory> {
-        crate::cluster::Directory::new(&self.data_dir)
+        Ok(crate::cluster::Directory::new(&self.data_dir)?.under_known_path())
     }
 }
