@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::contents;
 use super::invitation::Told;
@@ -117,6 +118,12 @@ impl Directory {
         place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
+    /// The id of a cluster that is new here.
+    pub fn id(&self) -> String {
+        let digest = Sha256::digest(self.root.as_os_str().as_encoded_bytes());
+        digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect()
+    }
+
     /// Makes the directory, or takes one that is there.
     ///
     /// # Errors
@@ -168,8 +175,13 @@ impl Directory {
                 format.map_or_else(|| "unknown".to_owned(), |format| format.to_string())
             );
         }
-        let settings = tree::from_value(raw)
+        let mut settings: Settings = tree::from_value(raw)
             .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
+        // A copy, or one that was moved aside for a new cluster: under the other's id it would end the other's pods.
+        let origin = settings.data_dir.as_ref().map(|root| Directory { root: root.into() });
+        if origin.is_some_and(|origin| !origin.is(self) && origin.settings_path().exists()) {
+            settings.id = self.id();
+        }
         Ok(Some(settings))
     }
 

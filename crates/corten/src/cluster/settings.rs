@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use sha2::{Digest, Sha256};
 
 use super::directory::{Directory, FORMAT, Settings, default_domain};
 use super::ranges::{self, Range};
@@ -54,7 +53,6 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
     if !problems.is_empty() {
         bail!("{node_name:?} cannot be a node's name: {}; choose one with --node-name", problems.join("; "));
     }
-    let digest = Sha256::digest(directory.root.as_os_str().as_encoded_bytes());
     Ok(Settings {
         format: FORMAT,
         node_name,
@@ -63,7 +61,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         advertise_address: flags.node_ip.or_else(address).unwrap_or_else(|| ranges.pods.nth(1).into()),
         ranges,
         server: None,
-        id: digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect(),
+        id: directory.id(),
         data_dir: None,
         kubeconfig: flags.write_kubeconfig.clone(),
         container_runtime_endpoint: flags.container_runtime_endpoint.clone(),
@@ -267,6 +265,18 @@ mod tests {
         }
         std::fs::rename(&root, &moved).unwrap();
         assert_eq!(up(&moved, &[]).data_dir.as_deref(), moved.to_str());
+    }
+
+    #[test]
+    fn a_cluster_that_was_moved_aside_does_not_share_the_id_of_the_next() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, aside] = ["d", "d.old"].map(|name| temporary.path().join(name));
+        let id = up(&root, &[]).id;
+        std::fs::rename(&root, &aside).unwrap();
+        let old = || Directory::new(&aside).unwrap().settings().unwrap().unwrap().id;
+        assert_eq!(old(), id);
+        assert_eq!(up(&root, &[]).id, id);
+        assert_ne!(old(), id);
     }
 
     #[test]
