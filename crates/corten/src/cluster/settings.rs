@@ -63,7 +63,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         server: None,
         id: directory.id(),
         data_dir: None,
-        kubeconfig: flags.write_kubeconfig.clone(),
+        kubeconfig: kubeconfig(flags)?,
         container_runtime_endpoint: flags.container_runtime_endpoint.clone(),
         registry_mirrors: mirrors(flags)?.unwrap_or_default(),
         allowed_unsafe_sysctls: list(&flags.allowed_unsafe_sysctls).unwrap_or_default(),
@@ -87,6 +87,12 @@ fn validity(flags: &Flags) -> Option<i64> {
 fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
     let absolute = |path| std::path::absolute(path).context("finding the directory of the snapshots");
     flags.snapshot_dir.as_ref().map(absolute).transpose()
+}
+
+/// Absolute, or a start from elsewhere would replace a file of that name there.
+fn kubeconfig(flags: &Flags) -> Result<Option<PathBuf>> {
+    let absolute = |path| std::path::absolute(path).context("finding the place of the kubeconfig");
+    flags.write_kubeconfig.as_ref().map(absolute).transpose()
 }
 
 /// The etcd that has the data. One without a name brings the built-in store back.
@@ -163,9 +169,7 @@ fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
     } else if !present.contains(&kept.advertise_address) {
         settings.advertise_address = address().unwrap_or_else(|| kept.ranges.pods.nth(1).into());
     }
-    if let Some(path) = &flags.write_kubeconfig {
-        settings.kubeconfig = Some(path.clone());
-    }
+    settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());
     settings.anonymous_auth = flags.anonymous_auth.unwrap_or(kept.anonymous_auth);
     settings.certificate_validity = validity(flags).or(kept.certificate_validity);
     settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
@@ -277,6 +281,15 @@ mod tests {
         assert_eq!(old(), id);
         assert_eq!(up(&root, &[]).id, id);
         assert_ne!(old(), id);
+    }
+
+    #[test]
+    fn the_kubeconfig_stays_where_it_was_asked_for() {
+        let temporary = tempfile::tempdir().unwrap();
+        for name in ["first", "again"] {
+            up(temporary.path(), &["--write-kubeconfig", name]);
+            assert_eq!(up(temporary.path(), &[]).kubeconfig, std::path::absolute(name).ok());
+        }
     }
 
     #[test]
