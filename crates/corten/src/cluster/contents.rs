@@ -29,8 +29,10 @@ const MADE: [&str; 16] = [
     "volumes",
 ];
 
-/// Nobody else's, and made before the pid file.
 const LOCK: &str = "corten.lock";
+
+/// Nobody else's, and made before the pid file: `corten join` writes the settings first.
+const EARLY: [&str; 2] = [LOCK, "cluster.json.new"];
 
 /// What a new file system has.
 const LOST: &str = "lost+found";
@@ -58,7 +60,7 @@ pub fn doubtful(root: &Path) -> io::Result<Option<OsString>> {
     let unused = |name: &OsStr| {
         names(&root.join(name)).is_ok_and(|all| all.iter().all(|name| among(&[LOST, "corten.log"], name)))
     };
-    let fits = |name: &OsStr| !is_own(name) || among(&[LOCK], name) || is_brought(name) || unused(name);
+    let fits = |name: &OsStr| !is_own(name) || among(&EARLY, name) || is_brought(name) || unused(name);
     Ok(all.into_iter().filter(|name| !fits(name.as_os_str())).min())
 }
 

@@ -307,10 +307,12 @@ mod tests {
 
     #[test]
     fn a_directory_that_is_in_use_for_something_else_is_not_taken() {
-        let table: [(&[&str], bool); 7] = [
+        let table: [(&[&str], bool); 8] = [
             (&["lost+found/1", "images/a.tar", "pki/ca.crt", "snapshots/a.db", "node.conf"], true),
             (&["logs/corten.log", "volumes/lost+found/1"], true),
             (&["corten.pid", "logs/corten.log.1"], true),
+            // As a join on a full disk leaves it.
+            (&["cluster.json.new"], true),
             // As a purge leaves it.
             (&["encryption.yaml", "backups/a.db"], true),
             (&["images/a.png", "src/main.rs"], false),
