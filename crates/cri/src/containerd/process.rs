@@ -219,9 +219,11 @@ impl Containerd {
             let path = config.pid_file();
             // By a rename, so that a reader finds the old number or the new one, and never an empty file.
             let new = path.with_extension("pid.new");
-            fs::write(&new, id.to_string())
-                .and_then(|()| fs::rename(&new, &path))
-                .map_err(|source| Error::Io { doing: "writing the pid file", path, source })?;
+            if let Err(source) = fs::write(&new, id.to_string()).and_then(|()| fs::rename(&new, &path)) {
+                // Nobody would find it again, and every later one would wait for its database.
+                stop(&mut Process::Child(child)).await;
+                return Err(Error::Io { doing: "writing the pid file", path, source });
+            }
         }
         Ok(Process::Child(child))
     }
@@ -410,4 +412,24 @@ async fn stop(process: &mut Process) {
         }
     }
     tracing::warn!(pid = pid.as_raw(), "containerd does not end");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_process_that_cannot_be_written_down_is_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = Config::below(directory.path());
+        (config.binary, config.runtimes) = (directory.path().join("idle"), Vec::new());
+        fs::write(&config.binary, "#!/bin/sh\nexec sleep 60\n").unwrap();
+        fs::set_permissions(&config.binary, fs::Permissions::from_mode(0o755)).unwrap();
+        // The write fails, as on a full disk.
+        fs::create_dir(directory.path().join("containerd.pid.new")).unwrap();
+        let ended = Containerd::build(config).unwrap().run(CancellationToken::new()).await;
+        assert!(matches!(ended, Err(Error::Io { doing: "writing the pid file", .. })), "{ended:?}");
+        // Not every kernel lists them.
+        assert_eq!(fs::read_to_string("/proc/thread-self/children").unwrap_or_default(), "");
+    }
 }
