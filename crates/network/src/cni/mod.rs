@@ -136,7 +136,13 @@ pub async fn setup(config: &Config) -> Result<Setup, Error> {
         } else {
             sysctl::ensure(&format!("net/ipv6/conf/{}/accept_dad", config.bridge), "0")?;
         }
-        netlink.ensure_address(bridge.index, Prefix { address: gateway, length: cidr.length }).await?;
+        let own = Prefix { address: gateway, length: cidr.length };
+        for found in netlink.addresses().await? {
+            if found.index == bridge.index && is_outdated(found.prefix, own) {
+                netlink.delete_address(bridge.index, found.prefix).await?;
+            }
+        }
+        netlink.ensure_address(bridge.index, own).await?;
         done.gateways.push(gateway);
     }
     for cidr in &config.service_cidrs {
@@ -165,6 +171,13 @@ pub async fn setup(config: &Config) -> Result<Setup, Error> {
     }
     write_conflist(config, &text)?;
     Ok(done)
+}
+
+/// A Node that is made again gets another range, and the bridge is still there. With an address of the old range on it,
+/// the plugin refuses every pod.
+fn is_outdated(found: Prefix, own: Prefix) -> bool {
+    let link_local = matches!(found.address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    found != own && found.is_ipv4() == own.is_ipv4() && !link_local
 }
 
 fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {

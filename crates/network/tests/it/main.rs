@@ -3,5 +3,6 @@
 //! under `CI`.
 
 mod names;
+mod node;
 mod services;
 mod world;
