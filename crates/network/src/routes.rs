@@ -31,17 +31,31 @@ pub struct Plan {
     pub delete: Vec<(Prefix, u32)>,
 }
 
-/// Pod ranges of other nodes, each with the address of its node.
+impl Config {
+    fn is_for_pods(&self, range: &Prefix) -> bool {
+        self.cluster_cidrs.iter().any(|all| all.length <= range.length && all.contains(&range.address))
+    }
+}
+
+fn ranges(node: &Node) -> impl Iterator<Item = Prefix> {
+    let texts = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
+    texts.filter_map(|range| range.parse().ok())
+}
+
+/// Pod ranges of other nodes, each with the address of its node. A Node may name any range, and its route would take
+/// the place of the machine's own, even of the default one: so none outside the cluster's, and none to our own pods.
 fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<Prefix, IpAddr> {
+    let is_here = |node: &Node| node.metadata.name.as_deref() == Some(config.node_name.as_str());
+    let own: Vec<Prefix> = nodes.iter().filter(|node| is_here(node)).flat_map(|node| ranges(node)).collect();
+    let allowed = |range: &Prefix| config.is_for_pods(range) && !own.iter().any(|own| own.overlaps(range));
     let mut wanted = BTreeMap::new();
-    for node in nodes.iter().filter(|n| n.metadata.name.as_deref() != Some(&config.node_name)) {
+    for node in nodes.iter().filter(|node| !is_here(node)) {
         let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let addresses: Vec<IpAddr> = addresses
             .filter(|address| address.type_ == "InternalIP")
             .filter_map(|address| address.address.parse().ok())
             .collect();
-        let ranges = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
-        for range in ranges.filter_map(|range| range.parse::<Prefix>().ok()) {
+        for range in ranges(node).filter(allowed) {
             if let Some(gateway) = addresses.iter().find(|address| address.is_ipv4() == range.is_ipv4()) {
                 wanted.insert(range.network(), *gateway);
             }
@@ -62,12 +76,7 @@ pub fn plan(config: &Config, nodes: &[Arc<Node>], routes: &[Route]) -> Plan {
 }
 
 fn ours(config: &Config, routes: &[Route]) -> impl Iterator<Item = (Prefix, u32)> {
-    let inside = |route: &&Route| {
-        let within = |range: &Prefix| {
-            range.length <= route.destination.length && range.contains(&route.destination.address)
-        };
-        route.gateway.is_some() && config.cluster_cidrs.iter().any(within)
-    };
+    let inside = |route: &&Route| route.gateway.is_some() && config.is_for_pods(&route.destination);
     routes.iter().filter(inside).filter_map(|route| Some((route.destination, route.index?)))
 }
 
@@ -167,6 +176,11 @@ mod tests {
             node("here", "192.0.2.1", &["10.244.0.0/24"]),
             node("there", "192.0.2.2", &["10.244.1.0/24", "fd00::/64"]),
             node("new", "192.0.2.3", &[]),
+            // These get no route.
+            node("everything", "192.0.2.5", &["0.0.0.0/0"]),
+            node("outside", "192.0.2.6", &["192.0.2.0/24"]),
+            node("twin", "192.0.2.7", &["10.244.0.0/24"]),
+            node("part", "192.0.2.8", &["10.244.0.128/25"]),
         ];
         let check = |present: &[&str], set: &[&str], delete: &[&str]| {
             let got = plan(&config, &nodes, &routes(present));
