@@ -7,12 +7,13 @@ use std::time::Duration;
 use api::core::v1::Node;
 use client::{Informer, SharedInformers};
 use linux::netlink::{Netlink, Prefix, Route};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How often routes are looked at while there are other nodes: the kernel drops them when their link goes down.
+const PERIOD: Duration = Duration::from_secs(10);
 
 /// What the routes of a node depend on beside the Nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,11 +67,10 @@ fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<Prefix, IpAddr> {
 
 pub fn plan(config: &Config, nodes: &[Arc<Node>], routes: &[Route]) -> Plan {
     let wanted = wanted(config, nodes);
-    let there = |range: &Prefix, gateway: &IpAddr| {
-        routes.iter().any(|route| route.destination == *range && route.gateway == Some(*gateway))
-    };
+    let there: BTreeSet<(Prefix, IpAddr)> =
+        routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect();
     Plan {
-        set: wanted.iter().filter(|(r, g)| !there(r, g)).map(|(r, g)| (*r, *g)).collect(),
+        set: wanted.iter().map(|(r, g)| (*r, *g)).filter(|route| !there.contains(route)).collect(),
         delete: ours(config, routes).filter(|(range, _)| !wanted.contains_key(range)).collect(),
     }
 }
@@ -101,10 +101,11 @@ pub async fn run(config: Config, informers: SharedInformers, shutdown: Cancellat
         return;
     }
     loop {
-        let mut again = Duration::MAX;
-        if let Err(error) = sync(&config, &nodes.store().list()).await {
+        let all = nodes.store().list();
+        let mut again = if all.len() > 1 { PERIOD } else { Duration::MAX };
+        if let Err(error) = sync(&config, &all).await {
             tracing::warn!(error = %error.chain(), "pods on another node cannot be reached; trying again");
-            again = RETRY_AFTER;
+            again = PERIOD;
         }
         tokio::select! {
             biased;

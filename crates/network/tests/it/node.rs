@@ -1,9 +1,13 @@
 //! What the machine keeps of the network, when the Node or the machine changes under it.
 
-use linux::netlink::Netlink;
-use network::cni;
+use linux::netlink::{Netlink, Prefix};
+use network::{cni, routes};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tree::json;
 
-use crate::world::{World, root_or_skip};
+use crate::world::{Api, World, root_or_skip};
 
 #[test]
 fn another_range_takes_the_place_of_the_old_one() {
@@ -22,6 +26,47 @@ fn another_range_takes_the_place_of_the_old_one() {
         assert_eq!(addresses, ["10.244.4.1/24"]);
         let routes = netlink.routes().await.unwrap();
         assert!(routes.iter().any(|r| r.destination == moved.service_cidrs[0] && r.source == Some(gateway)));
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn a_lost_route_comes_back() {
+    if !root_or_skip("routes to other nodes") {
+        return;
+    }
+    let world = World::new(1);
+    let run = async || {
+        tokio::time::pause();
+        let api = Api::default();
+        api.set("nodes", &json!({"metadata": {"name": "here"}}));
+        let there = json!({
+            "metadata": {"name": "there"},
+            "spec": {"podCIDRs": ["10.244.4.0/24"]},
+            "status": {"addresses": [{"type": "InternalIP", "address": "10.244.3.9"}]},
+        });
+        api.set("nodes", &there);
+        let entropy = Arc::new(linux::time::SystemEntropy::new());
+        let informers = client::SharedInformers::new(api.client(), entropy);
+        let cluster_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
+        let config = routes::Config { node_name: "here".into(), cluster_cidrs };
+        let shutdown = CancellationToken::new();
+        let running = tokio::spawn(routes::run(config, informers, shutdown.clone()));
+        let netlink = Netlink::connect().unwrap();
+        let bridge = netlink.expect_link(&world.network.bridge).await.unwrap().index;
+        let range: Prefix = "10.244.4.0/24".parse().unwrap();
+        // More often than the start alone could make up for.
+        for round in 0..4 {
+            let mut tries = 0;
+            while !netlink.routes().await.unwrap().iter().any(|route| route.destination == range) {
+                tries += 1;
+                assert!(tries < 1000, "no route in round {round}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            netlink.delete_route(range, bridge).await.unwrap();
+        }
+        shutdown.cancel();
+        running.await.unwrap();
     };
     world.host.run_async(run).unwrap();
 }
