@@ -218,6 +218,7 @@ impl Proxy {
                         Ok(Check::Damaged) => {
                             self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
                             tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
+                            self.pass_firewall().await;
                             break;
                         }
                         Err(error) => warn("the rules could not be checked", &error),

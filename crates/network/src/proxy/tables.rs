@@ -43,6 +43,7 @@ impl Tables {
             return Ok(false);
         }
         let before = nftables::generation().ok();
+        let undisturbed = self.applied.is_none() || self.generation == before;
         let retired = match nftables::apply(&change.text).await {
             Ok(()) => {
                 let mut retired =
@@ -62,7 +63,6 @@ impl Tables {
             Err(error) => return Err(error),
         };
         self.retired = retired;
-        let undisturbed = self.applied.is_none() || self.generation == before;
         self.applied = Some(wanted);
         self.generation = match (before, nftables::generation().ok()) {
             (Some(before), Some(after)) if undisturbed && after == before.wrapping_add(1) => Some(after),

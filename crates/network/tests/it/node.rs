@@ -1,7 +1,8 @@
 //! What the machine keeps of the network, when the Node or the machine changes under it.
 
 use linux::netlink::{Netlink, Prefix};
-use network::{cni, routes};
+use linux::nftables::{self, Family};
+use network::{cni, proxy, routes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +68,51 @@ fn a_lost_route_comes_back() {
         }
         shutdown.cancel();
         running.await.unwrap();
+    };
+    world.host.run_async(run).unwrap();
+}
+
+/// A proxy with its first rules in the kernel. It ends with the runtime.
+async fn start_proxy(api: &Api, config: proxy::Config) -> proxy::Handle {
+    let entropy = Arc::new(linux::time::SystemEntropy::new());
+    let informers = client::SharedInformers::new(api.client(), entropy.clone());
+    let proxy = proxy::Proxy::build(config, &informers, entropy);
+    let handle = proxy.handle();
+    tokio::spawn(proxy.run(CancellationToken::new()));
+    until("the first rules", async || handle.has_synced()).await;
+    handle
+}
+
+async fn until(what: &str, done: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !done().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), wait).await.expect(what);
+}
+
+#[test]
+fn pods_pass_a_firewall_that_was_loaded_anew() {
+    if !root_or_skip("a firewall that is loaded anew") {
+        return;
+    }
+    let world = World::new(0);
+    let run = async || {
+        let config = proxy::Config {
+            bridge: Some(world.network.bridge.clone()),
+            sync_period: Duration::from_millis(100),
+            ..proxy::Config::new("here")
+        };
+        start_proxy(&Api::default(), config).await;
+        let reload = "flush ruleset\nadd table ip filter\n\
+            add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }\n";
+        nftables::apply(reload).await.unwrap();
+        let open = async || {
+            let chain = nftables::list_chain(Family::Ip, "filter", "FORWARD").await.unwrap();
+            chain.unwrap().rules.len() == 2
+        };
+        until("rules for the bridge", open).await;
     };
     world.host.run_async(run).unwrap();
 }

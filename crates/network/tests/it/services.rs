@@ -230,6 +230,8 @@ fn damage_is_noticed_and_repaired() {
         nftables::apply("delete table ip corten-test").await.unwrap();
         let fewer = plan(&config(&world), &node(&world), &[]);
         assert!(tables.sync(fewer).await.unwrap());
+        // Whoever did that may have changed the firewall too.
+        assert_eq!(tables.check().await.unwrap(), Check::Intact);
         proxy::cleanup(&config(&world)).await.unwrap();
         let left = nftables::list_tables().await.unwrap();
         assert_eq!(left, BTreeSet::from([("ip".to_owned(), "other".to_owned())]));
