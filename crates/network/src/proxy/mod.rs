@@ -21,6 +21,7 @@ mod plan;
 pub mod ruleset;
 mod run;
 mod services;
+mod stale;
 mod tables;
 
 pub use config::{Config, NodePortAddresses};

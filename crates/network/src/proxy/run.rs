@@ -3,6 +3,7 @@
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
 use super::services::{ServicePort, observe};
+use super::stale::Stale;
 use super::tables::{Check, Tables};
 use super::{Config, Node, NodePortAddresses, plan, stale_flows};
 use api::core::v1::{Node as ApiNode, Service};
@@ -12,7 +13,7 @@ use client::exposition::Samples;
 use client::{Event, Informer, ListParams, SharedInformers};
 use linux::netlink::Netlink;
 use linux::nftables::{self, Family};
-use linux::{conntrack, sysctl};
+use linux::sysctl;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Stale flows that a round forgets. Others wait until there is nothing else to do.
+const FLOWS_PER_ROUND: usize = 64;
 const NEVER: Duration = Duration::from_secs(86_400 * 365);
 
 /// A proxy that is ready to run.
@@ -182,11 +185,12 @@ impl Proxy {
     async fn follow(&self, shutdown: &CancellationToken) {
         let mut tables = Tables::new();
         let mut known: Vec<ServicePort> = Vec::new();
+        let mut stale = Stale::default();
         let mut tick = interval_at(Instant::now() + self.config.sync_period, self.config.sync_period);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut sweep_at = Instant::now() + NEVER;
         loop {
-            let synced = self.sync(&mut tables, &mut known).await;
+            let synced = self.sync(&mut tables, &mut known, &mut stale).await;
             let now = Instant::now();
             let retry_at = if synced { now + NEVER } else { now + RETRY_AFTER };
             if tables.has_retired() {
@@ -223,13 +227,14 @@ impl Proxy {
                         }
                         Err(error) => warn("the rules could not be checked", &error),
                     },
+                    () = std::future::ready(()), if !stale.is_empty() => stale.forget(1).await,
                 }
             }
         }
     }
 
     /// One round: read, plan, apply. `false` when it has to be tried again.
-    async fn sync(&self, tables: &mut Tables, known: &mut Vec<ServicePort>) -> bool {
+    async fn sync(&self, tables: &mut Tables, known: &mut Vec<ServicePort>, stale: &mut Stale) -> bool {
         let state = &self.handle.state;
         state.progress().begin(Instant::now());
         let slices = self.handle.with_own(self.slices.store().list());
@@ -244,12 +249,8 @@ impl Proxy {
                 state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
                 let endpoints: usize = ports.iter().map(|p| p.endpoints.len()).sum();
                 state.endpoints.store(endpoints as u64, Ordering::Relaxed);
-                for flows in stale_flows(known, &ports) {
-                    if let Err(error) = conntrack::forget_udp(&flows).await {
-                        warn("old UDP flows could not be forgotten", &error);
-                        break;
-                    }
-                }
+                stale.add(stale_flows(known, &ports));
+                stale.forget(FLOWS_PER_ROUND).await;
                 state.progress().applied(Instant::now());
                 *known = ports;
                 let told = self.tell_health_checks(&node, known).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
-use crate::world::{Api, World, root_or_skip};
+use crate::world::{Api, World, root_or_skip, service, slice};
 
 #[test]
 fn another_range_takes_the_place_of_the_old_one() {
@@ -113,6 +113,27 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
             chain.unwrap().rules.len() == 2
         };
         until("rules for the bridge", open).await;
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn rules_do_not_wait_for_many_udp_flows() {
+    if !root_or_skip("a Service of many UDP addresses") {
+        return;
+    }
+    let world = World::new(0);
+    let run = async || {
+        let api = Api::default();
+        let outside: Vec<String> = (0..30_000).map(|n| format!("198.18.{}.{}", n / 250, n % 250)).collect();
+        let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}]);
+        let wide = json!({"clusterIP": "10.96.0.9", "externalIPs": outside, "ports": ports});
+        api.set("services", &*service("n", "wide", wide));
+        api.set("endpointslices", &*slice("n", "wide", &["10.244.3.2".to_owned()]));
+        let handle = start_proxy(&api, proxy::Config::new("here")).await;
+        let web = json!({"clusterIP": "10.96.0.8", "ports": [{"port": 80}]});
+        api.set("services", &*service("n", "web", web));
+        until("rules for another Service", async || handle.transactions() == 2).await;
     };
     world.host.run_async(run).unwrap();
 }
