@@ -6,8 +6,10 @@ use std::time::Duration;
 use api::coordination::v1::{Lease, LeaseSpec};
 use api::core::v1::Node;
 use api::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+use client::Client;
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeat;
 use crate::context::Context;
 
 const NAMESPACE: &str = "kube-node-lease";
@@ -22,7 +24,8 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
     let period = period(context.config.node_lease_duration);
     let mut held: Option<Lease> = None;
     loop {
-        let pause = match renew(&context, held.take()).await {
+        let pause = match renew(&context.client, &context.config.node_name, held.take(), spec(&context)).await
+        {
             Ok(lease) => {
                 held = Some(lease);
                 context.node.renewed(context.clock.now());
@@ -42,38 +45,37 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
     }
 }
 
-async fn renew(context: &Context, held: Option<Lease>) -> client::Result<Lease> {
-    let name = &context.config.node_name;
+async fn renew(client: &Client, name: &str, held: Option<Lease>, spec: LeaseSpec) -> client::Result<Lease> {
     let mut lease = match held {
         Some(lease) => lease,
-        None => match context.client.get::<Lease>(NAMESPACE, name).await {
+        None => match heartbeat(client.get::<Lease>(NAMESPACE, name)).await {
             Ok(lease) => lease,
             Err(error) if error.is_not_found() => {
                 let mut lease = Lease {
                     metadata: ObjectMeta {
-                        name: Some(name.clone()),
+                        name: Some(name.to_owned()),
                         namespace: Some(NAMESPACE.into()),
                         ..ObjectMeta::default()
                     },
                     spec: None,
                 };
-                if let Ok(node) = context.client.get::<Node>("", name).await {
+                if let Ok(node) = heartbeat(client.get::<Node>("", name)).await {
                     lease.metadata.owner_references = Some(vec![OwnerReference {
                         api_version: "v1".into(),
                         kind: "Node".into(),
-                        name: name.clone(),
+                        name: name.to_owned(),
                         uid: node.metadata.uid.unwrap_or_default(),
                         ..OwnerReference::default()
                     }]);
                 }
-                lease.spec = Some(spec(context));
-                return context.client.create(&lease).await;
+                lease.spec = Some(spec);
+                return heartbeat(client.create(&lease)).await;
             }
             Err(error) => return Err(error),
         },
     };
-    lease.spec = Some(spec(context));
-    context.client.update(&lease).await
+    lease.spec = Some(spec);
+    heartbeat(client.update(&lease)).await
 }
 
 fn spec(context: &Context) -> LeaseSpec {
@@ -82,5 +84,40 @@ fn spec(context: &Context) -> LeaseSpec {
         lease_duration_seconds: i32::try_from(context.config.node_lease_duration.as_secs()).ok(),
         renew_time: Some(MicroTime(context.clock.now())),
         ..LeaseSpec::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use client::{Body, Transport, TransportError};
+    use futures::future::BoxFuture;
+    use http::{Request, Response};
+
+    use super::*;
+
+    fn held() -> Option<Lease> {
+        let mut lease = Lease::default();
+        lease.metadata.name = Some("n".into());
+        lease.metadata.namespace = Some(NAMESPACE.into());
+        Some(lease)
+    }
+
+    struct Silent;
+
+    impl Transport for Silent {
+        fn send(&self, _: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_hangs_is_given_up_while_the_lease_holds() {
+        let client = Client::new(Arc::new(Silent), "test");
+        for lease in [None, held()] {
+            let renewing = renew(&client, "n", lease, LeaseSpec::default());
+            let outcome = tokio::time::timeout(Duration::from_secs(30), renewing).await;
+            assert!(outcome.expect("given up").is_err());
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use api::core::v1::{Node, NodeSpec, Pod};
 use api::meta::v1::ObjectMeta;
 use apimachinery::quantity::Quantity;
-use client::Patch;
+use client::{Patch, TransportError};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Signal};
@@ -27,6 +27,16 @@ const LONGEST_RETRY: Duration = Duration::from_secs(7);
 const REFRESH_WITHIN: Duration = Duration::from_secs(5);
 /// An API that says nothing does not keep static pods from starting.
 const NODE_WITHIN: Duration = Duration::from_secs(5);
+/// A sign of life that hangs leaves time for another, before the node is taken for dead.
+const HEARTBEAT_WITHIN: Duration = Duration::from_secs(10);
+
+/// A request for the lease or the status, with less patience than others have.
+async fn heartbeat<T>(request: impl Future<Output = client::Result<T>>) -> client::Result<T> {
+    match tokio::time::timeout(HEARTBEAT_WITHIN, request).await {
+        Ok(answer) => answer,
+        Err(late) => Err(TransportError::Exchange { source: late.into() }.into()),
+    }
+}
 
 /// The address from which this machine would reach others; nothing is sent.
 pub fn find_address() -> Result<IpAddr, String> {

@@ -8,6 +8,7 @@ use client::Patch;
 use jiff::{SignedDuration, Timestamp};
 use tree::{Value, json};
 
+use super::heartbeat;
 use super::status::{self, Identity};
 use crate::context::Context;
 
@@ -113,7 +114,7 @@ pub async fn report(
     {
         return Ok(());
     }
-    let node: Node = context.client.get("", name).await.map_err(|e| e.chain())?;
+    let node: Node = heartbeat(context.client.get::<Node>("", name)).await.map_err(|e| e.chain())?;
     let (there, now) = (node.status.unwrap_or_default(), context.clock.now());
     let Some(Write { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now) else {
         return Ok(());
@@ -126,7 +127,7 @@ pub async fn report(
     // After a failure nobody knows what the API has.
     *reported = None;
     let patch = Patch::Strategic(patch(&there, &new)?);
-    context.client.patch_status::<Node>("", name, &patch).await.map_err(|e| e.chain())?;
+    heartbeat(context.client.patch_status::<Node>("", name, &patch)).await.map_err(|e| e.chain())?;
     *reported = Some((new, now));
     Ok(())
 }
