@@ -46,36 +46,37 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
 }
 
 async fn renew(client: &Client, name: &str, held: Option<Lease>, spec: LeaseSpec) -> client::Result<Lease> {
-    let mut lease = match held {
-        Some(lease) => lease,
+    let found = match held {
+        Some(lease) => Some(lease),
         None => match heartbeat(client.get::<Lease>(NAMESPACE, name)).await {
-            Ok(lease) => lease,
-            Err(error) if error.is_not_found() => {
-                let mut lease = Lease {
-                    metadata: ObjectMeta {
-                        name: Some(name.to_owned()),
-                        namespace: Some(NAMESPACE.into()),
-                        ..ObjectMeta::default()
-                    },
-                    spec: None,
-                };
-                if let Ok(node) = heartbeat(client.get::<Node>("", name)).await {
-                    lease.metadata.owner_references = Some(vec![OwnerReference {
-                        api_version: "v1".into(),
-                        kind: "Node".into(),
-                        name: name.to_owned(),
-                        uid: node.metadata.uid.unwrap_or_default(),
-                        ..OwnerReference::default()
-                    }]);
-                }
-                lease.spec = Some(spec);
-                return heartbeat(client.create(&lease)).await;
-            }
+            Ok(lease) => Some(lease),
+            Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error),
         },
     };
+    let is_new = found.is_none();
+    let mut lease = found.unwrap_or_else(|| Lease {
+        metadata: ObjectMeta {
+            name: Some(name.to_owned()),
+            namespace: Some(NAMESPACE.into()),
+            ..ObjectMeta::default()
+        },
+        spec: None,
+    });
+    // The Node may come later than its lease, which is to go with it.
+    if lease.metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
+        && let Ok(node) = heartbeat(client.get::<Node>("", name)).await
+    {
+        lease.metadata.owner_references = Some(vec![OwnerReference {
+            api_version: "v1".into(),
+            kind: "Node".into(),
+            name: name.to_owned(),
+            uid: node.metadata.uid.unwrap_or_default(),
+            ..OwnerReference::default()
+        }]);
+    }
     lease.spec = Some(spec);
-    heartbeat(client.update(&lease)).await
+    if is_new { heartbeat(client.create(&lease)).await } else { heartbeat(client.update(&lease)).await }
 }
 
 fn spec(context: &Context) -> LeaseSpec {
@@ -119,5 +120,26 @@ mod tests {
             let outcome = tokio::time::timeout(Duration::from_secs(30), renewing).await;
             assert!(outcome.expect("given up").is_err());
         }
+    }
+
+    /// Has a Node, and answers a write with what was written.
+    struct Echo;
+
+    impl Transport for Echo {
+        fn send(
+            &self,
+            request: Request<Bytes>,
+        ) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+            let node = r#"{"apiVersion":"v1","kind":"Node","metadata":{"name":"n","uid":"7"}}"#;
+            let body = if request.body().is_empty() { Bytes::from(node) } else { request.into_body() };
+            Box::pin(std::future::ready(Ok(Response::new(client::full_body(body)))))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lease_that_came_before_its_node_gets_its_owner() {
+        let client = Client::new(Arc::new(Echo), "test");
+        let lease = renew(&client, "n", held(), LeaseSpec::default()).await.expect("renewed");
+        assert_eq!(lease.metadata.owner_references.expect("an owner")[0].uid, "7");
     }
 }
