@@ -96,7 +96,9 @@ pub fn resized(total: Total, enforce_cpu_limits: bool) -> Resources {
 pub fn class_shares<'a>(qos_class: &str, pods: impl Iterator<Item = &'a Pod>) -> u64 {
     let of_class = pods.filter(|p| resources::qos_class(p) == qos_class);
     match qos_class {
-        "Burstable" => resources::shares(of_class.map(|p| resources::total(p).cpu_request).sum()),
+        "Burstable" => {
+            resources::shares(of_class.map(|p| resources::total(p).cpu_request).fold(0, i64::saturating_add))
+        }
         _ => resources::shares(0),
     }
 }

@@ -65,13 +65,13 @@ pub fn amount(list: Option<&List>, name: &str) -> i64 {
 
 /// Shares for thousandths of a processor.
 pub fn shares(milli: i64) -> u64 {
-    let shares = u64::try_from(milli).unwrap_or_default() * 1024 / 1000;
+    let shares = u64::try_from(milli).unwrap_or_default().saturating_mul(1024) / 1000;
     shares.clamp(MIN_SHARES, MAX_SHARES)
 }
 
 /// Microseconds per period for thousandths of a processor; 0 for no limit.
 pub fn quota(milli: i64) -> i64 {
-    if milli == 0 { 0 } else { (milli * CPU_PERIOD as i64 / 1000).max(MIN_QUOTA) }
+    if milli == 0 { 0 } else { (milli.saturating_mul(CPU_PERIOD as i64) / 1000).max(MIN_QUOTA) }
 }
 
 /// How readily the kernel kills a container's processes for want of memory: -997 to 1000.
@@ -85,7 +85,10 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
         _ => {}
     }
     let spare = spare_memory(pod);
-    let score_of = |requested: i64| 1000 - 1000 * (requested + spare) / memory_capacity.max(1);
+    let score_of = |requested: i64| {
+        let thousandths = requested.saturating_add(spare).saturating_mul(1000) / memory_capacity.max(1);
+        1000_i64.saturating_sub(thousandths)
+    };
     let mut score = score_of(request(container, "memory"));
     if spec::is_sidecar(container) {
         let least = spec::spec(pod).containers.iter().map(|c| request(c, "memory")).min().unwrap_or_default();
@@ -106,15 +109,15 @@ fn spare_memory(pod: &Pod) -> i64 {
 
 /// Containers add up; init containers count when one of them needs more; sidecars add to both.
 fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
-    let mut running: i64 = spec::spec(pod).containers.iter().map(of).sum();
-    let (mut sidecars, mut peak) = (0, 0);
+    let mut running = spec::spec(pod).containers.iter().map(of).fold(0, i64::saturating_add);
+    let (mut sidecars, mut peak) = (0_i64, 0_i64);
     for init in spec::init_containers(pod) {
         if spec::is_sidecar(init) {
-            running += of(init);
-            sidecars += of(init);
+            running = running.saturating_add(of(init));
+            sidecars = sidecars.saturating_add(of(init));
             peak = peak.max(sidecars);
         } else {
-            peak = peak.max(sidecars + of(init));
+            peak = peak.max(sidecars.saturating_add(of(init)));
         }
     }
     running.max(peak)
@@ -142,15 +145,17 @@ pub fn total(pod: &Pod) -> Total {
     };
     let overhead = |name: &str| amount(pod_spec.overhead.as_ref(), name);
     let request_of = |name: &'static str| {
-        pod_level(false, name).unwrap_or_else(|| sum(pod, &|c| request(c, name))) + overhead(name)
+        pod_level(false, name)
+            .unwrap_or_else(|| sum(pod, &|c| request(c, name)))
+            .saturating_add(overhead(name))
     };
     let limit_of = |name: &'static str| {
         if let Some(limit) = pod_level(true, name) {
-            return Some(limit + overhead(name));
+            return Some(limit.saturating_add(overhead(name)));
         }
         let mut all = pod_spec.containers.iter().chain(spec::init_containers(pod));
         let declared = all.all(|c| limit(c, name) != 0);
-        declared.then(|| sum(pod, &|c| limit(c, name)) + overhead(name))
+        declared.then(|| sum(pod, &|c| limit(c, name)).saturating_add(overhead(name)))
     };
     Total {
         cpu_request: request_of("cpu"),
@@ -249,5 +254,15 @@ mod tests {
         assert_eq!((total(&p).cpu_request, total(&p).cpu_limit), (1100, None));
         p.spec.get_or_insert_default().init_containers = Some(vec![container(&[("cpu", "2")], &[])]);
         assert_eq!(total(&p).cpu_request, 2000);
+    }
+
+    #[test]
+    fn huge_amounts_stay_huge() {
+        let huge = container(&[("cpu", "9000000000000000"), ("memory", "7Ei")], &[("memory", "7Ei")]);
+        let p = pod(vec![huge.clone(), huge.clone()]);
+        assert_eq!((total(&p).cpu_request, total(&p).memory_limit), (i64::MAX, Some(i64::MAX)));
+        assert_eq!(oom_score_adj(&p, &huge, 1 << 30), 3);
+        assert_eq!(quota(i64::MAX), i64::MAX / 1000);
+        assert_eq!(crate::pod::cgroups::class_shares("Burstable", [&p, &p].into_iter()), MAX_SHARES);
     }
 }
