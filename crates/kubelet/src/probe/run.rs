@@ -119,6 +119,22 @@ async fn tcp(host: &str, port: u16, timeout: Duration) -> Done {
     }
 }
 
+/// A `HealthCheckRequest` in protobuf.
+fn health_request(service: &str) -> Vec<u8> {
+    if service.is_empty() {
+        return Vec::new();
+    }
+    let (mut message, mut length) = (vec![0x0a_u8], service.len());
+    // Seven bits at a time; the eighth says that more follow.
+    while length >= 0x80 {
+        message.push((length & 0x7f) as u8 | 0x80);
+        length >>= 7;
+    }
+    message.push(length as u8);
+    message.extend_from_slice(service.as_bytes());
+    message
+}
+
 /// The gRPC health protocol: a request with the service's name, an answer with one number.
 async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
     let failed = |what: String| Done::Failure(what);
@@ -129,14 +145,7 @@ async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
                 .await
                 .map_err(|e| e.to_string())?;
         let driver = tokio::spawn(connection);
-        let mut message = BytesMut::new();
-        if !service.is_empty() {
-            message.extend_from_slice(&[
-                0x0a,
-                u8::try_from(service.len()).map_err(|_| "the service's name is too long")?,
-            ]);
-            message.extend_from_slice(service.as_bytes());
-        }
+        let message = health_request(service);
         let mut frame = BytesMut::from(&[0u8][..]);
         frame.extend_from_slice(&(message.len() as u32).to_be_bytes());
         frame.extend_from_slice(&message);
@@ -273,5 +282,15 @@ mod tests {
             .port();
         let expect = format!("dial tcp 127.0.0.1:{free}: connect: connection refused");
         assert_eq!(tcp("127.0.0.1", free, Duration::from_secs(1)).await, Done::Failure(expect));
+    }
+
+    #[test]
+    fn a_grpc_service_may_have_a_long_name() {
+        let cases: [(usize, &[u8]); 4] =
+            [(0, &[]), (127, &[0x0a, 0x7f]), (128, &[0x0a, 0x80, 1]), (300, &[0x0a, 0xac, 2])];
+        for (length, head) in cases {
+            let name = "s".repeat(length);
+            assert_eq!(health_request(&name), [head, name.as_bytes()].concat(), "{length}");
+        }
     }
 }
