@@ -307,13 +307,18 @@ impl Worker {
     }
 }
 
-/// Dead containers that nobody needs: not the newest of their name, and beyond `keep` of its dead ones.
+/// Dead containers that nobody needs: not the newest of their name, and beyond `keep` of its dead ones. One that never
+/// ran has nothing to be kept for.
 fn garbage(observed: &Observed, keep: usize) -> Vec<&Container> {
     let mut out = Vec::new();
     let mut seen: std::collections::BTreeMap<&str, usize> = Default::default();
     let mut newest: std::collections::BTreeSet<&str> = Default::default();
     for c in &observed.containers {
         let first = newest.insert(&c.name);
+        // A kubelet ended between making and starting it, and the next one has made another.
+        if c.state == State::Created && !first {
+            out.push(c);
+        }
         if c.state != State::Exited {
             continue;
         }
@@ -332,13 +337,24 @@ mod tests {
 
     #[test]
     fn the_last_dead_container_stays() {
-        for (containers, keep, expect) in
-            [("a", 1, ""), ("aX", 1, ""), ("aXX", 1, "2"), ("XXX", 1, "1 2"), ("X", 0, ""), ("aXX", 2, "")]
-        {
+        for (containers, keep, expect) in [
+            ("a", 1, ""),
+            ("aX", 1, ""),
+            ("aXX", 1, "2"),
+            ("XXX", 1, "1 2"),
+            ("X", 0, ""),
+            ("aXX", 2, ""),
+            ("CX", 1, ""),
+            ("aCX", 1, "1"),
+        ] {
             let container = |(i, c): (usize, char)| Container {
                 id: i.to_string(),
                 name: "c".into(),
-                state: if c == 'X' { State::Exited } else { State::Running },
+                state: match c {
+                    'X' => State::Exited,
+                    'C' => State::Created,
+                    _ => State::Running,
+                },
                 ..Container::default()
             };
             let observed = Observed {
