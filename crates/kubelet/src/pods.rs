@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use crate::context::Context;
 use crate::pod::{news, spec};
-use crate::worker::{self, Handle};
+use crate::worker::{self, Desired, Handle};
 
 #[derive(Default)]
 struct Table {
@@ -94,9 +94,7 @@ impl Pods {
             let pod = h.pod();
             spec::namespace(&pod) == namespace && spec::name(&pod) == name
         };
-        let all: Vec<&Handle> = table.workers.values().filter(named).collect();
-        let alive = all.iter().find(|h| h.pod().metadata.deletion_timestamp.is_none());
-        alive.or(all.first()).map(|h| (*h).clone())
+        table.workers.values().filter(named).min_by_key(|h| how_far_gone(&h.desired.borrow())).cloned()
     }
 
     pub fn uids(&self) -> Vec<String> {
@@ -124,6 +122,28 @@ impl Pods {
     }
 }
 
+/// Orders namesakes. One whose deletion only a new list has shown has no time of deletion.
+fn how_far_gone(desired: &Desired) -> (bool, bool) {
+    (desired.removed, desired.pod.metadata.deletion_timestamp.is_some())
+}
+
 fn full_name(pod: &Pod) -> (String, String) {
     (spec::namespace(pod).to_owned(), spec::name(pod).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namesake_that_its_source_has_lost_comes_last() {
+        let rank = |removed: bool, deleted: bool| {
+            let mut pod = Pod::default();
+            pod.metadata.deletion_timestamp =
+                deleted.then_some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
+            how_far_gone(&Desired { pod: Arc::new(pod), removed, evicted: None })
+        };
+        assert!(rank(false, false) < rank(false, true));
+        assert!(rank(false, true) < rank(true, false));
+    }
 }
