@@ -53,7 +53,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
                     looks = LOOKS.len();
                     // Many at once are looked at once.
                     tokio::time::sleep(LOOKS[looks - 1]).await;
-                    while let Ok(Told::Exit) = exits.try_recv() {}
+                    told = drain(&mut exits).unwrap_or(told);
                     looks -= 1;
                 }
                 None => told = false,
@@ -67,6 +67,17 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
 enum Told {
     Listening(bool),
     Exit,
+}
+
+/// Takes all that waits, and answers with the last word on whether the runtime is listened to.
+fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
+    let mut last = None;
+    while let Ok(event) = exits.try_recv() {
+        if let Told::Listening(listening) = event {
+            last = Some(listening);
+        }
+    }
+    last
 }
 
 /// Follows containerd's own events, as long as it is one.
@@ -97,5 +108,15 @@ mod tests {
         let new =
             BTreeMap::from([("a".to_owned(), pod(1)), ("b".to_owned(), pod(2)), ("d".to_owned(), pod(0))]);
         assert_eq!(changed(&old, &new), ["b", "d", "c"]);
+    }
+
+    #[test]
+    fn the_end_of_the_events_is_not_lost_among_exits() {
+        let (sender, mut exits) = mpsc::channel(16);
+        for event in [Told::Exit, Told::Listening(false)] {
+            assert!(sender.try_send(event).is_ok());
+        }
+        assert_eq!(drain(&mut exits), Some(false));
+        assert_eq!(drain(&mut exits), None);
     }
 }
