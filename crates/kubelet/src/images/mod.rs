@@ -220,6 +220,10 @@ impl Images {
         self.events.container(pod, &container.name, true, "Failed", &message);
         let mut state = self.state();
         let now = self.clock.now();
+        // Nothing else tells that a pod has gone.
+        for old in state.backoff.prune(now) {
+            state.errors.remove(&old);
+        }
         state.backoff.next(&key, now, now);
         state.errors.insert(key, format!("ErrImagePull: {error}"));
         StartError::new(Reason::ErrImagePull, error)

@@ -65,6 +65,16 @@ impl Backoff {
         self.entries.insert(key.to_owned(), Entry { delay, updated: now });
     }
 
+    /// Forgets the keys that would begin anew anyway, and answers with them.
+    pub fn prune(&mut self, now: Timestamp) -> Vec<String> {
+        let old = self.entries.iter().filter(|(_, entry)| self.expired(now, entry.updated));
+        let keys: Vec<String> = old.map(|(key, _)| key.clone()).collect();
+        for key in &keys {
+            self.entries.remove(key);
+        }
+        keys
+    }
+
     fn expired(&self, event: Timestamp, updated: Timestamp) -> bool {
         event.duration_since(updated) > jiff::SignedDuration::try_from(self.longest * 2).unwrap_or_default()
     }
@@ -112,5 +122,14 @@ mod tests {
         for (seconds, expect) in [(10, "10s"), (80, "1m20s"), (300, "5m0s"), (3661, "1h1m1s")] {
             assert_eq!(go_duration(Duration::from_secs(seconds)), expect);
         }
+    }
+
+    #[test]
+    fn old_keys_go() {
+        let mut b = Backoff::for_containers();
+        b.next("old", at(0), at(0));
+        b.next("new", at(600), at(600));
+        assert_eq!(b.prune(at(601)), ["old"]);
+        assert_eq!(b.entries.into_keys().collect::<Vec<_>>(), ["new"]);
     }
 }
