@@ -26,6 +26,13 @@ struct Entry {
     updated: Timestamp,
 }
 
+impl Entry {
+    /// Not before it was noted: the clock has been set back then, and the wait would be so much longer.
+    fn holds(&self, now: Timestamp, until: Timestamp) -> bool {
+        (self.updated..until).contains(&now)
+    }
+}
+
 impl Backoff {
     pub fn new(first: Duration, longest: Duration) -> Backoff {
         Backoff { first, longest, entries: BTreeMap::new() }
@@ -43,7 +50,7 @@ impl Backoff {
             return None;
         }
         let until = event.checked_add(entry.delay).ok()?;
-        (now < until).then_some((until, entry.delay))
+        entry.holds(now, until).then_some((until, entry.delay))
     }
 
     /// Until when to wait after the last [`Backoff::next`].
@@ -53,7 +60,7 @@ impl Backoff {
             return None;
         }
         let until = entry.updated.checked_add(entry.delay).ok()?;
-        (now < until).then_some(until)
+        entry.holds(now, until).then_some(until)
     }
 
     /// Lengthens the delay: it failed again, at `event`.
@@ -131,5 +138,14 @@ mod tests {
         b.next("new", at(600), at(600));
         assert_eq!(b.prune(at(601)), ["old"]);
         assert_eq!(b.entries.into_keys().collect::<Vec<_>>(), ["new"]);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_does_not_prolong_the_wait() {
+        let mut b = Backoff::for_containers();
+        b.next("k", at(5000), at(5000));
+        assert_eq!(b.until_since_update("k", at(5001)), Some(at(5010)));
+        assert_eq!(b.until_since_update("k", at(1000)), None);
+        assert_eq!(b.until("k", at(5001), at(1000)), None);
     }
 }
