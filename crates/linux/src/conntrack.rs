@@ -38,6 +38,8 @@ pub fn grow_table(buckets: u64) -> Result<()> {
 /// Flows to forget; each field that is given must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flows {
+    /// Flows of IPv6, not those of IPv4.
+    pub ipv6: bool,
     /// Where the client sent its packets.
     pub destination: Option<IpAddr>,
     pub destination_port: Option<u16>,
@@ -48,10 +50,7 @@ pub struct Flows {
 /// Forgets the UDP flows that match, and says whether there were any.
 pub async fn forget_udp(flows: &Flows) -> Result<bool> {
     let doing = || format!("forgetting the UDP flows {flows:?}");
-    let family = flows
-        .destination
-        .or(flows.translated_to)
-        .map_or("ipv4", |a| if a.is_ipv4() { "ipv4" } else { "ipv6" });
+    let family = if flows.ipv6 { "ipv6" } else { "ipv4" };
     let mut command = tokio::process::Command::new("conntrack");
     command.args(["-D", "-f", family, "-p", "udp"]).kill_on_drop(true);
     if let Some(address) = flows.destination {

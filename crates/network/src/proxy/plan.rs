@@ -361,7 +361,7 @@ fn element(table: &mut Table, set: &str, key: String, verdict: String) {
 }
 
 /// UDP flows that must be forgotten after going from `old` to `new`: those to endpoints that may no longer be
-/// used, and those to Services that had nothing to lead to until now. Hints do not count: an endpoint that is
+/// used, and those to addresses and ports that led nowhere until now. Hints do not count: an endpoint that is
 /// no longer preferred still answers.
 pub fn stale_flows(old: &[ServicePort], new: &[ServicePort]) -> BTreeSet<Flows> {
     let (old, new) = (udp_ports(old), udp_ports(new));
@@ -392,6 +392,7 @@ fn stale_under<'a>(
         for (address, _) in addresses(port).difference(&now) {
             for number in [port.port, port.node_port].into_iter().filter(|n| *n != 0) {
                 flows.insert(Flows {
+                    ipv6: address.is_ipv6(),
                     destination: None,
                     destination_port: Some(number),
                     translated_to: Some(*address),
@@ -399,27 +400,27 @@ fn stale_under<'a>(
             }
         }
     }
-    for (key, port) in new {
-        if !addresses(port).is_empty() && old.get(key).is_none_or(|p| addresses(p).is_empty()) {
-            let destinations =
-                std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
-            for destination in destinations {
-                flows.insert(Flows {
-                    destination: Some(*destination),
-                    destination_port: Some(port.port),
-                    translated_to: None,
-                });
-            }
-            if port.node_port != 0 {
-                flows.insert(Flows {
-                    destination: None,
-                    destination_port: Some(port.node_port),
-                    translated_to: None,
-                });
-            }
-        }
+    let open =
+        |port: &ServicePort| if addresses(port).is_empty() { BTreeSet::new() } else { entrances(port) };
+    for (key, port) in new.iter().filter(|(key, port)| old.get(*key) != Some(*port)) {
+        let before = old.get(key).map(|p| open(p)).unwrap_or_default();
+        flows.extend(open(port).difference(&before).cloned());
     }
     flows
+}
+
+/// The flows to each address of a port, and to its node port.
+fn entrances(port: &ServicePort) -> BTreeSet<Flows> {
+    let to = |destination: Option<IpAddr>, number: u16| Flows {
+        ipv6: port.cluster_ip.is_ipv6(),
+        destination,
+        destination_port: Some(number),
+        translated_to: None,
+    };
+    let addresses =
+        std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
+    let node_port = (port.node_port != 0).then(|| to(None, port.node_port));
+    addresses.map(|address| to(Some(*address), port.port)).chain(node_port).collect()
 }
 
 mod affinity;

@@ -482,6 +482,7 @@ fn udp_flows_to_forget() {
         let want: BTreeSet<Flows> = want
             .iter()
             .map(|(to, port, via)| Flows {
+                ipv6: false,
                 destination: to.map(|a| a.parse().unwrap()),
                 destination_port: Some(*port),
                 translated_to: via.map(|a| a.parse().unwrap()),
@@ -496,6 +497,16 @@ fn udp_flows_to_forget() {
     check(&udp(&[a]), &[], &[(None, 53, Some("10.244.3.5")), (None, 30053, Some("10.244.3.5"))]);
     check(&[], &udp(&[a]), &[(Some("10.96.0.9"), 53, None), (None, 30053, None)]);
     check(&[], &ports(cluster_ip(), &[a]), &[]);
+
+    let mut more = udp(&[a]);
+    more[0].external_ips.push("203.0.113.7".parse().unwrap());
+    check(&udp(&[a]), &more, &[(Some("203.0.113.7"), 53, None)]);
+    more[0].node_port = 30054;
+    check(&udp(&[a]), &more, &[(Some("203.0.113.7"), 53, None), (None, 30054, None)]);
+    let mut six = udp(&[a]);
+    six[0].cluster_ip = "fd00::9".parse().unwrap();
+    let families: Vec<bool> = stale_flows(&[], &six).iter().map(|flows| flows.ipv6).collect();
+    assert_eq!(families, [true, true]);
 
     let local = |endpoints: &[&str]| {
         let port = json!({"name": "dns", "port": 53, "protocol": "UDP"});
