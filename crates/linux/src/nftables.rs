@@ -13,6 +13,7 @@ use nix::sys::socket::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::Ipv6Addr;
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
@@ -218,7 +219,8 @@ fn scalar(value: &serde_json::Value) -> String {
         return format!("{}/{}", part("addr"), part("len"));
     }
     match value {
-        serde_json::Value::String(s) => s.clone(),
+        // nft writes `::102:304` as `::1.2.3.4`; keys are compared as Rust writes them.
+        serde_json::Value::String(s) => s.parse::<Ipv6Addr>().map_or_else(|_| s.clone(), |a| a.to_string()),
         other => other.to_string(),
     }
 }
@@ -287,13 +289,13 @@ mod tests {
                 "elem": [[{"concat": ["10.0.0.1", 80]}, {"goto": {"target": "a"}}],
                          [{"elem": {"val": {"concat": ["10.0.0.2", 80]}, "comment": "x"}}, {"accept": null}]]}},
             {"set": {"family": "ip", "name": "s", "table": "t", "type": "ipv4_addr",
-                "elem": ["10.0.0.1", {"prefix": {"addr": "10.1.0.0", "len": 16}}]}},
+                "elem": ["10.0.0.1", "::1.2.3.4", {"prefix": {"addr": "10.1.0.0", "len": 16}}]}},
             {"set": {"family": "ip", "name": "empty", "table": "t", "type": "ipv4_addr"}}]}"#;
         let listing = parse_listing(text, "x").unwrap();
         let keys = |k: &[&str]| k.iter().map(|s| (*s).to_owned()).collect::<BTreeSet<_>>();
         assert_eq!(listing.chains, BTreeMap::from([("a".to_owned(), 1), ("b".to_owned(), 0)]));
         assert_eq!(listing.sets["m"], keys(&["10.0.0.1 . 80", "10.0.0.2 . 80"]));
-        assert_eq!(listing.sets["s"], keys(&["10.0.0.1", "10.1.0.0/16"]));
+        assert_eq!(listing.sets["s"], keys(&["10.0.0.1", "::102:304", "10.1.0.0/16"]));
         assert_eq!(listing.sets["empty"], keys(&[]));
         assert!(parse_listing("nonsense", "x").is_err());
     }
