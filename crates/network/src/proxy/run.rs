@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
@@ -186,8 +186,7 @@ impl Proxy {
         let mut tables = Tables::new();
         let mut known: Vec<ServicePort> = Vec::new();
         let mut stale = Stale::default();
-        let mut tick = interval_at(Instant::now() + self.config.sync_period, self.config.sync_period);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut check_at = Instant::now() + self.config.sync_period;
         let mut sweep_at = Instant::now() + NEVER;
         loop {
             let synced = self.sync(&mut tables, &mut known, &mut stale).await;
@@ -207,30 +206,45 @@ impl Proxy {
                 tokio::select! {
                     biased;
                     () = shutdown.cancelled() => return,
-                    () = self.handle.state.changed.notified() => break,
-                    () = sleep_until(retry_at) => break,
                     () = sleep_until(sweep_at) => {
-                        sweep_at = Instant::now() + NEVER;
-                        if let Err(error) = tables.sweep().await {
+                        let swept = tables.sweep(SWEEP_AFTER / 2).await;
+                        sweep_at = Instant::now() + if tables.has_retired() { SWEEP_AFTER } else { NEVER };
+                        if let Err(error) = swept {
                             warn("unused chains could not be deleted", &error);
                             break;
                         }
                     }
-                    _ = tick.tick(), if synced => match tables.check().await {
-                        Ok(Check::Unchanged) => self.open_loopback(),
-                        Ok(Check::Intact) => self.pass_firewall().await,
-                        Ok(Check::Damaged) => {
-                            self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
-                            tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
-                            self.pass_firewall().await;
+                    () = sleep_until(check_at), if synced => {
+                        let damaged = self.check(&mut tables).await;
+                        // From its end, so that a slow check leaves time for changes.
+                        check_at = Instant::now() + self.config.sync_period;
+                        if damaged {
                             break;
                         }
-                        Err(error) => warn("the rules could not be checked", &error),
-                    },
+                    }
+                    // After the timers, or changes that never pause would keep those from their turn.
+                    () = self.handle.state.changed.notified() => break,
+                    () = sleep_until(retry_at) => break,
                     () = std::future::ready(()), if !stale.is_empty() => stale.forget(1).await,
                 }
             }
         }
+    }
+
+    /// Looks at what others did to the machine's tables. `true` when ours have to be restored.
+    async fn check(&self, tables: &mut Tables) -> bool {
+        match tables.check().await {
+            Ok(Check::Unchanged) => self.open_loopback(),
+            Ok(Check::Intact) => self.pass_firewall().await,
+            Ok(Check::Damaged) => {
+                self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
+                self.pass_firewall().await;
+                return true;
+            }
+            Err(error) => warn("the rules could not be checked", &error),
+        }
+        false
     }
 
     /// One round: read, plan, apply. `false` when it has to be tried again.

@@ -2,14 +2,17 @@
 
 use super::ruleset::{self, Ruleset, TableName};
 use linux::nftables;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Our side of the kernel's tables. One owner at a time per table.
 #[derive(Debug, Default)]
 pub struct Tables {
     /// `None` when unknown: the next change replaces everything.
     applied: Option<Ruleset>,
-    retired: BTreeSet<(TableName, String)>,
+    /// Unused chains, and since when they are.
+    retired: BTreeMap<(TableName, String), Instant>,
     /// The kernel's generation when our tables were last known to be as applied.
     generation: Option<u32>,
 }
@@ -47,18 +50,18 @@ impl Tables {
         let retired = match nftables::apply(&change.text).await {
             Ok(()) => {
                 let mut retired =
-                    if self.applied.is_some() { std::mem::take(&mut self.retired) } else { BTreeSet::new() };
-                retired.retain(|(table, chain)| {
+                    if self.applied.is_some() { std::mem::take(&mut self.retired) } else { BTreeMap::new() };
+                retired.retain(|(table, chain), _| {
                     wanted.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
                 });
-                retired.extend(change.retired);
+                retired.extend(change.retired.into_iter().map(|chain| (chain, Instant::now())));
                 retired
             }
             Err(error) if self.applied.is_some() => {
                 tracing::warn!(error = %error.chain(), "the rules could not be changed; replacing all of them");
                 self.applied = None;
                 nftables::apply(&ruleset::replace(&wanted).text).await?;
-                BTreeSet::new()
+                BTreeMap::new()
             }
             Err(error) => return Err(error),
         };
@@ -81,7 +84,7 @@ impl Tables {
             return Ok(Check::Unchanged);
         }
         for (name, table) in &applied.tables {
-            let retired = self.retired.iter().filter(|(t, _)| t == name).map(|(_, c)| c.as_str()).collect();
+            let retired = self.retired.keys().filter(|(t, _)| t == name).map(|(_, c)| c.as_str()).collect();
             let found = nftables::list_table(name.0, &name.1).await?;
             if !found.is_some_and(|f| ruleset::is_intact(&f, table, &retired)) {
                 self.applied = None;
@@ -96,14 +99,16 @@ impl Tables {
         !self.retired.is_empty()
     }
 
-    /// Deletes the chains that became unused; to be called a second or so after the change.
-    pub async fn sweep(&mut self) -> linux::Result<()> {
-        if self.retired.is_empty() {
+    /// Deletes the chains that have been unused for `age`, which should be a second or so.
+    pub async fn sweep(&mut self, age: Duration) -> linux::Result<()> {
+        let due = self.retired.iter().filter(|(_, since)| since.elapsed() >= age);
+        let due: BTreeSet<(TableName, String)> = due.map(|(chain, _)| chain.clone()).collect();
+        if due.is_empty() {
             return Ok(());
         }
         let before = nftables::generation().ok();
-        let text = ruleset::sweep(&self.retired);
-        self.retired.clear();
+        let text = ruleset::sweep(&due);
+        self.retired.retain(|chain, _| !due.contains(chain));
         if let Err(error) = nftables::apply(&text).await {
             self.applied = None;
             return Err(error);

@@ -137,3 +137,29 @@ fn rules_do_not_wait_for_many_udp_flows() {
     };
     world.host.run_async(run).unwrap();
 }
+
+#[test]
+fn damage_is_noticed_while_changes_never_pause() {
+    if !root_or_skip("a proxy that is kept busy") {
+        return;
+    }
+    let world = World::new(0);
+    let run = async || {
+        let api = Api::default();
+        // No change of the rules: that would be refused, and bring the table back.
+        let headless = service("n", "web", json!({"clusterIP": "None"}));
+        let config = proxy::Config {
+            sync_period: Duration::from_millis(100),
+            min_sync_period: Duration::from_secs(1),
+            ..proxy::Config::new("here")
+        };
+        let handle = start_proxy(&api, config).await;
+        nftables::apply("flush ruleset").await.unwrap();
+        let noticed = async || {
+            api.set("services", &*headless);
+            !handle.metrics().contains("repairs_total 0\n")
+        };
+        until("a repair", noticed).await;
+    };
+    world.host.run_async(run).unwrap();
+}

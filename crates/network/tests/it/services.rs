@@ -109,7 +109,7 @@ fn services_reach_pods() {
     }
     host.run_async(async || {
         assert!(tables.has_retired());
-        tables.sweep().await.unwrap();
+        tables.sweep(Duration::ZERO).await.unwrap();
         assert_eq!(tables.check().await.unwrap(), Check::Unchanged);
         let table = nftables::list_table(Family::Ip, "corten-test").await.unwrap().unwrap();
         assert!(!table.chains.keys().any(|c| c.contains('/')), "{:?}", table.chains);
@@ -172,7 +172,7 @@ fn clients_come_back() {
             // What the kernel has written into the sets is no damage.
             nftables::apply("add table ip other\n").await.unwrap();
             assert_eq!(tables.check().await.unwrap(), Check::Intact);
-            tables.sweep().await.unwrap();
+            tables.sweep(Duration::ZERO).await.unwrap();
         })
         .unwrap();
 }
