@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a server that did not answer is asked last.
 const REST: Duration = Duration::from_secs(10);
-const MAX_UDP: usize = 4096;
+/// The longest datagram that we read, and so the longest that a server is told to send.
+const MAX_UDP: u16 = 4096;
 
 /// The node's resolvers, in order. One that does not answer rests for a while, so that only the first of many
 /// questions waits for it. It is still asked when no other answers: it may have been slow for one name only.
@@ -74,6 +75,10 @@ impl Resolvers {
             self.entropy.fill(&mut id);
             let mut question = query.clone();
             question.metadata.id = u16::from_ne_bytes(id);
+            if let Some(edns) = &mut question.edns {
+                let size = edns.max_payload().min(MAX_UDP);
+                edns.set_max_payload(size);
+            }
             let asked = timeout(PATIENCE, async {
                 if tcp {
                     ask_tcp(server.address, &question).await
@@ -138,7 +143,7 @@ async fn ask_udp(server: SocketAddr, question: &Message) -> io::Result<Message> 
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&encode(question)?).await?;
-    let mut buffer = vec![0; MAX_UDP];
+    let mut buffer = vec![0; usize::from(MAX_UDP)];
     loop {
         let length = socket.recv(&mut buffer).await?;
         match buffer.get(..length).map(Message::from_vec) {

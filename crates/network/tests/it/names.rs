@@ -264,3 +264,39 @@ async fn the_oldest_connection_gives_way() {
     assert!(open[0].read_u8().await.is_err());
     shutdown.cancel();
 }
+
+/// A resolver that answers as `reply` says.
+async fn resolver(reply: fn(Message) -> Message) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut buffer = vec![0; 512];
+        loop {
+            let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+            let answer = reply(Message::from_vec(&buffer[..length]).unwrap());
+            socket.send_to(&answer.to_vec().unwrap(), from).await.unwrap();
+        }
+    });
+    address
+}
+
+/// Asks for a foreign name with EDNS and the largest size.
+async fn ask_large(server: SocketAddr) -> Message {
+    let mut query = question("www.example.", RecordType::A);
+    let mut edns = Edns::new();
+    edns.set_max_payload(u16::MAX);
+    query.set_edns(edns);
+    udp(server, &query.to_vec().unwrap()).await
+}
+
+#[tokio::test]
+async fn others_are_asked_for_no_more_than_is_read() {
+    let shutdown = CancellationToken::new();
+    let other = resolver(|query| {
+        assert_eq!(query.edns.as_ref().map(Edns::max_payload), Some(4096));
+        query.into_response()
+    });
+    let server = server(vec![other.await], &shutdown).await;
+    assert_eq!(show(&ask_large(server).await), Vec::<String>::new());
+    shutdown.cancel();
+}
