@@ -1,7 +1,7 @@
 //! Asking other servers what is not ours.
 
 use apimachinery::clock::Entropy;
-use hickory_proto::op::Message;
+use hickory_proto::op::{Message, ResponseCode};
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -125,11 +125,13 @@ impl Server {
     }
 }
 
-/// Whether `answer` belongs to `question`: anybody can send datagrams.
+/// Whether `answer` belongs to `question`: anybody can send datagrams. A server that could not read the question
+/// cannot repeat it.
 fn fits(question: &Message, answer: &Message) -> bool {
+    let unread = answer.metadata.response_code == ResponseCode::FormErr && answer.queries.is_empty();
     answer.metadata.id == question.metadata.id
         && answer.metadata.message_type == hickory_proto::op::MessageType::Response
-        && answer.queries == question.queries
+        && (unread || answer.queries == question.queries)
 }
 
 fn encode(message: &Message) -> io::Result<Vec<u8>> {

@@ -394,6 +394,10 @@ impl Core {
         }
         match self.resolvers.ask(&onward, tcp).await {
             Ok(answer) => {
+                // By this a client knows that it should ask again without EDNS (RFC 6891, section 7).
+                if answer.metadata.response_code == ResponseCode::FormErr && answer.edns.is_none() {
+                    reply.edns = None;
+                }
                 reply.metadata.response_code = answer.metadata.response_code;
                 reply.metadata.truncation = answer.metadata.truncation;
                 reply.metadata.authentic_data = answer.metadata.authentic_data;

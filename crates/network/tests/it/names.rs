@@ -300,3 +300,13 @@ async fn others_are_asked_for_no_more_than_is_read() {
     assert_eq!(show(&ask_large(server).await), Vec::<String>::new());
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn a_resolver_that_knows_no_edns() {
+    let shutdown = CancellationToken::new();
+    let other = resolver(|query| Message::error_msg(query.metadata.id, OpCode::Query, ResponseCode::FormErr));
+    let answer = ask_large(server(vec![other.await], &shutdown).await).await;
+    assert_eq!(show(&answer), ["FormErr"]);
+    assert!(answer.edns.is_none());
+    shutdown.cancel();
+}
