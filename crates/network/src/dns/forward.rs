@@ -21,7 +21,7 @@ const MAX_UDP: u16 = 4096;
 /// The node's resolvers, in order. One that does not answer rests for a while, so that only the first of many
 /// questions waits for it. It is still asked when no other answers: it may have been slow for one name only.
 pub struct Resolvers {
-    servers: Vec<Server>,
+    servers: Mutex<Arc<[Server]>>,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -53,18 +53,34 @@ pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
 
 impl Resolvers {
     pub fn new(servers: Vec<SocketAddr>, entropy: Arc<dyn Entropy>) -> Self {
-        let servers =
-            servers.into_iter().map(|address| Server { address, resting_until: Mutex::new(None) }).collect();
-        Resolvers { servers, entropy }
+        let resolvers = Resolvers { servers: Mutex::new(Vec::new().into()), entropy };
+        resolvers.set(servers);
+        resolvers
+    }
+
+    /// Asks these from now on. None at all changes nothing: a resolv.conf is empty while it is written, and a wrong
+    /// "no such name" would be remembered.
+    pub fn set(&self, addresses: Vec<SocketAddr>) {
+        let mut servers = self.servers.lock().unwrap_or_else(|e| e.into_inner());
+        if !addresses.is_empty() && !servers.iter().map(|server| &server.address).eq(&addresses) {
+            *servers = addresses
+                .into_iter()
+                .map(|address| Server { address, resting_until: Mutex::new(None) })
+                .collect();
+        }
+    }
+
+    fn servers(&self) -> Arc<[Server]> {
+        self.servers.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// Asks one server after the other. The answer has the identifier of `query`.
     pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, Unanswered> {
-        if self.servers.is_empty() {
+        let servers = self.servers();
+        if servers.is_empty() {
             return Err(Unanswered::NoServers);
         }
-        let mut turns: VecDeque<(&Server, bool)> =
-            self.servers.iter().map(|server| (server, false)).collect();
+        let mut turns: VecDeque<(&Server, bool)> = servers.iter().map(|server| (server, false)).collect();
         while let Some((server, put_off)) = turns.pop_front() {
             if !put_off && !server.may_be_asked() {
                 turns.push_back((server, true));
@@ -182,7 +198,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_rests_and_is_tried_by_one() {
         let resolvers = Resolvers::new(vec!["127.0.0.1:1".parse().unwrap()], Arc::new(Zeros));
-        let server = &resolvers.servers[0];
+        let servers = resolvers.servers();
+        let server = &servers[0];
         assert!(server.may_be_asked() && server.may_be_asked());
         server.rest();
         assert!(!server.may_be_asked());
@@ -193,6 +210,23 @@ mod tests {
         let none = Resolvers::new(vec![], Arc::new(Zeros));
         let query = Message::query();
         assert_eq!(none.ask(&query, false).await.unwrap_err(), Unanswered::NoServers);
+    }
+
+    #[test]
+    fn other_servers_take_the_place_of_the_old_ones() {
+        let [a, b]: [SocketAddr; 2] = ["127.0.0.1:1", "127.0.0.1:2"].map(|a| a.parse().unwrap());
+        let resolvers = Resolvers::new(vec![], Arc::new(Zeros));
+        let check = |given: Vec<SocketAddr>, expect: SocketAddr, resting: bool| {
+            resolvers.set(given);
+            let servers = resolvers.servers();
+            assert_eq!((servers.len(), servers[0].address), (1, expect));
+            assert_eq!(servers[0].resting_until.lock().unwrap().is_some(), resting);
+            servers[0].rest();
+        };
+        check(vec![a], a, false);
+        check(vec![a], a, true);
+        check(vec![], a, true);
+        check(vec![b], b, false);
     }
 
     #[test]

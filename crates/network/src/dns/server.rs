@@ -74,7 +74,7 @@ pub struct Server {
 
 struct Core {
     zone: Zone,
-    resolvers: Resolvers,
+    resolvers: Arc<Resolvers>,
     /// Turns the order of several addresses from answer to answer: most clients take the first.
     turn: AtomicUsize,
     waiting: Semaphore,
@@ -88,13 +88,19 @@ struct Stats {
     failed: AtomicU64,
 }
 
-/// Numbers of a running server. Cheap to clone.
+/// Numbers and resolvers of a running server. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     stats: Arc<Stats>,
+    resolvers: Arc<Resolvers>,
 }
 
 impl Handle {
+    /// See [`Resolvers::set`].
+    pub fn set_resolvers(&self, addresses: Vec<SocketAddr>) {
+        self.resolvers.set(addresses);
+    }
+
     /// In Prometheus' text format.
     pub fn metrics(&self) -> String {
         let get = |n: &AtomicU64| n.load(Ordering::Relaxed);
@@ -133,7 +139,7 @@ impl Server {
         }
         let core = Core {
             zone: Zone::of(&config.domain, config.ttl, config.reverse, informers),
-            resolvers: Resolvers::new(config.resolvers, entropy),
+            resolvers: Arc::new(Resolvers::new(config.resolvers, entropy)),
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
             stats: Arc::default(),
@@ -154,7 +160,7 @@ impl Server {
     }
 
     pub fn handle(&self) -> Handle {
-        Handle { stats: self.core.stats.clone() }
+        Handle { stats: self.core.stats.clone(), resolvers: self.core.resolvers.clone() }
     }
 
     /// Runs until `shutdown`. Questions that come before the first list is there wait in the sockets: a wrong
