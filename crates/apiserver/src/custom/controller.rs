@@ -123,7 +123,10 @@ async fn look_after(
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
     let bad_bundle = kinds::apiextensions::has_bad_bundle(&definition);
-    known.catch_up(server, crds);
+    // Who has all its names asks for none. At a start that is nearly everybody, and each would go through all the others.
+    if definition["spec"]["names"] != definition["status"]["acceptedNames"] {
+        known.catch_up(server, crds);
+    }
     if let Some(status) = status::plan(&definition, known.definitions(), bad_bundle, &now) {
         definition["status"] = status;
         match put_status(server, &definition).await {
