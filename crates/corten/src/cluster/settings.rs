@@ -213,13 +213,16 @@ fn addresses() -> Vec<IpAddr> {
 
 /// The first address that others could reach: not loopback, not a bridge for containers.
 fn address() -> Option<IpAddr> {
-    let inner = ["lo", "docker", "cni", "corten", "br-", "veth", "virbr", "flannel"];
     nix::ifaddrs::getifaddrs().ok()?.find_map(|interface| {
         let address = interface.address?.as_sockaddr_in()?.ip();
         let usable = !address.is_loopback() && !address.is_link_local();
-        (usable && !inner.iter().any(|prefix| interface.interface_name.starts_with(prefix)))
-            .then_some(IpAddr::V4(address))
+        (usable && !is_inner(&interface.interface_name)).then_some(IpAddr::V4(address))
     })
+}
+
+fn is_inner(interface: &str) -> bool {
+    let inner = ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
+    inner.iter().any(|prefix| interface.starts_with(prefix))
 }
 
 /// The ranges that the kernel's IPv4 routing table knows, the default route left out.
@@ -300,5 +303,10 @@ mod tests {
                      junk\n";
         let got: Vec<String> = routes(table).iter().map(Range::to_string).collect();
         assert_eq!(got, ["10.244.0.0/16"]);
+    }
+
+    #[test]
+    fn a_clusters_bridge_is_not_the_way_to_the_node() {
+        assert!(is_inner(&network::cni::names(Path::new("/d")).bridge) && !is_inner("eth0"));
     }
 }
