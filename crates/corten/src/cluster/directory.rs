@@ -30,6 +30,9 @@ pub struct Settings {
     pub secure_port: u16,
     pub kubelet_port: u16,
     pub advertise_address: IpAddr,
+    /// Whether somebody named the address. It stays then, also while no interface has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub address_given: bool,
     pub ranges: Ranges,
     /// A few characters that keep the names of bridges, tables and cgroups of several clusters apart.
     pub id: String,

@@ -59,6 +59,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         secure_port: flags.secure_port.unwrap_or(SECURE_PORT),
         kubelet_port: free_port_from(KUBELET_PORT)?,
         advertise_address: flags.node_ip.or_else(address).unwrap_or_else(|| ranges.pods.nth(1).into()),
+        address_given: flags.node_ip.is_some(),
         ranges,
         server: None,
         id: directory.id(),
@@ -162,11 +163,11 @@ fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
     // for it, and reads it off the node.
     settings.kubelet_port = free_port_from(kept.kubelet_port)?;
     settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
-    // A laptop changes its address; the cluster moves with it.
-    let present = addresses();
+    // A laptop changes its address; the cluster moves with it. One of IPv6 can only have been given.
+    let stays = kept.address_given || kept.advertise_address.is_ipv6();
     if let Some(address) = flags.node_ip {
-        settings.advertise_address = address;
-    } else if !present.contains(&kept.advertise_address) {
+        (settings.advertise_address, settings.address_given) = (address, true);
+    } else if !stays && !addresses().contains(&kept.advertise_address) {
         settings.advertise_address = address().unwrap_or_else(|| kept.ranges.pods.nth(1).into());
     }
     settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());
@@ -308,5 +309,14 @@ mod tests {
     #[test]
     fn a_clusters_bridge_is_not_the_way_to_the_node() {
         assert!(is_inner(&network::cni::names(Path::new("/d")).bridge) && !is_inner("eth0"));
+    }
+
+    #[test]
+    fn an_address_that_was_given_stays_though_no_interface_has_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        for address in ["203.0.113.77", "2001:db8::77"] {
+            up(temporary.path(), &["--node-ip", address]);
+            assert_eq!(up(temporary.path(), &[]).advertise_address.to_string(), address);
+        }
     }
 }

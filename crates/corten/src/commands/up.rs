@@ -45,7 +45,7 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// The node's address [default: the first one of this machine that is not loopback]
+    /// The node's address [default: the first one of this machine that is not loopback; kept once given]
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<IpAddr>,
     /// The range of pod addresses [default: a free one, 10.244.0.0/16 first]
