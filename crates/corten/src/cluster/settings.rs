@@ -2,7 +2,7 @@
 //! later from what was kept.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
@@ -90,10 +90,23 @@ fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
     flags.snapshot_dir.as_ref().map(absolute).transpose()
 }
 
-/// Absolute, or a start from elsewhere would replace a file of that name there.
+/// Absolute, or a start from elsewhere would replace a file of that name there. The place is tried here already, so that a
+/// wrong one is not kept.
 fn kubeconfig(flags: &Flags) -> Result<Option<PathBuf>> {
-    let absolute = |path| std::path::absolute(path).context("finding the place of the kubeconfig");
-    flags.write_kubeconfig.as_ref().map(absolute).transpose()
+    let Some(given) = &flags.write_kubeconfig else { return Ok(None) };
+    let check = || -> std::io::Result<PathBuf> {
+        let file = std::path::absolute(given)?;
+        if file.is_dir() {
+            return Err(std::io::ErrorKind::IsADirectory.into());
+        }
+        // The name under which it is written first.
+        let mut trial = file.clone().into_os_string();
+        trial.push(".new");
+        etcd::disk::create_anew(Path::new(&trial))?;
+        std::fs::remove_file(&trial)?;
+        Ok(file)
+    };
+    check().map(Some).with_context(|| format!("--write-kubeconfig {}", given.display()))
 }
 
 /// The etcd that has the data. One without a name brings the built-in store back.
@@ -242,8 +255,6 @@ fn routes(table: &str) -> Vec<Range> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use clap::Parser;
 
     use super::*;
@@ -256,10 +267,14 @@ mod tests {
 
     /// What `corten up` decides in this directory, and keeps.
     fn up(root: &Path, more: &[&str]) -> Settings {
+        try_up(root, more).unwrap()
+    }
+
+    fn try_up(root: &Path, more: &[&str]) -> Result<Settings> {
         let fixed = ["up", "--node-name=a", "--secure-port=0", "--data-dir", root.to_str().unwrap()];
         let flags = Up::parse_from(fixed.iter().chain(more)).flags;
         std::fs::create_dir_all(root).unwrap();
-        decide(&flags.which.directory().unwrap(), &flags).unwrap()
+        decide(&flags.which.directory().unwrap(), &flags)
     }
 
     #[test]
@@ -317,6 +332,16 @@ mod tests {
         for address in ["203.0.113.77", "2001:db8::77"] {
             up(temporary.path(), &["--node-ip", address]);
             assert_eq!(up(temporary.path(), &[]).advertise_address.to_string(), address);
+        }
+    }
+
+    #[test]
+    fn a_kubeconfig_that_cannot_be_written_is_not_kept() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        for place in [root.join("none/config"), root.to_owned()] {
+            try_up(root, &["--write-kubeconfig", place.to_str().unwrap()]).unwrap_err();
+            assert_eq!(up(root, &[]).kubeconfig, None);
         }
     }
 }
