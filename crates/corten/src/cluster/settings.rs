@@ -23,10 +23,20 @@ pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
     let settings = wanted(directory, kept.as_ref(), flags)?;
     free(settings.secure_port, "the API server", "--secure-port")?;
-    if kept.as_ref() != Some(&settings) {
-        directory.save(&settings)?;
-    }
+    keep(directory, kept.as_ref(), &settings)?;
     Ok(settings)
+}
+
+/// Saves the settings in place of those that were kept, if they differ.
+pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
+    // The start writes those again that are still wanted.
+    if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
+        crate::wiring::node::forget_mirrors(directory, &kept.registry_mirrors)?;
+    }
+    if kept != Some(settings) {
+        directory.save(settings)?;
+    }
+    Ok(())
 }
 
 /// What the flags make of the settings that were kept. Saves nothing.
@@ -343,5 +353,21 @@ mod tests {
             try_up(root, &["--write-kubeconfig", place.to_str().unwrap()]).unwrap_err();
             assert_eq!(up(root, &[]).kubeconfig, None);
         }
+    }
+
+    #[test]
+    fn a_mirror_is_forgotten_and_a_users_file_stays() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        up(root, &["--registry-mirror=a.test=http://m", "--registry-mirror=b.test=http://m"]);
+        let endpoints = vec!["http://m".to_owned()];
+        let mirror = cri::containerd::Mirror { registry: "a.test".into(), endpoints, skip_verify: false };
+        let [own, edited] = ["a.test", "b.test"].map(|name| root.join("containerd/certs.d").join(name));
+        for (place, text) in [(&own, mirror.hosts_toml()), (&edited, "# mine".to_owned())] {
+            std::fs::create_dir_all(place).unwrap();
+            std::fs::write(place.join("hosts.toml"), text).unwrap();
+        }
+        up(root, &["--registry-mirror", ""]);
+        assert!(!own.exists() && edited.join("hosts.toml").exists());
     }
 }

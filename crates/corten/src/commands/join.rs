@@ -92,7 +92,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
     settings.server = Some(invited.server);
     directory.create()?;
-    directory.save(&settings)?;
+    settings::keep(&directory, kept.as_ref(), &settings)?;
     std::fs::create_dir_all(directory.pki()).context("making the certificate directory")?;
     write_file(&directory.node_conf(), text.as_bytes(), 0o600)?;
     write_file(&authority, invited.authority.as_bytes(), 0o644)?;

@@ -94,6 +94,20 @@ fn mirrors(given: &[String]) -> Vec<Mirror> {
     mirrors
 }
 
+/// Removes the files that were written for these mirrors. One that somebody has changed is theirs, and stays.
+pub fn forget_mirrors(directory: &Directory, given: &[String]) -> Result<()> {
+    let place = containerd_config(directory, &[]).certs_dir();
+    for mirror in mirrors(given) {
+        let file = place.join(&mirror.registry).join("hosts.toml");
+        if std::fs::read_to_string(&file).is_ok_and(|text| text == mirror.hosts_toml()) {
+            std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
+            // containerd does not look at `_default` for a registry that has a directory. Other files keep it.
+            let _ = std::fs::remove_dir(place.join(&mirror.registry));
+        }
+    }
+    Ok(())
+}
+
 /// Starts containerd, unless another runtime is given.
 pub fn start_runtime(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
     if let Some(endpoint) = &settings.container_runtime_endpoint {
