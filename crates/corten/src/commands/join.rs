@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::{Which, process, up};
 use crate::certificates::store::{signed_by, write_file};
-use crate::cluster::{invitation, settings};
+use crate::cluster::{Directory, invitation, settings};
 use crate::components::kubelet_eviction::EvictionFlags;
 
 #[derive(Args)]
@@ -36,12 +36,16 @@ pub struct Flags {
     eviction: EvictionFlags,
 }
 
+/// Where the invitation is read. A pipe gives it once, so the process that `--detach` starts takes the copy.
+fn source(given: PathBuf, directory: &Directory, detached: bool) -> PathBuf {
+    if detached { directory.node_conf() } else { given }
+}
+
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
-    let text = std::fs::read_to_string(&flags.invitation)
-        .with_context(|| format!("reading {}", flags.invitation.display()))?;
-    let invited =
-        invitation::read(&text).with_context(|| format!("reading {}", flags.invitation.display()))?;
+    let file = source(flags.invitation, &directory, up::is_detached());
+    let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+    let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
     let kept = directory.settings()?;
     if kept.as_ref().is_some_and(|kept| kept.server.is_none()) {
         bail!("{} holds a cluster of its own; another --data-dir is wanted", directory.root.display());
@@ -162,5 +166,12 @@ mod tests {
     fn the_invitation_of_another_cluster_changes_nothing() {
         let said = refusal(&authority(None), &authority(None), "a");
         assert!(said.contains("is another cluster's") && said.contains("pki/ca.crt"), "{said}");
+    }
+
+    #[test]
+    fn a_pipe_is_read_once() {
+        let directory = Directory { root: "/d".into() };
+        let read = [false, true].map(|detached| source("/dev/stdin".into(), &directory, detached));
+        assert_eq!(read, ["/dev/stdin", "/d/node.conf"].map(PathBuf::from));
     }
 }

@@ -26,6 +26,10 @@ const STARTS_WITHIN: Duration = Duration::from_secs(20);
 /// Marks the process that `--detach` leaves behind.
 const DETACHED: &str = "CORTEN_DETACHED";
 
+pub fn is_detached() -> bool {
+    std::env::var_os(DETACHED).is_some()
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct Flags {
     #[command(flatten)]
@@ -238,7 +242,7 @@ impl Progress {
 }
 
 fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
-    let log = std::env::var_os(DETACHED).map(|_| directory.log_file());
+    let log = is_detached().then(|| directory.log_file());
     let progress = Progress { begin: Instant::now(), ready_within: log.as_ref().map(|_| DETACHED_WITHIN) };
     directory.create()?;
     let _claim = match process::claim(&directory.pid_file())? {
