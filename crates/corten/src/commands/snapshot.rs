@@ -131,6 +131,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     {
         bail!("{} is not a cluster's store; is --data-dir right?", directory.store().display());
     }
+    can_be_put_aside(&directory.store())?;
     let snapshot = read_only(file).with_context(|| format!("opening {}", file.display()))?;
     match checksum(&*snapshot).with_context(|| format!("reading {}", file.display()))? {
         Checksum::Right | Checksum::Missing => {}
@@ -162,6 +163,18 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     Ok(())
 }
 
+/// A mount cannot be renamed, and finding that out later would cost what the last restore has put aside.
+fn can_be_put_aside(store: &Path) -> Result<()> {
+    if !store.is_symlink() && linux::mount::is_mount_point(store)? {
+        bail!(
+            "{} is a mount: unmount it, restore, and put the new files on that disk in place of the old ones; \
+             nothing was changed",
+            store.display()
+        );
+    }
+    Ok(())
+}
+
 /// Answers with the new store's revision.
 fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
     let (store, fresh, before) =
@@ -178,6 +191,12 @@ fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
         remove(&before)?;
         std::fs::rename(&store, &before).with_context(|| format!("moving {}", store.display()))?;
         println!("the state until now is kept in {}", before.display());
+        if before.is_symlink() {
+            println!(
+                "{} was a link and becomes a directory: move it if it belongs elsewhere",
+                store.display()
+            );
+        }
     }
     rename_durably(&fresh, &store).with_context(|| format!("moving {}", fresh.display()))?;
     Ok(revision)
@@ -261,5 +280,12 @@ mod tests {
         std::fs::write(&aside, "").unwrap();
         restore(&other, &file).unwrap_err();
         assert!(other.store().join("meta").exists() && !other.restored_store().exists());
+    }
+
+    #[test]
+    fn a_store_that_is_a_mount_is_refused() {
+        assert!(can_be_put_aside(Path::new("/proc")).unwrap_err().to_string().contains("is a mount"));
+        let temporary = tempfile::tempdir().unwrap();
+        can_be_put_aside(temporary.path()).unwrap();
     }
 }
