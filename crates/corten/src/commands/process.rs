@@ -59,8 +59,10 @@ pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
     };
-    lock.set_len(0)?;
-    writeln!(lock, "{}", std::process::id())?;
+    // Over the old number: on a full disk, a block that was given back may not be had again.
+    let line = format!("{}\n", std::process::id());
+    lock.write_all(line.as_bytes())?;
+    lock.set_len(u64::try_from(line.len())?)?;
     Ok(Ok(Claim { _lock: lock }))
 }
 

@@ -13,10 +13,16 @@ use crate::cluster::directory::Settings;
 /// Ends everything of the cluster that still runs; its data stays.
 pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
     if settings.container_runtime_endpoint.is_none() && directory.containerd().join("root").exists() {
-        cri::containerd::remove_all(&node::containerd_config(directory, &[]))
-            .await
-            .context("ending the cluster's containers")?;
-        end_shims(&node::containerd_config(directory, &[]).socket);
+        let config = node::containerd_config(directory, &[]);
+        let removed = cri::containerd::remove_all(&config).await;
+        end_shims(&config.socket);
+        // On a full disk containerd can do nothing. The network stays: it needs that to remove its sandboxes later.
+        if removed.is_err() {
+            node::remove_cgroups(settings).context("killing the pods, which containerd could not end")?;
+        }
+        removed.context(
+            "the pods were killed, and the rest is left for the next corten down: removing containers",
+        )?;
     }
     network::proxy::cleanup(&node::proxy_config(directory, settings))
         .await
@@ -106,5 +112,35 @@ mod tests {
         ] {
             assert_eq!(is_of_pod(Path::new(mount), Path::new("/d/containerd")), expect, "{mount}");
         }
+    }
+
+    #[tokio::test]
+    async fn shims_end_also_when_containerd_cannot_start() {
+        use std::io::Read as _;
+        use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+        use std::process::{Command, Stdio};
+
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
+        let settings: Settings = tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges,
+        }))
+        .unwrap();
+        std::fs::create_dir_all(directory.containerd().join("root")).unwrap();
+        // The directory cannot be made, as on a full disk.
+        std::fs::write(directory.cni(), "").unwrap();
+        let mut shim = Command::new("sh")
+            .arg0("containerd-shim")
+            .args(["-c", "echo; read line", "-address"])
+            .arg(directory.containerd_socket())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        shim.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        run(&directory, &settings).await.unwrap_err();
+        assert_eq!(shim.wait().unwrap().signal(), Some(9));
     }
 }
