@@ -273,6 +273,13 @@ impl Quantity {
         self.scaled_value(-3)
     }
 
+    /// Whether a part of a unit is left once it is rounded up to thousandths; also where those do not fit in an `i64`.
+    pub fn has_fraction(&self) -> bool {
+        let mut rounded = Quantity { text: None, ..*self };
+        rounded.round_up(-3);
+        !rounded.round_up(0)
+    }
+
     /// The value if it is a whole number that fits.
     pub fn as_i64(&self) -> Option<i64> {
         let value = self.value();
@@ -561,6 +568,16 @@ mod tests {
         let mut rounded = q("1001m");
         assert!(!rounded.round_up(-2));
         assert_eq!(rounded.to_string(), "1010m");
+    }
+
+    #[test]
+    fn fractions() {
+        for whole in ["0", "1", "2000m", "0.9999", "10P", "8Ei", "-9223372036854775808", "1e1000"] {
+            assert!(!q(whole).has_fraction(), "{whole}");
+        }
+        for broken in ["1n", "1500m", "-1500m", "0.1Ki", "10000000000000000.5"] {
+            assert!(q(broken).has_fraction(), "{broken}");
+        }
     }
 
     proptest::proptest! {

@@ -327,7 +327,7 @@ pub fn spec_warnings(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) 
     let resources = path.child("resources");
     for list in ["requests", "limits"] {
         let amount = storage(spec["resources"][list].get("storage"));
-        if amount.milli_value() % 1000 != 0 {
+        if amount.has_fraction() {
             let at = resources.child(list);
             warnings.push(format!(
                 "{}: fractional byte value \"{}\" is invalid, must be an integer",

@@ -128,7 +128,7 @@ pub fn limit_name(limit: &str, resource: &str, path: &Path<'_>, errors: &mut Err
 /// An amount that is not negative, and whole where parts make no sense (`ValidateResourceQuantityValue`).
 pub fn amount(resource: &str, value: &Value, path: &Path<'_>, errors: &mut ErrorList) -> Option<Quantity> {
     let amount = quantity(value, path, errors)?;
-    if is_integer(resource) && amount.milli_value() % 1000 != 0 {
+    if is_integer(resource) && amount.has_fraction() {
         errors.push(Error::invalid(path, amount.canonical(), "must be an integer"));
     }
     Some(amount)
@@ -155,9 +155,7 @@ pub fn basic(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 /// Whether an amount of huge pages is a multiple of the size in the name.
 pub fn is_divisible(name: &str, amount: &Quantity) -> bool {
     let size = name.strip_prefix("hugepages-").and_then(|size| Quantity::parse(size).ok());
-    size.is_some_and(|size| {
-        size.sign() > 0 && size.milli_value() % 1000 == 0 && amount.value() % size.value() == 0
-    })
+    size.is_some_and(|size| size.sign() > 0 && !size.has_fraction() && amount.value() % size.value() == 0)
 }
 
 /// The name that a claim's status can use: of Kubernetes' own only storage.
@@ -199,6 +197,15 @@ mod tests {
         check(quota_name, "storage", &["must be a standard resource for quota"]);
         check(pod_name, "memory", &[]);
         check(pod_name, "ephemeral-storage", &["supported values: \"cpu\", \"hugepages-\", \"memory\""]);
+    }
+
+    #[test]
+    fn a_large_count_is_whole() {
+        for (count, faults) in [("9223372036854775807", 0), ("10P", 0), ("1500m", 1)] {
+            let mut errors = ErrorList::new();
+            amount("pods", &tree::json!(count), &Path::new("r"), &mut errors);
+            assert_eq!(errors.iter().count(), faults, "{count}");
+        }
     }
 
     #[test]

@@ -229,7 +229,7 @@ fn fractions(amounts: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
 
 fn fraction(amounts: &Value, name: &str, path: &Path<'_>, warnings: &mut Vec<String>) {
     let amount = amounts.get(name).and_then(|amount| Quantity::from_value(amount).ok());
-    if let Some(amount) = amount.filter(|amount| amount.milli_value() % 1000 != 0) {
+    if let Some(amount) = amount.filter(|amount| amount.has_fraction()) {
         let at = path.key(name);
         warnings.push(format!("{at}: fractional byte value \"{amount}\" is invalid, must be an integer"));
     }
