@@ -205,6 +205,10 @@ impl Quantity {
             scale = NANO;
         } else if rest {
             value = value.saturating_add(1);
+            // What is rounded away may be more powers of ten than a suffix has, and they would be left out of the text.
+            if format == Format::DecimalSI {
+                format = Format::DecimalExponent;
+            }
         }
         if format == Format::BinarySI {
             let quantity = Quantity { mantissa: value, scale, format, text: None };
@@ -498,6 +502,7 @@ mod tests {
         check(".5", "500m");
         check("5.", "5.");
         check("123456789012345678901234567890", "123456789012345678901234567890");
+        check(&"9".repeat(40), "10e39");
     }
 
     #[test]
