@@ -71,10 +71,11 @@ pub fn format_micro(at: Timestamp) -> String {
     String::from_utf8(out).unwrap_or_default()
 }
 
-/// A `metav1.Time` or `MicroTime` as a timestamp; `None` for text that is none and for years beyond 9999.
+/// A `metav1.Time` or `MicroTime` as a timestamp; `None` for text that is none. Timestamps end a day before the
+/// year 9999 does, whose last second people write for "never": what is later is the last timestamp.
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     let at = parse(text).ok()?;
-    Timestamp::new(at.seconds, i32::try_from(at.nanos).ok()?).ok()
+    Some(Timestamp::new(at.seconds, i32::try_from(at.nanos).ok()?).unwrap_or(Timestamp::MAX))
 }
 
 fn moment(at: Timestamp) -> Moment {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use apimachinery::time;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -29,7 +30,7 @@ pub fn authenticate(token: &str, lookup: &Lookup, now: Timestamp) -> Result<Opti
         && is("token-id", id)
         && is("usage-bootstrap-authentication", "true")
         && data("expiration")
-            .is_none_or(|at| at.is_empty() || at.parse::<Timestamp>().is_ok_and(|at| now < at));
+            .is_none_or(|at| at.is_empty() || time::timestamp(&at).is_some_and(|at| now < at));
     if !good {
         return Ok(None);
     }

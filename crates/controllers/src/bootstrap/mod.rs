@@ -30,6 +30,6 @@ fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
 fn expiration(secret: &Secret) -> Option<Timestamp> {
     match data(secret, "expiration") {
         "" => None,
-        text => Some(text.parse().unwrap_or(Timestamp::MIN)),
+        text => Some(apimachinery::time::timestamp(text).unwrap_or(Timestamp::MIN)),
     }
 }

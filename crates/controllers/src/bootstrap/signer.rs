@@ -145,6 +145,7 @@ mod tests {
         };
         check("abcdef", &[], true);
         check("abcdef", &[("expiration", "2999-01-01T00:00:00Z")], true);
+        check("abcdef", &[("expiration", "9999-12-31T23:59:59Z")], true);
         check("abcdef", &[("expiration", "2020-01-01T00:00:00Z")], false);
         check("abcdef", &[("expiration", "soon")], false);
         check("abcdef", &[("usage-bootstrap-signing", "false")], false);

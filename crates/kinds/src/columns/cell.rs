@@ -39,7 +39,7 @@ pub(super) fn since(timestamp: &Value, now: Timestamp) -> String {
 }
 
 pub(super) fn time(timestamp: &Value) -> Option<Timestamp> {
-    timestamp.as_str()?.parse().ok()
+    apimachinery::time::timestamp(timestamp.as_str()?)
 }
 
 /// The time since the object was created.
