@@ -189,7 +189,7 @@ pub fn replica_warned_of<'a>(new: &'a Value, old: &Value, subresource: &str) -> 
 /// One more than before, however often it is said.
 pub fn next_generation(new: &mut Value, old: &Value) {
     let before = int(&old["metadata"], "generation").unwrap_or(0);
-    new["metadata"]["generation"] = (before + 1).into();
+    new["metadata"]["generation"] = before.saturating_add(1).into();
 }
 
 /// The counts of a ReplicaSet or ReplicationController.

@@ -245,10 +245,10 @@ pub fn mark_as_deleting(object: &mut Value, now: Timestamp) {
     set(object, "deletionGracePeriodSeconds", Some(json!(0)));
 }
 
-/// One up, for kinds that have a generation at all.
+/// One up, for kinds that have a generation at all. Of a kind that counts none, a client can give the largest.
 pub fn bump_generation(object: &mut Value) {
     if let Some(generation) = object["metadata"]["generation"].as_i64().filter(|g| *g > 0) {
-        set(object, "generation", Some(json!(generation + 1)));
+        set(object, "generation", Some(json!(generation.saturating_add(1))));
     }
 }
 

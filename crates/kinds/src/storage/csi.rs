@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
-use tree::{Value, json};
+use tree::Value;
 
 use crate::check::{Lookup, entries, int, items, present, qualified, quantity, subdomain, text};
 use crate::meta::{
@@ -23,8 +23,7 @@ pub fn prepare_driver_update(new: &mut Value, old: &Value, _subresource: &str) {
         prepare_driver(new);
     }
     if new["spec"] != old["spec"] {
-        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        new["metadata"]["generation"] = json!(generation + 1);
+        crate::workload::next_generation(new, old);
     }
 }
 
@@ -207,6 +206,14 @@ pub fn capacity_warnings(capacity: &Value) -> Vec<String> {
 mod tests {
     use crate::table::Table;
     use tree::{Value, json};
+
+    #[test]
+    fn the_largest_generation_stays() {
+        let old = json!({"metadata": {"generation": 9_223_372_036_854_775_807_i64}, "spec": {}});
+        let mut new = json!({"metadata": {}, "spec": {"requiresRepublish": true}});
+        super::prepare_driver_update(&mut new, &old, "");
+        assert_eq!(new["metadata"], old["metadata"]);
+    }
 
     #[test]
     fn drivers() {

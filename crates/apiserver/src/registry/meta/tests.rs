@@ -16,6 +16,13 @@ fn uids_are_random_and_of_version_4() {
 }
 
 #[test]
+fn the_largest_generation_stays() {
+    let mut object = json!({"metadata": {"generation": 9_223_372_036_854_775_807_i64}});
+    bump_generation(&mut object);
+    assert_eq!(object["metadata"]["generation"].as_i64(), Some(i64::MAX));
+}
+
+#[test]
 fn finalizers_of_a_deletion() {
     use GarbageCollection::*;
     let options = |policy: &str| DeleteOptions {
