@@ -48,7 +48,8 @@ pub(crate) fn start(context: &Context) {
     nodes.add_handler(move |event| {
         let same = match event {
             Event::Updated { old, new } => no_execute(old) == no_execute(new),
-            Event::Added(node) => no_execute(node).is_empty(),
+            // Pods may still wait because of a node that had this name before.
+            Event::Added(node) => no_execute(node).is_empty() && this.waiting().is_empty(),
             Event::Deleted(_) => true,
         };
         if !same {

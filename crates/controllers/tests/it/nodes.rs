@@ -38,3 +38,26 @@ async fn pods_are_marked_if_their_node_is_lost_at_first_sight() {
     assert_eq!(readiness(&world), "False");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_made_again_without_its_taint_calls_evictions_off() {
+    let world = World::over(World::cluster(), &["taint-eviction-controller"]).await;
+    let bears = json!({"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+    let spec = json!({"nodeName": "node", "containers": [], "tolerations": [bears]});
+    world.fake.put("pods", json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}));
+    let taint = || {
+        let taints = json!([{"key": "k", "effect": "NoExecute"}]);
+        world.fake.edit("nodes", "", "node", |node| node["spec"]["taints"] = taints);
+    };
+    taint();
+    tokio::time::sleep(Duration::from_secs(200)).await;
+    world.fake.delete("nodes", "", "node", json!({}));
+    world.fake.put("nodes", json!({"metadata": {"name": "node"}, "spec": {}}));
+    world.settle().await;
+    taint();
+    for expect in [1, 0] {
+        tokio::time::sleep(Duration::from_secs(200)).await;
+        assert_eq!(world.count("pods"), expect);
+    }
+    world.stop().await;
+}
