@@ -101,6 +101,7 @@ impl Controller {
             return Ok(());
         }
         let mut mounted = None;
+        let mut done = Ok(());
         for secret in self.secrets.list() {
             let account = self.accounts.get(namespace(&*secret), annotation(&secret, ACCOUNT));
             let account = account.filter(|account| {
@@ -113,9 +114,11 @@ impl Controller {
             let mounted = mounted.get_or_insert_with(|| self.mounted());
             let place = (namespace(&*secret).to_owned(), name(&*secret).to_owned());
             let plan = plan(&secret, account.as_deref(), mounted.contains(&place), now, unused);
-            self.act(&secret, plan, now).await?;
+            // One that cannot be written is not to keep the others valid.
+            let acted = self.act(&secret, plan, now).await;
+            done = done.and(acted);
         }
-        Ok(())
+        done
     }
 
     /// The first whole day on which uses were noted.

@@ -154,3 +154,31 @@ async fn bootstrap_tokens_sign_and_end() {
     assert!(world.fake.get("secrets", "kube-system", "bootstrap-token-aaaaaa").is_some());
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_token_that_cannot_be_written_keeps_no_other_valid() {
+    let fake = World::cluster();
+    let map = json!({"metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking",
+        "namespace": "kube-system"}, "data": {"since": "2020-01-01"}});
+    fake.put("configmaps", map);
+    let account =
+        json!({"metadata": {"name": "a", "namespace": "n"}, "secrets": [{"name": "s"}, {"name": "t"}]});
+    fake.put("serviceaccounts", account);
+    for name in ["s", "t"] {
+        fake.put("secrets", token_of("a", name));
+        fake.spoil(&format!("/api/v1/namespaces/n/secrets/{name}"));
+    }
+    let world = World::over(fake, &["legacy-serviceaccount-token-cleaner-controller"]).await;
+    // Every write seems to fail, and the informer does not tell otherwise.
+    world.fake.mute("secrets");
+    world.clock.1.store(400 * 86_400, std::sync::atomic::Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(86_400 + 60)).await;
+    for name in ["s", "t"] {
+        let secret = world.fake.get("secrets", "n", name).unwrap();
+        assert!(
+            !secret["metadata"]["labels"]["kubernetes.io/legacy-token-invalid-since"].is_null(),
+            "{name}"
+        );
+    }
+    world.stop().await;
+}
