@@ -440,3 +440,18 @@ async fn a_claim_that_cannot_be_written_keeps_no_other_from_going() {
     assert_eq!(["a", "b"].map(|name| world.fake.get(CLAIMS, "n", name).is_some()), [true, false]);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_may_mount_again_when_a_failed_detach_is_called_off() {
+    let world = mounted().await;
+    let listed = || world.fake.get("nodes", "", "node").unwrap()["status"]["volumesAttached"].clone();
+    mount(&world, json!([])).await;
+    world.fake.spoil("/api/v1/nodes/node");
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert!(listed().is_null());
+    assert_eq!(holders(&world), ["node"]);
+    use_on(&world, "q", "node").await;
+    assert_eq!(listed()[0]["name"], "kubernetes.io/csi/d^h");
+    world.stop().await;
+}

@@ -356,7 +356,10 @@ impl Controller {
             let (name, node) = (name(&**attachment), &attachment.spec.node_name);
             if wanted.contains_key(node) {
                 state.idle.remove(name);
-                state.going.remove(name);
+                // A detach that failed half way is called off: the node may mount the volume again.
+                if state.going.remove(name) {
+                    self.queue.add(Item::Node(node.clone()));
+                }
             } else {
                 let since = state.idle.entry(name.to_owned()).or_insert_with(Instant::now);
                 idle.insert(node.clone(), since.elapsed());
