@@ -75,6 +75,8 @@ pub struct Config {
     pub namespace_deletion_delay: Duration,
     /// Whether volumes are made on demand, by those who provision them.
     pub enable_dynamic_provisioning: bool,
+    /// A node that is not well keeps the volumes that it uses until it is tainted as out of service.
+    pub disable_force_detach_on_timeout: bool,
     /// Ended pods above this number are deleted, the oldest first; 0 keeps them all.
     pub terminated_pod_gc_threshold: usize,
     /// Who signs certificates for whom; without authorities certificate requests stay unsigned.
@@ -122,6 +124,7 @@ impl Default for Config {
             unhealthy_zone_threshold: 0.55,
             namespace_deletion_delay: Duration::from_secs(5),
             enable_dynamic_provisioning: true,
+            disable_force_detach_on_timeout: false,
             terminated_pod_gc_threshold: 12500,
             signers: Signers::default(),
             signing_duration: YEAR,

@@ -455,3 +455,26 @@ async fn a_node_may_mount_again_when_a_failed_detach_is_called_off() {
     assert_eq!(listed()[0]["name"], "kubernetes.io/csi/d^h");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_node_keeps_its_volume_if_force_is_disabled() {
+    for (disabled, expect) in [(false, 0), (true, 1)] {
+        let world = mounted().await;
+        let fake = world.fake.clone();
+        world.stop().await;
+        fake.edit("nodes", "", "node", |node| node["status"]["conditions"] = json!([]));
+        fake.delete("pods", "n", "p", json!({}));
+        let world = World::of(fake, |config| {
+            config.controllers = vec!["persistentvolume-attach-detach-controller".into()];
+            config.disable_force_detach_on_timeout = disabled;
+        })
+        .await;
+        tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
+        assert_eq!(world.count("volumeattachments"), expect, "{disabled}");
+        let taints = json!([{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]);
+        world.fake.edit("nodes", "", "node", |node| node["spec"]["taints"] = taints);
+        world.settle().await;
+        assert_eq!(world.count("volumeattachments"), 0, "{disabled}");
+        world.stop().await;
+    }
+}

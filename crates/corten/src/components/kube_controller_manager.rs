@@ -69,6 +69,9 @@ pub struct Flags {
     /// Have volumes made on demand
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_dynamic_provisioning: bool,
+    /// Let a node that is not ready keep the volumes that it uses until it is tainted as out of service
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    disable_force_detach_on_timeout: bool,
     #[arg(long, value_name = "N", default_value_t = 12500)]
     terminated_pod_gc_threshold: usize,
     /// The range of Service addresses, which nodes get no part of
@@ -104,6 +107,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             node_monitor_grace_period: flags.node_monitor_grace_period,
             node_eviction_rate: flags.node_eviction_rate,
             enable_dynamic_provisioning: flags.enable_dynamic_provisioning,
+            disable_force_detach_on_timeout: flags.disable_force_detach_on_timeout,
             terminated_pod_gc_threshold: flags.terminated_pod_gc_threshold,
             time_zone: linux::time::time_zone(),
             ..controllers::Config::default()

@@ -73,6 +73,7 @@ pub(crate) fn start(context: &Context) {
         queue: queue.clone(),
         state: Mutex::default(),
         metrics: context.metrics.clone(),
+        forces: !context.config.disable_force_detach_on_timeout,
     });
     metrics::show(&controller);
     let this = controller.clone();
@@ -153,6 +154,7 @@ struct Controller {
     queue: WorkQueue<Item>,
     state: Mutex<State>,
     metrics: Metrics,
+    forces: bool,
 }
 
 #[derive(Default)]
@@ -266,6 +268,7 @@ impl Controller {
             attachments: &attachments,
             nodes: &attachments.iter().filter_map(on).collect(),
             idle: &idle,
+            forces: self.forces,
         };
         let pods: BTreeSet<&str> = wanted.values().flatten().map(|pod| uid(&**pod)).collect();
         self.state().told.retain(|key, _| match key.rsplit_once(' ') {

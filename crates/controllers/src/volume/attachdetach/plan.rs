@@ -116,6 +116,8 @@ pub(super) struct Seen<'a> {
     pub(super) nodes: &'a BTreeMap<String, Arc<Node>>,
     /// How long nobody has needed the volume on a node.
     pub(super) idle: &'a BTreeMap<String, Duration>,
+    /// Whether a node that is not well loses a volume that it uses, after [`PATIENCE`].
+    pub(super) forces: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -141,7 +143,8 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
             continue;
         }
         let idle = seen.idle.get(node).copied().unwrap_or_default();
-        match may_detach(seen.nodes.get(node).map(|node| &**node), &unique_name(seen.source), idle) {
+        let found = seen.nodes.get(node).map(|node| &**node);
+        match may_detach(found, &unique_name(seen.source), idle, seen.forces) {
             Ok(()) => steps.push(Step::Detach(node.clone())),
             Err(left) => steps.push(Step::Wait(left)),
         }
@@ -160,8 +163,8 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
 }
 
 /// Whether a volume may be taken from a node: at once when the node does not use it or is out of service, by force
-/// when the node is not well and has had its time; else how long to wait.
-fn may_detach(node: Option<&Node>, volume: &str, idle: Duration) -> Result<(), Duration> {
+/// when the node is not well and has had its time, if `forces`; else how long to wait.
+fn may_detach(node: Option<&Node>, volume: &str, idle: Duration, forces: bool) -> Result<(), Duration> {
     let status = node.and_then(|node| node.status.as_ref());
     let in_use =
         node.is_none() || status.is_some_and(|s| s.volumes_in_use.iter().flatten().any(|v| v == volume));
@@ -174,7 +177,7 @@ fn may_detach(node: Option<&Node>, volume: &str, idle: Duration) -> Result<(), D
     let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
     match PATIENCE.checked_sub(idle).filter(|left| !left.is_zero()) {
         Some(left) => Err(left),
-        None if ready => Err(PATIENCE),
+        None if ready || !forces => Err(PATIENCE),
         None => Ok(()),
     }
 }
@@ -290,7 +293,7 @@ mod tests {
             tree::from_value(json!({"driver": "d", "volumeHandle": "h"})).unwrap();
         let (nodes, idle) = (BTreeMap::new(), BTreeMap::new());
         let steps = |needs: &Needs| {
-            plan(&Seen { source: &source, needs, attachments: &[], nodes: &nodes, idle: &idle })
+            plan(&Seen { source: &source, needs, attachments: &[], nodes: &nodes, idle: &idle, forces: true })
         };
         let both = needs(
             [needed("many", "ReadWriteMany", &["a"]), needed("one", "ReadWriteOnce", &["b"])].into_iter(),
@@ -340,6 +343,7 @@ mod tests {
                 attachments: &attachments,
                 nodes: &nodes,
                 idle: &attached.iter().map(|node| ((*node).to_owned(), minutes(idle))).collect(),
+                forces: true,
             };
             assert_eq!(plan(&seen), expect, "{mode} {wanted:?} {attached:?} {idle}");
         };
