@@ -1,9 +1,14 @@
 //! How many pods an owner of any kind wants, through its subresource `scale`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use api::autoscaling::v1::Scale;
 use client::{ApiResource, Client};
+use tokio::time::Instant;
+
+/// So long a discovery is believed in spite of a 404: mostly it is just the object that is missing.
+const BELIEVED: Duration = Duration::from_secs(30);
 
 /// Why a scale is not known. The texts reach users in conditions and events.
 #[derive(Debug, thiserror::Error)]
@@ -37,11 +42,13 @@ impl ScaleError {
 pub(crate) struct Scales {
     client: Client,
     served: Mutex<Vec<ApiResource>>,
+    /// When that was found out.
+    discovered: Mutex<Instant>,
 }
 
 impl Scales {
     pub(crate) fn new(client: Client) -> Scales {
-        Scales { client, served: Mutex::default() }
+        Scales { client, served: Mutex::default(), discovered: Mutex::new(Instant::now()) }
     }
 
     /// Where a kind is served; an empty `version` means any. The server is asked when it is not known yet.
@@ -80,7 +87,8 @@ impl Scales {
         name: &str,
     ) -> Result<Scale, ScaleError> {
         let answer = self.client.dynamic(&resource.gvr).get_subresource(namespace, name, "scale").await;
-        if answer.as_ref().is_err_and(|error: &client::Error| error.is_not_found()) {
+        let missing = answer.as_ref().is_err_and(|error: &client::Error| error.is_not_found());
+        if missing && self.discovered().elapsed() >= BELIEVED {
             // Perhaps it is served in another version by now.
             self.served().clear();
         }
@@ -102,7 +110,12 @@ impl Scales {
     async fn refresh(&self) -> Result<(), ScaleError> {
         let fresh = self.client.discover().await?;
         *self.served() = fresh;
+        *self.discovered() = Instant::now();
         Ok(())
+    }
+
+    fn discovered(&self) -> MutexGuard<'_, Instant> {
+        self.discovered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn served(&self) -> MutexGuard<'_, Vec<ApiResource>> {

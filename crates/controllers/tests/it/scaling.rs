@@ -405,3 +405,26 @@ async fn a_service_with_a_long_name_waits_for_its_slices_too() {
     assert_eq!(world.count("endpointslices"), 1);
     world.stop().await;
 }
+
+fn autoscaler(name: &str, target: &str) -> Value {
+    let cpu = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}});
+    json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"minReplicas": 1, "maxReplicas": 5,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": target},
+        "metrics": [{"type": "Resource", "resource": cpu}]}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_target_brings_no_discovery_about_at_each_sync() {
+    const PLURAL: &str = "horizontalpodautoscalers";
+    let world = World::over(World::cluster(), &["horizontal-pod-autoscaler-controller"]).await;
+    world.fake.put(PLURAL, autoscaler("h", "missing"));
+    world.pass(20).await;
+    assert_eq!(world.condition_of(PLURAL, "h", "AbleToScale"), "False FailedGetScale");
+    let status = || world.fake.get(PLURAL, "n", "h").unwrap()["status"].clone();
+    let before = status();
+    // Its condition would tell of a discovery.
+    world.fake.spoil("/apis");
+    world.pass(15).await;
+    assert_eq!(status(), before);
+    world.stop().await;
+}
