@@ -23,7 +23,7 @@ use client::{ApiResource, Client, Event, EventType, Key, Recorder, Store, WorkQu
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
-use crate::context::{Context, name};
+use crate::context::{Context, name, uid};
 use crate::observed::Pod;
 use crate::scales::{ScaleError, Scales};
 use limits::{History, Limits};
@@ -119,6 +119,7 @@ struct Controller {
 /// What is remembered of an autoscaler.
 #[derive(Default)]
 struct Known {
+    uid: String,
     history: History,
     /// Of its target's pods.
     selector: Option<Selector>,
@@ -139,7 +140,17 @@ impl Controller {
         self.recorder.event(hpa, EventType::Warning, reason, message);
     }
 
+    /// What is remembered of another autoscaler of this name does not count.
+    fn recognize(&self, key: &Key, hpa: &HorizontalPodAutoscaler) {
+        let mut all = self.known();
+        let known = all.entry(key.clone()).or_default();
+        if known.uid != uid(hpa) {
+            *known = Known { uid: uid(hpa).to_owned(), ..Known::default() };
+        }
+    }
+
     async fn reconcile(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), Failed> {
+        self.recognize(key, hpa);
         let (spec, begun) = (&hpa.spec, Instant::now());
         let mut status = Status::new(hpa.status.as_ref(), self.context.now());
         let outcome = match self.target(key, hpa).await {

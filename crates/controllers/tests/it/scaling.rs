@@ -428,3 +428,24 @@ async fn a_missing_target_brings_no_discovery_about_at_each_sync() {
     assert_eq!(status(), before);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_autoscaler_that_is_made_again_lets_go_of_the_old_pods() {
+    const PLURAL: &str = "horizontalpodautoscalers";
+    let world = World::start().await;
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    for name in ["a", "b"] {
+        world.fake.put(PLURAL, autoscaler(name, "d"));
+    }
+    world.pass(40).await;
+    assert_eq!(world.condition_of(PLURAL, "b", "ScalingActive"), "False AmbiguousSelector");
+    // No sync sees that there was none in between.
+    world.fake.edit(PLURAL, "n", "a", |again| {
+        again["metadata"]["uid"] = json!("another");
+        again["spec"]["scaleTargetRef"]["name"] = json!("missing");
+    });
+    world.pass(40).await;
+    assert_ne!(world.condition_of(PLURAL, "b", "ScalingActive"), "False AmbiguousSelector");
+    world.stop().await;
+}
