@@ -203,6 +203,21 @@ pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
     }
 }
 
+/// Writes a status of which others write parts too: on an outdated base that is a conflict.
+pub(crate) async fn write_shared_status<K: Kind, Spec: Serialize, Status: Serialize>(
+    client: &Client,
+    object: &K,
+    spec: Option<&Spec>,
+    status: &Status,
+) -> Result<()> {
+    let wanted =
+        WithStatus { api_version: K::API_VERSION, kind: K::KIND, metadata: object.metadata(), spec, status };
+    match client.update_status_brief(object, &wanted).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        answer => answer.map(|_| ()).doing(|| format!("writing the status of {} {}", K::KIND, name(object))),
+    }
+}
+
 /// A number as `omitempty` writes it.
 pub(crate) fn unless_zero(number: i32) -> Option<i32> {
     (number != 0).then_some(number)

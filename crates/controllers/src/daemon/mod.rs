@@ -17,7 +17,7 @@ use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
 use client::{Event, EventType, Key, Store, WorkQueue, key_of};
 
-use crate::context::{Context, name, namespace, selector, uid, write_status};
+use crate::context::{Context, name, namespace, selector, uid, write_shared_status};
 use crate::observed::Pod;
 use crate::pod_control::PodControl;
 use crate::{Result, history, owners, pods};
@@ -195,8 +195,9 @@ impl Controller {
             self.queue.add_after(key, Duration::from_secs(wait));
         }
         if ds.status.as_ref() != Some(&status) {
-            let written = write_status(&self.control.client, &*ds, ds.spec.as_ref(), &status).await;
-            return done.and(written.map(|_| ()));
+            // Its conditions are other people's.
+            let written = write_shared_status(&self.control.client, &*ds, ds.spec.as_ref(), &status).await;
+            return done.and(written);
         }
         done
     }

@@ -265,3 +265,27 @@ async fn what_names_an_owner_from_another_namespace_is_not_its_own() {
     assert_eq!(world.images(), ["other", "one"]);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_daemon_set_keeps_conditions_that_its_informer_has_not_seen() {
+    let world = World::quiet().await;
+    world.fake.put(
+        "daemonsets",
+        json!({"metadata": {"name": "w", "namespace": "n"}, "spec": {"revisionHistoryLimit": 10,
+            "selector": {"matchLabels": {"app": "w"}}, "template": template("one"),
+            "updateStrategy": {"type": "OnDelete"}}}),
+    );
+    world.settle().await;
+    world.fake.mute("daemonsets");
+    let conditions = json!([{"type": "Checked", "status": "True"}]);
+    world.fake.edit("daemonsets", "n", "w", |set| set["status"]["conditions"] = conditions);
+    world.fake.put("nodes", json!({"metadata": {"name": "b"}, "spec": {}, "status": {}}));
+    world.settle().await;
+    world.fake.unmute();
+    world.fake.edit("daemonsets", "n", "w", |_| ());
+    world.settle().await;
+    let status = world.fake.get("daemonsets", "n", "w").unwrap()["status"].clone();
+    assert_eq!(status["conditions"][0]["type"], "Checked");
+    assert_eq!(status["desiredNumberScheduled"], 2);
+    world.stop().await;
+}
