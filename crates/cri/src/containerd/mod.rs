@@ -7,6 +7,7 @@
 
 mod config;
 mod images;
+mod log;
 mod process;
 
 pub use config::{Config, Mirror, Runtime};

@@ -1,7 +1,6 @@
 //! The process: start or take over, wait until it answers, watch, start again, stop.
 
 use std::fs;
-use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -13,6 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::log::{self, tail};
 use super::{Config, Error};
 use crate::Client;
 
@@ -20,8 +20,6 @@ use crate::Client;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long it may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// A log beyond this size is moved aside at start.
-const MAX_LOG: u64 = 16 << 20;
 
 #[derive(Debug, Clone)]
 enum State {
@@ -175,7 +173,7 @@ impl Containerd {
                 let _ = fs::remove_file(self.config.pid_file());
                 "shut down".to_owned()
             }
-            how = ended(&mut process, &self.config.socket) => how,
+            how = log::small_during(&self.config.log, ended(&mut process, &self.config.socket)) => how,
         };
         Ok(how)
     }
@@ -194,7 +192,7 @@ impl Containerd {
         }
         self.changed = false;
         let config = &self.config;
-        let log = open_log(&config.log).map_err(|source| Error::Io {
+        let log = log::open(&config.log).map_err(|source| Error::Io {
             doing: "opening containerd's log",
             path: config.log.clone(),
             source,
@@ -328,28 +326,6 @@ fn write_all(config: &Config) -> Result<bool, Error> {
     }
     write(&path, &text)?;
     Ok(true)
-}
-
-fn open_log(path: &Path) -> io::Result<fs::File> {
-    if fs::metadata(path).is_ok_and(|m| m.len() > MAX_LOG) {
-        fs::rename(path, path.with_extension("log.1"))?;
-    }
-    fs::OpenOptions::new().create(true).append(true).open(path)
-}
-
-/// The last lines of a log, for an error.
-fn tail(path: &Path) -> String {
-    let read = || -> io::Result<String> {
-        let mut file = fs::File::open(path)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(1000)))?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = read().unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(3)..].join(" | ")
 }
 
 fn alive(pid: Pid) -> bool {

@@ -1,0 +1,86 @@
+//! containerd's own log: the file that is its standard output and error.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::time::Duration;
+
+/// A log beyond this size is moved aside.
+const MAX_SIZE: u64 = 16 << 20;
+/// How often the size is looked at.
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// For appending, so that the writer goes on at the beginning when the file has been emptied.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    trim(path);
+    File::options().create(true).append(true).open(path)
+}
+
+/// Keeps the log small while `work` lasts.
+pub(super) async fn small_during<T>(path: &Path, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match tokio::time::timeout(PERIOD, work.as_mut()).await {
+            Ok(outcome) => return outcome,
+            Err(_) => trim(path),
+        }
+    }
+}
+
+/// Copies a large log aside and empties it. containerd never opens it anew, and a pipe would break when our process ends.
+/// A line that is written between the two steps is lost.
+fn trim(path: &Path) {
+    if !fs::metadata(path).is_ok_and(|meta| meta.len() > MAX_SIZE) {
+        return;
+    }
+    // It can be of any size after a time in which nobody looked.
+    let copied = last(path, 2 * MAX_SIZE)
+        .and_then(|mut end| io::copy(&mut end, &mut File::create(path.with_extension("log.1"))?));
+    // Also without a copy: the disk may be full.
+    let emptied = File::options().write(true).open(path).and_then(|file| file.set_len(0));
+    if let Err(error) = copied.and(emptied) {
+        tracing::warn!("moving {} aside: {error}", path.display());
+    }
+}
+
+/// The file, to be read from so many bytes before its end.
+fn last(path: &Path, bytes: u64) -> io::Result<File> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(bytes)))?;
+    Ok(file)
+}
+
+/// The last lines of a log, for an error.
+pub(super) fn tail(path: &Path) -> String {
+    let mut bytes = Vec::new();
+    let _ = last(path, 1000).and_then(|mut end| end.read_to_end(&mut bytes));
+    let text = String::from_utf8_lossy(&bytes);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(3)..].join(" | ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_log_is_moved_aside_under_its_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("containerd.log");
+        let mut writer = open(&path).unwrap();
+        writer.set_len(MAX_SIZE).unwrap();
+        let work = async {
+            for lines in ["\na\nb\nc\n", "d\n", "e\n"] {
+                writer.write_all(lines.as_bytes()).unwrap();
+                tokio::time::sleep(PERIOD * 3 / 2).await;
+            }
+        };
+        small_during(&path, work).await;
+        assert_eq!(fs::metadata(&path).unwrap().len(), 4);
+        assert_eq!(tail(&path), "d | e");
+        assert_eq!(tail(&directory.path().join("containerd.log.1")), "a | b | c");
+    }
+}
