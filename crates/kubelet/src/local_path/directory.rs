@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
@@ -17,14 +17,20 @@ fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
 pub fn make(directory: &Path, name: &str) -> io::Result<()> {
     let path = within(directory, name)?;
     if !directory.is_dir() {
-        fs::create_dir_all(directory)?;
-        fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
+        directory.parent().map_or(Ok(()), fs::create_dir_all)?;
+        // In one step: a later call leaves it as it finds it.
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     match fs::create_dir(&path) {
-        // Made before a restart.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made.and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o777))),
+        // Made before a restart, which may have come before it had its mode.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        made => made?,
     }
+    // No link is followed, and what is in use has the mode that its user wants.
+    if fs::symlink_metadata(&path)?.is_dir() && fs::read_dir(&path)?.next().is_none() {
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
+    }
+    Ok(())
 }
 
 /// Removes the directory of a volume that never came to be, unless there is something in it.
@@ -58,6 +64,23 @@ pub fn remove(directory: &Path, name: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_that_was_left_half_made_gets_its_mode() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let volumes = dir.path().join("data/volumes");
+        let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode() & 0o777;
+        make(&volumes, "new").expect("make");
+        assert_eq!(mode(&volumes), 0o700);
+        for name in ["half", "used", "used/data"] {
+            fs::DirBuilder::new().mode(0o700).create(volumes.join(name)).expect("directory");
+        }
+        std::os::unix::fs::symlink(volumes.join("used/data"), volumes.join("link")).expect("link");
+        for (name, expect) in [("half", 0o777), ("used", 0o700), ("link", 0o700)] {
+            make(&volumes, name).expect("make");
+            assert_eq!(mode(&volumes.join(name)), expect, "{name}");
+        }
+    }
 
     #[test]
     fn only_what_is_below() {
