@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use apimachinery::quantity::Quantity;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 pub const COMPRESSED: &str = ".gz";
 /// Of a file that is being compressed into.
@@ -64,12 +64,22 @@ pub struct Plan {
     pub compress: Vec<String>,
 }
 
+/// The time in an ending.
+fn rotated_at(ending: &str) -> Option<Timestamp> {
+    let (day, time) = ending.get(1..16)?.split_once('-')?;
+    format!("{day}T{time}Z").parse().ok()
+}
+
 /// One rotation of a log whose older files have the sorted endings `older`. `None` if there was one in this second.
 pub fn plan(older: &[String], max_files: usize, now: Timestamp) -> Option<Plan> {
-    let rename = now.strftime(".%Y%m%d-%H%M%S").to_string();
-    if older.iter().any(|ending| ending.starts_with(&rename)) {
-        return None;
-    }
+    let newest = older.iter().rev().find_map(|ending| rotated_at(ending));
+    let at = match newest {
+        Some(newest) if newest.as_second() == now.as_second() => return None,
+        // The clock was set back. The order of the names must stay that of the files.
+        Some(newest) if newest > now => newest.checked_add(SignedDuration::from_secs(1)).unwrap_or(now),
+        _ => now,
+    };
+    let rename = at.strftime(".%Y%m%d-%H%M%S").to_string();
     // What a compression that was broken off leaves: half of its result, or its source.
     let is_left_over =
         |ending: &String| ending.ends_with(UNFINISHED) || older.contains(&format!("{ending}{COMPRESSED}"));
@@ -103,6 +113,19 @@ mod tests {
             assert_eq!(plan(&list(older), max_files, now), Some(expect), "{older}");
         }
         assert_eq!(plan(&list(".20240102-030405"), 5, now), None);
+    }
+
+    #[test]
+    fn the_newest_file_sorts_last_though_the_clock_was_set_back() {
+        let now: Timestamp = "2024-01-02T03:04:05Z".parse().expect("a time");
+        for (newest, expect) in [
+            (".20240102-030404", ".20240102-030405"),
+            (".20240102-040000", ".20240102-040001"),
+            (".20241231-235959.gz", ".20250101-000000"),
+        ] {
+            let older = [".20240101-000000.gz", newest, ".bak"].map(str::to_owned);
+            assert_eq!(plan(&older, 5, now).expect("a plan").rename, expect);
+        }
     }
 
     #[test]
