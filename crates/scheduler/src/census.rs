@@ -541,6 +541,25 @@ mod tests {
     }
 
     #[test]
+    fn domains_that_have_gone_take_no_room() {
+        let mut trial = Trial::new(Vec::new());
+        trial.set_node(&node("stays", Some("z")));
+        let key = trial.cluster.topology_key("zone");
+        let question = Question { pods: selected("app=web"), living: true, key, nodes: Nodes::default() };
+        let counted = trial.cluster.count(question);
+        for round in 0..10 {
+            let name = format!("n{round}");
+            trial.set_node(&node(&name, Some(name.as_str())));
+            trial.place(pod(&format!("p{round}"), "a", "web", false), &name);
+            // The pods of the nodes that had the number before are still there, and do not count.
+            let count = trial.cluster.census().of(&counted);
+            assert_eq!((count.in_domain.clone(), count.domains()), (vec![0, 1], 2));
+            trial.cluster.remove_node(&name);
+        }
+        assert_eq!(trial.cluster.topology().domains(key), 2);
+    }
+
+    #[test]
     fn hosts_of_terms() {
         let mut trial = Trial::new(Vec::new());
         trial.set_node(&node("n", None));

@@ -9,8 +9,9 @@ use crate::node::{Node, NodeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopologyKey(u32);
 
-/// A value that nodes have for a topology key. Numbers are counted from 0 for each key and stay what they are, so that
-/// a vector of [`Topology::domains`] entries has a place for each.
+/// A value that nodes have for a topology key. Numbers are counted from 0 for each key, so that a vector of
+/// [`Topology::domains`] entries has a place for each. They stay what they are while a node has the value, and are then
+/// given out again: host names come and go for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Domain(pub u32);
 
@@ -37,26 +38,48 @@ pub struct Topology {
 #[derive(Debug, Default)]
 struct Key {
     domains: HashMap<Box<str>, Domain, BuildHasherDefault<DefaultHasher>>,
+    /// For each domain its value, and how many nodes are in it.
+    values: Vec<(Box<str>, usize)>,
+    /// The domains without nodes.
+    free: Vec<Domain>,
     of_node: Vec<Option<Domain>>,
 }
 
 impl Key {
     fn set(&mut self, id: NodeId, value: Option<&str>) {
-        let domain = value.map(|value| match self.domains.get(value) {
-            Some(domain) => *domain,
-            None => {
-                let next = Domain(u32::try_from(self.domains.len()).unwrap_or(u32::MAX));
-                self.domains.insert(value.into(), next);
-                next
-            }
-        });
+        let domain = value.map(|value| self.enter(value));
         if self.of_node.len() <= id.index() {
             if domain.is_none() {
                 return;
             }
             self.of_node.resize(id.index() + 1, None);
         }
-        self.of_node[id.index()] = domain;
+        if let Some(before) = std::mem::replace(&mut self.of_node[id.index()], domain) {
+            self.leave(before);
+        }
+    }
+
+    fn enter(&mut self, value: &str) -> Domain {
+        if let Some(&domain) = self.domains.get(value) {
+            self.values[domain.index()].1 += 1;
+            return domain;
+        }
+        let domain = self.free.pop().unwrap_or_else(|| {
+            self.values.push(("".into(), 0));
+            Domain(u32::try_from(self.values.len() - 1).unwrap_or(u32::MAX))
+        });
+        self.values[domain.index()] = (value.into(), 1);
+        self.domains.insert(value.into(), domain);
+        domain
+    }
+
+    fn leave(&mut self, domain: Domain) {
+        let (value, nodes) = &mut self.values[domain.index()];
+        *nodes -= 1;
+        if *nodes == 0 {
+            self.domains.remove(&std::mem::take(value));
+            self.free.push(domain);
+        }
     }
 }
 
@@ -109,8 +132,8 @@ impl Topology {
         *self.keys[key.0 as usize].of_node.get(node.index())?
     }
 
-    /// How many domains there have been for the key.
+    /// How many numbers there are for the domains of the key, in use or not.
     pub fn domains(&self, key: TopologyKey) -> usize {
-        self.keys[key.0 as usize].domains.len()
+        self.keys[key.0 as usize].values.len()
     }
 }
