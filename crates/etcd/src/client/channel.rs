@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -35,10 +36,19 @@ const MIN_KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Received ahead of the reader, per stream and in all.
 const STREAM_WINDOW: u32 = 4 << 20;
 const WINDOW: u32 = 16 << 20;
+/// The calls whose requests are streams: they cannot be kept for another try.
+const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+/// How a member refuses a token that has run out, one from before users or roles changed, and the lack of one.
+const STALE: [&str; 3] = [
+    "etcdserver: invalid auth token",
+    "etcdserver: revision of auth store is old",
+    "etcdserver: user name is empty",
+];
 
 /// What the generated clients send their calls through; a clone is the same connection.
 ///
-/// A call waits until a member can be reached, for as long as its caller does. It is never sent twice.
+/// A call waits until a member can be reached, for as long as its caller does. It is never sent twice,
+/// unless it was refused for its token.
 #[derive(Clone)]
 pub struct Channel {
     inner: Arc<Inner>,
@@ -158,7 +168,32 @@ impl Channel {
         Ok(token)
     }
 
-    async fn send(self, mut request: Request<Body>) -> Result<Response<Incoming>, Status> {
+    /// Forgets the token if a refusal in these words calls for a new one. True when another try is worth it.
+    pub(super) fn forget_stale_token(&self, refusal: &str) -> bool {
+        let stale = self.inner.config.user.is_some() && STALE.iter().any(|text| refusal.ends_with(text));
+        if stale {
+            self.inner.state.lock().token = Token::Unknown;
+        }
+        stale
+    }
+
+    /// Sends, and once more with a new token if the old one is refused: then nothing was done.
+    async fn send_renewing(self, request: Request<Body>) -> Result<Response<Incoming>, Status> {
+        if self.without_token || self.inner.config.user.is_none() || STREAMS.contains(&request.uri().path()) {
+            return self.send(request).await;
+        }
+        let (parts, body) = request.into_parts();
+        let message = body.collect().await?.to_bytes();
+        let first = Request::from_parts(parts.clone(), Body::new(Full::new(message.clone())));
+        let response = self.send(first).await?;
+        let refusal = Status::from_header_map(response.headers());
+        if refusal.is_some_and(|refusal| self.forget_stale_token(refusal.message())) {
+            return self.send(Request::from_parts(parts, Body::new(Full::new(message)))).await;
+        }
+        Ok(response)
+    }
+
+    async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, Status> {
         if !self.without_token
             && let Some(token) = self.token().await?
         {
@@ -205,7 +240,7 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.clone().send(request))
+        Box::pin(self.clone().send_renewing(request))
     }
 }
 

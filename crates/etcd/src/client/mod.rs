@@ -127,6 +127,15 @@ impl Client {
 
     /// Lets a lease run its whole time again, and gives back that time in seconds: 0 when there is no such lease.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        match self.keep_alive_once(id).await {
+            Err(status) if self.channel.forget_stale_token(status.message()) => {
+                self.keep_alive_once(id).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let requests = futures::stream::iter([LeaseKeepAliveRequest { id }]);
         let mut answers = self.lease().lease_keep_alive(requests).await?.into_inner();
         let ended = || Status::unavailable("the stream has ended without an answer");

@@ -54,6 +54,7 @@ impl Watcher {
     /// # Errors
     /// What cannot be helped by asking again: no permission, a request that cannot be served.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
+        let mut renewed = false;
         loop {
             let responses = match &mut self.responses {
                 Some(responses) => responses,
@@ -66,6 +67,15 @@ impl Watcher {
                 },
             };
             match responses.message().await {
+                // A watch does not use its token while it runs, so that has often run out when it is made again.
+                Ok(Some(response))
+                    if response.canceled
+                        && !renewed
+                        && self.client.channel.forget_stale_token(&response.cancel_reason) =>
+                {
+                    renewed = true;
+                    self.responses = None;
+                }
                 Ok(Some(response)) => {
                     if let Some(response) = self.taken(response) {
                         return Ok(response);

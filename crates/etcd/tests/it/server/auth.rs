@@ -97,6 +97,28 @@ async fn what_users_may_do() {
 }
 
 #[tokio::test]
+async fn a_client_renews_a_token_that_has_run_out() {
+    let served = guarded().await;
+    let config = client::Config {
+        endpoints: vec![format!("http://{}", served.address)],
+        user: Some(("root".into(), "secret".into())),
+        ..client::Config::default()
+    };
+    let root = client::Client::new(config).expect("a client");
+    root.authenticate().await.expect("a token");
+    let an_hour_passes = || served.seconds.fetch_add(3600, Ordering::Relaxed);
+
+    an_hour_passes();
+    root.lease().lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 100 }).await.expect("grants");
+    an_hour_passes();
+    assert_eq!(root.keep_alive(5).await.expect("keeps alive").ttl, 100);
+    an_hour_passes();
+    let mut watcher = root.watch_keys(pb::WatchCreateRequest { key: bytes("a"), ..Default::default() });
+    let answer = watcher.next().await.expect("an answer");
+    assert!(answer.created && !answer.canceled, "{answer:?}");
+}
+
+#[tokio::test]
 async fn a_transaction_permits_no_more_than_its_puts_would() {
     use pb::request_op::Request::{RequestPut, RequestTxn};
 

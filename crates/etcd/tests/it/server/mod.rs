@@ -11,6 +11,7 @@ mod watch;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use etcd::Store;
@@ -36,6 +37,8 @@ pub struct Served {
     pub address: SocketAddr,
     pub store: Store,
     pub client: Client,
+    /// Its wall clock.
+    pub seconds: Arc<AtomicU64>,
     _shutdown: DropGuard,
 }
 
@@ -50,8 +53,10 @@ impl Served {
         let limits = etcd::Config { cluster_id: 7, max_txn_bytes: 64 << 20, ..etcd::Config::default() };
         let (store, writer) = Store::open(limits, Arc::new(disk)).expect("a sound disk opens");
         tokio::spawn(writer.drive());
+        let seconds = Arc::new(AtomicU64::new(1_000_000));
+        let clock = Arc::clone(&seconds);
         let world = World {
-            seconds: Arc::new(|| 1_000_000),
+            seconds: Arc::new(move || clock.load(Ordering::Relaxed)),
             random: Arc::new(|bytes| bytes.fill(7)),
             aside: Arc::new(|work| drop(std::thread::spawn(work))),
         };
@@ -69,7 +74,7 @@ impl Served {
             async move { server.serve(listener, None, shutdown).await }
         });
         let client = Client::connect(address, "").await;
-        Served { address, store, client, _shutdown: shutdown.drop_guard() }
+        Served { address, store, client, seconds, _shutdown: shutdown.drop_guard() }
     }
 }
 
