@@ -4,6 +4,7 @@
 //! [`compact`] forgets, and [`quiet`] knows where there was nothing to forget.
 
 pub(crate) mod compact;
+mod deadlines;
 pub(crate) mod history;
 pub(crate) mod quiet;
 pub(crate) mod range;

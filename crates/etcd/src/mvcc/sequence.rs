@@ -3,12 +3,13 @@
 //! [`Core`] holds the sequenced state, which is ahead of the visible one until its entries are durable. A
 //! replicated log goes between [`Core::handle`] and making the resulting view visible.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::deadlines::Deadlines;
 use super::{Effect, Entry, Lease, Load, View, range};
 use crate::error::Error;
 use crate::kv::KeyValue;
@@ -87,12 +88,12 @@ pub(crate) struct Core {
     /// Everything sequenced, also what is not yet durable.
     pub head: View,
     /// When leases run out, on the writer's clock. Not logged: after a start they run anew, as in etcd.
-    deadlines: BTreeMap<i64, Duration>,
+    deadlines: Deadlines,
 }
 
 impl Core {
     pub(crate) fn new(view: View, now: Duration) -> Self {
-        let mut core = Core { head: View::default(), deadlines: BTreeMap::new() };
+        let mut core = Core { head: View::default(), deadlines: Deadlines::default() };
         core.reset(view, now);
         core
     }
@@ -100,17 +101,15 @@ impl Core {
     /// Goes back to `view`, because what was sequenced after it did not become durable.
     pub(crate) fn reset(&mut self, view: View, now: Duration) {
         let old = std::mem::take(&mut self.deadlines);
-        self.deadlines = view
-            .leases
-            .iter()
-            .map(|(_, lease)| (lease.id, old.get(&lease.id).copied().unwrap_or(deadline(now, lease.ttl))))
-            .collect();
+        for (_, lease) in view.leases.iter() {
+            self.deadlines.set(lease.id, old.get(lease.id).unwrap_or(deadline(now, lease.ttl)));
+        }
         self.head = view;
     }
 
     /// Answers a transaction that changes nothing in either branch.
     pub(crate) fn read_only(view: &View, txn: &Txn, load: Load<'_>) -> Result<TxnResponse, Error> {
-        let mut core = Core { head: view.clone(), deadlines: BTreeMap::new() };
+        let mut core = Core { head: view.clone(), deadlines: Deadlines::default() };
         match core.txn(txn, load)?.reply {
             Reply::Txn(response) => Ok(response),
             other => unreachable!("a transaction was answered with {other:?}"),
@@ -130,12 +129,12 @@ impl Core {
             Request::Revoke(id) => self.revoke(*id),
             Request::KeepAlive(id) => {
                 let lease = self.head.get_lease(*id).ok_or(Error::LeaseNotFound)?;
-                self.deadlines.insert(*id, deadline(now, lease.ttl));
+                self.deadlines.set(*id, deadline(now, lease.ttl));
                 Ok(Reply::KeepAlive(lease.ttl).into())
             }
             Request::TimeToLive(id) => {
                 let lease = self.head.get_lease(*id).ok_or(Error::LeaseNotFound)?;
-                let deadline = self.deadlines.get(id).copied().unwrap_or(now);
+                let deadline = self.deadlines.get(*id).unwrap_or(now);
                 Ok(Reply::TimeToLive(LeaseTimeToLiveResponse {
                     granted_ttl: lease.ttl,
                     remaining: deadline.saturating_sub(now),
@@ -157,17 +156,12 @@ impl Core {
 
     /// The first lease that has run out.
     pub(crate) fn expired(&self, now: Duration) -> Option<i64> {
-        // Leases are few (the API server makes one a minute), so no second index by deadline.
-        self.deadlines
-            .iter()
-            .filter(|(_, at)| **at <= now)
-            .min_by_key(|(id, at)| (**at, **id))
-            .map(|(id, _)| *id)
+        self.deadlines.first().filter(|(at, _)| *at <= now).map(|(_, id)| id)
     }
 
     /// When the next lease runs out.
     pub(crate) fn next_expiry(&self) -> Option<Duration> {
-        self.deadlines.values().min().copied()
+        self.deadlines.first().map(|(at, _)| at)
     }
 
     fn txn(&mut self, txn: &Txn, load: Load<'_>) -> Result<Handled, Error> {
@@ -296,7 +290,7 @@ impl Core {
             return Err(Error::LeaseExists);
         }
         let ttl = ttl.max(1);
-        self.deadlines.insert(id, deadline(now, ttl));
+        self.deadlines.set(id, deadline(now, ttl));
         let mut change = Change::new(self.head.revision);
         change.other(&mut self.head, Effect::Grant { id, ttl, chosen });
         Ok(change.finish(Reply::Grant(LeaseGrantResponse { id, ttl })))
@@ -315,7 +309,7 @@ impl Core {
     /// Deletes the lease and, at one revision, every key on it.
     fn revoke(&mut self, id: i64) -> Result<Handled, Error> {
         let lease: Lease = self.head.get_lease(id).cloned().ok_or(Error::LeaseNotFound)?;
-        self.deadlines.remove(&id);
+        self.deadlines.remove(id);
         let attached = lease.keys.len() > 0;
         let mut change = Change::new(self.head.revision + i64::from(attached));
         for (key, ()) in lease.keys.iter() {
