@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::Batch;
 use super::group::Group;
+use super::{Batch, Event};
 use crate::kv::{KeyRange, KeyValue};
 use crate::sync::Mutex;
 
@@ -231,18 +231,20 @@ impl Groups {
             self.of_key(&event.kv.key).for_each(|group| group.push(Arc::clone(batch), wake));
             return;
         }
-        let mut touched: Vec<&Arc<Group>> = Vec::new();
+        // In one pass: a revocation can end ten thousand keys of which each has its own watcher.
+        let mut parts: Vec<(&Arc<Group>, Vec<&Event>)> = Vec::new();
+        let mut places = BTreeMap::new();
         for event in &batch.events {
             for group in self.of_key(&event.kv.key) {
-                if !touched.iter().any(|other| Arc::ptr_eq(other, group)) {
-                    touched.push(group);
-                }
+                let at = *places.entry(Arc::as_ptr(group)).or_insert_with(|| {
+                    parts.push((group, Vec::new()));
+                    parts.len() - 1
+                });
+                parts[at].1.push(event);
             }
         }
-        for group in touched {
-            if let Some(batch) = batch.within(&group.range) {
-                group.push(batch, wake);
-            }
+        for (group, events) in parts {
+            group.push(batch.part(events), wake);
         }
     }
 }
@@ -260,7 +262,7 @@ mod tests {
     use crate::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
     use crate::server::{self, Server, Tokens, Work};
     use crate::store::{Config, Store};
-    use crate::watch::{Event, EventKind};
+    use crate::watch::EventKind;
 
     #[test]
     fn a_group_lives_as_long_as_its_watchers() {

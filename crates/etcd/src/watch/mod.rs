@@ -54,15 +54,16 @@ impl Batch {
 
     /// The part in `range`; `None` when empty.
     fn within(self: &Arc<Self>, range: &KeyRange) -> Option<Arc<Batch>> {
-        let inside = self.events.iter().filter(|event| range.contains(&event.kv.key)).count();
-        if inside == self.events.len() {
-            return Some(Arc::clone(self));
+        let inside: Vec<_> = self.events.iter().filter(|event| range.contains(&event.kv.key)).collect();
+        (!inside.is_empty()).then(|| self.part(inside))
+    }
+
+    /// A batch of these of its events, which are in their order.
+    fn part(self: &Arc<Self>, events: Vec<&Event>) -> Arc<Batch> {
+        if events.len() == self.events.len() {
+            return Arc::clone(self);
         }
-        if inside == 0 {
-            return None;
-        }
-        let events = self.events.iter().filter(|event| range.contains(&event.kv.key)).cloned().collect();
-        Some(Arc::new(Batch { revision: self.revision, events }))
+        Arc::new(Batch { revision: self.revision, events: events.into_iter().cloned().collect() })
     }
 }
 
