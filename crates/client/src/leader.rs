@@ -231,7 +231,8 @@ impl LeaderElector {
     fn spec(&self, before: Option<&LeaseSpec>) -> LeaseSpec {
         let now = MicroTime(self.clock.now());
         let ours = before.is_some_and(|b| b.holder_identity.as_deref() == Some(&self.config.identity));
-        let transitions = before.map_or(0, |b| b.lease_transitions.unwrap_or_default() + i32::from(!ours));
+        let transitions =
+            before.map_or(0, |b| b.lease_transitions.unwrap_or_default().saturating_add(i32::from(!ours)));
         LeaseSpec {
             holder_identity: Some(self.config.identity.clone()),
             lease_duration_seconds: i32::try_from(self.config.lease_duration.as_secs()).ok(),

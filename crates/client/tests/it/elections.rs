@@ -162,6 +162,22 @@ async fn a_free_lease_is_taken_renewed_and_given_back() {
     assert_eq!((&spec["holderIdentity"], &spec["leaseDurationSeconds"]), (&json!(""), &json!(1)));
 }
 
+/// The API server refuses a negative count, so nobody could lead again.
+#[tokio::test(start_paused = true)]
+async fn the_largest_count_of_transitions_stays() {
+    let wire = Wire::default();
+    wire.server.lock().unwrap().lease = Some(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {"name": "l", "namespace": "kube-system", "resourceVersion": "0"},
+        "spec": {"holderIdentity": "other", "leaseDurationSeconds": 1, "leaseTransitions": i32::MAX}}));
+    let shutdown = CancellationToken::new();
+    let run = tokio::spawn(elector(&wire, "me", 0).run(shutdown.clone(), until_cancelled));
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let spec = wire.lease();
+    assert_eq!((&spec["holderIdentity"], &spec["leaseTransitions"]), (&json!("me"), &json!(i32::MAX)));
+    shutdown.cancel();
+    run.await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn another_one_follows_at_once_or_after_the_lease_has_run_out() {
     // What happens to the first leader, and within which seconds the second one leads.
