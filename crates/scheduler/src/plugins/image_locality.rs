@@ -89,7 +89,7 @@ impl Plugin for ImageLocality {
         }
         let images = state.get::<Images>().map(|images| images.0.as_slice()).unwrap_or_default();
         let present = images.iter().filter(|(image, _)| node.node.images.contains_key(image.as_str()));
-        points(present.map(|(_, bytes)| *bytes).sum(), pod)
+        points(present.map(|(_, bytes)| *bytes).fold(0, i64::saturating_add), pod)
     }
 }
 
@@ -124,6 +124,8 @@ mod tests {
         check(&[&[4000, 30], &[250, 10], &[]], of(&[10, 4000]), &[66, 0, 0]);
         check(&[&[600, 40, 900], &[300, 600, 900], &[]], of(&[300, 600, 900]), &[32, 36, 0]);
         check(&[&[20, 30, 40], &[4000, 30]], of(&[30, 40]), &[1, 0]);
+        let huge = [1 << 42, 3 << 41];
+        check(&[&huge, &huge], of(&huge), &[100, 100]);
         let mounted =
             json!({"containers": of(&[30]), "volumes": [{"name": "v", "image": {"reference": "x.io/300"}}]});
         check(&[&[300, 600, 900], &[4000, 30]], mounted, &[12, 0]);

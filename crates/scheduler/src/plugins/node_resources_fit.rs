@@ -91,17 +91,23 @@ impl Shape {
     }
 }
 
+/// Rounded down; a percent is a point of [`MAX_NODE_SCORE`]. Only amounts beyond 92 PB need the slower division.
+fn percent(part: i64, whole: i64) -> i64 {
+    match part.checked_mul(100) {
+        Some(product) => product / whole,
+        None => (i128::from(part) * 100 / i128::from(whole)) as i64,
+    }
+}
+
 impl Strategy {
     fn score(&self, shares: impl Iterator<Item = Share>) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for Share { weight, allocatable, with_pod, .. } in shares {
             let score = match self.kind {
-                StrategyType::LeastAllocated => {
-                    (allocatable - with_pod).max(0) * MAX_NODE_SCORE / allocatable
-                }
-                StrategyType::MostAllocated => with_pod.min(allocatable) * MAX_NODE_SCORE / allocatable,
+                StrategyType::LeastAllocated => percent((allocatable - with_pod).max(0), allocatable),
+                StrategyType::MostAllocated => percent(with_pod.min(allocatable), allocatable),
                 StrategyType::RequestedToCapacityRatio => {
-                    let utilization = if with_pod > allocatable { 100 } else { with_pod * 100 / allocatable };
+                    let utilization = percent(with_pod.min(allocatable), allocatable);
                     self.requested_to_capacity_ratio.score(utilization)
                 }
             };
@@ -327,6 +333,14 @@ mod tests {
         check(&extended, [size("6", "10000"), with("4")], none(), large(), [50, 50]);
         let wanting = requests(json!([{"cpu": "3", "memory": "5000", "x.io/y": "2"}]));
         check(&extended, [with("4"), with("10")], none(), wanting, [50, 60]);
+    }
+
+    #[test]
+    fn amounts_whose_hundredfold_does_not_fit_in_64_bits() {
+        for (kind, expect) in [("LeastAllocated", [62, 50]), ("MostAllocated", [37, 50])] {
+            let (nodes, none) = ([size("4", "4Ei"), size("4", "2Ei")], [json!([]), json!([])]);
+            check(&json!({"type": kind}), nodes, none, asks("2", "1Ei"), expect);
+        }
     }
 
     #[test]
