@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::field::{Error, ErrorList, Path, go_json};
 use tree::Value;
 
 use super::claim::{MOST_CONFIG, RequestNames};
 use super::parts::{binding_conditions, configuration, list, name, pool_name, raw, set, uid};
-use crate::check::{items, one_of, present, text};
+use crate::check::{invalid_without_value, items, one_of, present, text};
 use crate::core::pod::affinity::node_selector;
 use crate::ip;
 use crate::meta::{conditions, csi_driver_name, keep_for_status, same};
@@ -24,6 +24,13 @@ fn device_id(device: &Value) -> String {
         "" => id,
         share => format!("{id}/{share}"),
     }
+}
+
+/// The same as upstream's errors show it. It is text, since a `Value` would sort the names.
+fn shown_id(device: &Value) -> String {
+    let [driver, pool, name, share] =
+        ["driver", "pool", "device", "shareID"].map(|field| go_json(&Value::from(text(device, field))));
+    format!(r#"{{"Driver":{driver},"Pool":{pool},"Device":{name},"ShareID":{share}}}"#)
 }
 
 fn allocated(status: &Value) -> BTreeSet<String> {
@@ -136,9 +143,9 @@ fn device(device: &Value, allocated: &BTreeSet<String>, path: &Path<'_>, errors:
     if let Some(share) = present(device, "shareID").and_then(Value::as_str) {
         uid(share, &path.child("shareID"), errors);
     }
-    let id = device_id(device);
-    if !allocated.contains(&id) {
-        errors.push(Error::invalid(path, id, "must be an allocated device in the claim"));
+    if !allocated.contains(&device_id(device)) {
+        let why = format!("{}: must be an allocated device in the claim", shown_id(device));
+        errors.push(invalid_without_value(path, &why));
     }
     let all = items(device, "conditions");
     if all.len() > MOST_CONDITIONS {
@@ -298,6 +305,15 @@ mod tests {
         let old = deleted(reserved(json!([pod("1")])));
         check(&old, &deleted(reserved(json!([pod("1")]))), &[]);
         check(&old, &deleted(reserved(json!([pod("2")]))), &["status.reservedFor: Forbidden"]);
+    }
+
+    #[test]
+    fn a_device_that_is_not_allocated_is_shown_as_json() {
+        let mut errors = super::ErrorList::new();
+        super::device(&result(json!({})), &super::BTreeSet::new(), &super::Path::new("at"), &mut errors);
+        let id = r#"{"Driver":"d","Pool":"p","Device":"x","ShareID":""}"#;
+        let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(said, [format!("at: Invalid value: {id}: must be an allocated device in the claim")]);
     }
 
     #[test]
