@@ -20,7 +20,7 @@ impl Controller {
         if rollout.new.is_some() {
             return Ok(());
         }
-        let next = revision::max_revision(&rollout.old) + 1;
+        let next = revision::next_revision(&rollout.old);
         let mut set = new_set(&rollout.d);
         let size = size::new_size(&rollout.d, size::total(&rollout.old), 0);
         set.spec.get_or_insert_default().replicas = Some(size);

@@ -186,7 +186,7 @@ impl Controller {
     /// Gives the new ReplicaSet, if there is one, its revision, and the Deployment the same.
     async fn note_revision(&self, rollout: &mut Rollout) -> Result<()> {
         let Some(new) = &rollout.new else { return Ok(()) };
-        let next = revision::max_revision(&rollout.old) + 1;
+        let next = revision::next_revision(&rollout.old);
         let mut changed = new.clone();
         let annotated = revision::annotate_new(&rollout.d, &mut changed, next, true);
         let min_ready = rollout.d.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default();

@@ -46,9 +46,9 @@ pub(super) fn revision(rs: &ReplicaSet) -> Option<i64> {
     }
 }
 
-/// The highest revision.
-pub(super) fn max_revision(sets: &[ReplicaSet]) -> i64 {
-    sets.iter().filter_map(revision).max().unwrap_or_default().max(0)
+/// The one after the highest revision.
+pub(super) fn next_revision(sets: &[ReplicaSet]) -> i64 {
+    sets.iter().filter_map(revision).max().unwrap_or_default().max(0).saturating_add(1)
 }
 
 /// Gives the newest ReplicaSet the Deployment's annotations, its revision and (if it is being made) its sizes.
@@ -154,7 +154,8 @@ mod tests {
         let sets = vec![set("c", "1", "1"), set("b", "2", "2"), set("a", "3", "x")];
         let (new, old) = split(&deployment(json!({})), sets);
         assert_eq!(name(&new.unwrap()), "b");
-        assert_eq!(max_revision(&old), 1);
+        assert_eq!(next_revision(&old), 2);
+        assert_eq!(next_revision(&[set("a", "1", &i64::MAX.to_string())]), i64::MAX);
     }
 
     /// The subjects of upstream's `TestAnnotationUtils`.

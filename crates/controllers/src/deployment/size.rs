@@ -33,7 +33,12 @@ pub(super) fn available(rs: &ReplicaSet) -> i32 {
 
 /// Sum of the wanted sizes.
 pub(super) fn total<'a>(sets: impl IntoIterator<Item = &'a ReplicaSet>) -> i32 {
-    sets.into_iter().map(size).sum()
+    sum(sets.into_iter().map(size))
+}
+
+/// Each count may be the largest there is; so may their sum, but no more.
+pub(super) fn sum(counts: impl Iterator<Item = i32>) -> i32 {
+    counts.fold(0, i32::saturating_add)
 }
 
 /// Whether the strategy is RollingUpdate.
@@ -58,9 +63,9 @@ fn fenceposts(d: &Deployment) -> (i32, i32) {
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
-/// So many pods may be above the wanted number during a rolling update.
+/// So many pods may be above the wanted number during a rolling update. The two can always be added.
 pub(super) fn max_surge(d: &Deployment) -> i32 {
-    if is_rolling(d) { fenceposts(d).0 } else { 0 }
+    if is_rolling(d) { fenceposts(d).0.min(i32::MAX.saturating_sub(wanted(d))) } else { 0 }
 }
 
 /// So many pods may be missing during a rolling update.
@@ -89,7 +94,7 @@ pub(super) fn shrink_old(d: &Deployment, old: &[ReplicaSet], new: &ReplicaSet) -
     let mut steps = Vec::new();
     let mut old: Vec<(&ReplicaSet, i32)> = old.iter().map(|rs| (rs, size(rs))).collect();
     old.sort_by_key(|(rs, _)| age_key(rs));
-    let total: i32 = old.iter().map(|(_, size)| size).sum::<i32>() + size(new);
+    let total = sum(old.iter().map(|(_, size)| *size).chain([size(new)]));
     let min_available = wanted(d) - max_unavailable(d);
     let mut spare = total - min_available - (size(new) - available(new));
     if spare <= 0 || old.iter().all(|(_, size)| *size == 0) {
@@ -103,7 +108,7 @@ pub(super) fn shrink_old(d: &Deployment, old: &[ReplicaSet], new: &ReplicaSet) -
             steps.push(Step { name: name(*rs).into(), size: *size });
         }
     }
-    let all_available: i32 = old.iter().map(|(rs, _)| available(rs)).sum::<i32>() + available(new);
+    let all_available = sum(old.iter().map(|(rs, _)| available(rs)).chain([available(new)]));
     let mut spare = all_available - min_available;
     for (rs, size) in &mut old {
         let take = (*size).min(spare);
@@ -255,6 +260,7 @@ mod tests {
         check(10, json!(2), 5, 0, 7);
         check(10, json!(2), 15, 10, 10);
         check(10, json!("20%"), 10, 2, 4);
+        check(10, json!(i32::MAX), 0, 0, 10);
     }
 
     #[test]
@@ -277,6 +283,7 @@ mod tests {
         check(4, json!(1), json!(0), &["o 3 4"], "n 2 2", "o=2");
         // Unavailable pods of a stuck rollout give way to the next one.
         check(10, json!(3), json!(2), &["good 8 8", "bad 5 0"], "n 0 0", "bad=0");
+        check(1, json!(1), json!(0), &["a 2147483647 0", "b 1 1"], "n 0 0", "a=1");
     }
 
     #[test]

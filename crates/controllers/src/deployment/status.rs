@@ -6,7 +6,7 @@ use api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSe
 use api::meta::v1::Time;
 use jiff::Timestamp;
 
-use super::size::{available, max_unavailable, total, wanted};
+use super::size::{available, max_unavailable, sum, total, wanted};
 use crate::context::{name, unless_zero};
 
 pub(super) const AVAILABLE: &str = "Available";
@@ -79,21 +79,21 @@ pub(super) fn calculate(
 ) -> DeploymentStatus {
     let old = d.status.clone().unwrap_or_default();
     let statuses = || all.iter().filter_map(|rs| rs.status.as_ref());
-    let all_available: i32 = all.iter().map(|rs| available(rs)).sum();
+    let all_available = sum(all.iter().map(|rs| available(rs)));
     let unavailable = (total(all.iter().copied()) - all_available).max(0);
-    let mut terminating = Some(0);
+    let mut terminating = Some(0_i32);
     for status in statuses() {
         terminating = match (terminating, status.terminating_replicas) {
-            (Some(sum), Some(more)) => Some(sum + more),
-            (sum, None) if status.observed_generation.unwrap_or_default() == 0 => sum,
+            (Some(so_far), Some(more)) => Some(so_far.saturating_add(more)),
+            (so_far, None) if status.observed_generation.unwrap_or_default() == 0 => so_far,
             _ => None,
         };
     }
     let mut status = DeploymentStatus {
         observed_generation: d.metadata.generation,
-        replicas: unless_zero(statuses().map(|s| s.replicas).sum()),
+        replicas: unless_zero(sum(statuses().map(|s| s.replicas))),
         updated_replicas: unless_zero(new.and_then(|rs| rs.status.as_ref()).map_or(0, |s| s.replicas)),
-        ready_replicas: unless_zero(statuses().map(|s| s.ready_replicas.unwrap_or_default()).sum()),
+        ready_replicas: unless_zero(sum(statuses().map(|s| s.ready_replicas.unwrap_or_default()))),
         available_replicas: unless_zero(all_available),
         unavailable_replicas: unless_zero(unavailable),
         terminating_replicas: terminating,
