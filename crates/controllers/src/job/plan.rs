@@ -128,7 +128,10 @@ pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
         active: count(active.len()),
         ready: count(active.iter().filter(|pod| pods::is_ready(pod)).count()),
         terminating: count(seen.pods.iter().filter(|pod| pods::is_terminating(pod)).count()),
-        succeeded: status.succeeded.unwrap_or_default() + count(ended.succeeded.len()) + ended.uncounted.0,
+        succeeded: status
+            .succeeded
+            .unwrap_or_default()
+            .saturating_add(count(ended.succeeded.len()) + ended.uncounted.0),
         indexes: None,
         end: None,
     };
@@ -137,7 +140,7 @@ pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
     }
     let counted =
         ended.failed.iter().filter(|pod| judge(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore);
-    let failed = status.failed.unwrap_or_default() + count(counted.count()) + ended.uncounted.1;
+    let failed = status.failed.unwrap_or_default().saturating_add(count(counted.count()) + ended.uncounted.1);
     plan.end = decided(seen.pods, spec, status, now);
     if plan.end.is_none() {
         plan.end = limits(seen.pods, spec, failed, &mut plan, now);
@@ -251,7 +254,7 @@ fn restarts_exceed(pods: &[Arc<Pod>], spec: &JobSpec, limit: i32) -> bool {
         .flat_map(|status| [&status.init_container_statuses, &status.container_statuses])
         .flat_map(|containers| containers.iter().flatten())
         .map(|container| container.restart_count)
-        .sum();
+        .fold(0, i32::saturating_add);
     restarts >= limit.max(1)
 }
 

@@ -179,6 +179,17 @@ fn numbers_of_pods() {
 }
 
 #[test]
+fn the_largest_counts_do_not_wrap_around() {
+    let [change, ..] = case(json!({}), json!({"failed": i32::MAX})).run(&["a Failed", "b Running"]);
+    assert_eq!(change, "stop b");
+    let [.., after] = case(json!({}), json!({"succeeded": i32::MAX})).run(&["a Succeeded"]);
+    assert!(after.contains("succeeded=2147483647"), "{after}");
+    let template = json!({"spec": {"containers": [], "restartPolicy": "OnFailure"}});
+    let [change, ..] = fresh(json!({"template": template})).run(&["a Running r2147483647", "b Running r1"]);
+    assert_eq!(change, "stop a+b");
+}
+
+#[test]
 fn ends_are_counted_once() {
     fresh(json!({})).check(
         &["a Succeeded", "b Failed", "c Running", "d Running"],
