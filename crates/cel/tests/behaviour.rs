@@ -221,6 +221,14 @@ fn hostile() {
     }
 }
 
+#[test]
+fn zones_hold_on_the_last_day() {
+    for (part, expect) in [("getHours('America/New_York')", "18"), ("getDayOfYear('Asia/Tokyo')", "0")] {
+        let source = format!("timestamp('9999-12-31T23:59:59Z').{part}");
+        assert_eq!(evaluate(&source, 1_000_000), Ok(expect.to_owned()), "{source}");
+    }
+}
+
 /// Answers what it has been told, and remembers what it was asked.
 #[derive(Default)]
 struct Told {
