@@ -137,8 +137,11 @@ async fn what_is_taken_away_comes_back() {
     world.delete(service).await.ok();
     until(&world, service, |s| s["spec"]["clusterIP"] == "10.96.0.1").await;
     let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
+    let is_ours = |e: &Value| e["subsets"][0]["addresses"][0]["ip"] == "192.0.2.7";
+    // They went with their Service, and come back after it.
+    until(&world, endpoints, is_ours).await;
     world.patch("merge", endpoints, json!({"subsets": null})).await.ok();
-    until(&world, endpoints, |e| e["subsets"][0]["addresses"][0]["ip"] == "192.0.2.7").await;
+    until(&world, endpoints, is_ours).await;
 }
 
 #[tokio::test]
