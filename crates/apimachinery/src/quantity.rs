@@ -220,6 +220,9 @@ impl Quantity {
         }
         if value == 0 {
             scale = 0;
+        } else if scale > 0 && scale.unsigned_abs() + value.ilog10() > MAX_EXPONENT.unsigned_abs() {
+            // Its digits would become an exponent that is not read back.
+            (value, scale) = (1, MAX_EXPONENT);
         }
         if !parts.positive {
             value = -value;
@@ -489,6 +492,7 @@ mod tests {
         check("1000000", "1M");
         check("1e6", "1e6");
         check("1.5e2147483650", "15e999999");
+        check("1000e1000000", "10e999999");
         check("10e2", "1e3");
         check("1E3", "1E3");
         check("1e-3", "1e-3");
