@@ -184,37 +184,33 @@ pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
     spec: Option<&Spec>,
     status: &Status,
 ) -> Result<Option<PartialObject>> {
-    let what = format!("{} {}", K::KIND, name(object));
-    let doing = || format!("writing the status of {what}");
-    let wanted =
-        WithStatus { api_version: K::API_VERSION, kind: K::KIND, metadata: object.metadata(), spec, status };
-    match client.update_status_brief(object, &wanted).await {
+    match write_shared_status(client, object, object.metadata(), spec, status).await {
         Err(error) if error.is_conflict() => {
+            let what = format!("{} {}", K::KIND, name(object));
             let all = client.dynamic(&K::gvr());
-            let fresh = all.get_metadata(namespace(object), name(object)).await.doing(doing)?.metadata;
+            let fresh = all.get_metadata(namespace(object), name(object)).await;
+            let fresh = fresh.doing(|| format!("writing the status of {what}"))?.metadata;
             if fresh.uid != object.metadata().uid {
                 return Err(Error::NotYet(format!("{what} is another object by now")));
             }
-            let wanted = WithStatus { metadata: &fresh, ..wanted };
-            client.update_status_brief(object, &wanted).await.map(Some).doing(doing)
+            write_shared_status(client, object, &fresh, spec, status).await
         }
-        Err(error) if error.is_not_found() => Ok(None),
-        answer => answer.map(Some).doing(doing),
+        answer => answer,
     }
 }
 
-/// Writes a status of which others write parts too: on an outdated base that is a conflict.
+/// Writes a status of which others write parts too: if `metadata` are outdated, that is a conflict. Answers as [`write_status`].
 pub(crate) async fn write_shared_status<K: Kind, Spec: Serialize, Status: Serialize>(
     client: &Client,
     object: &K,
+    metadata: &ObjectMeta,
     spec: Option<&Spec>,
     status: &Status,
-) -> Result<()> {
-    let wanted =
-        WithStatus { api_version: K::API_VERSION, kind: K::KIND, metadata: object.metadata(), spec, status };
+) -> Result<Option<PartialObject>> {
+    let wanted = WithStatus { api_version: K::API_VERSION, kind: K::KIND, metadata, spec, status };
     match client.update_status_brief(object, &wanted).await {
-        Err(error) if error.is_not_found() => Ok(()),
-        answer => answer.map(|_| ()).doing(|| format!("writing the status of {} {}", K::KIND, name(object))),
+        Err(error) if error.is_not_found() => Ok(None),
+        answer => answer.map(Some).doing(|| format!("writing the status of {} {}", K::KIND, name(object))),
     }
 }
 

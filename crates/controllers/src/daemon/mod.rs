@@ -196,8 +196,10 @@ impl Controller {
         }
         if ds.status.as_ref() != Some(&status) {
             // Its conditions are other people's.
-            let written = write_shared_status(&self.control.client, &*ds, ds.spec.as_ref(), &status).await;
-            return done.and(written);
+            let written =
+                write_shared_status(&self.control.client, &*ds, &ds.metadata, ds.spec.as_ref(), &status)
+                    .await;
+            return done.and(written.map(|_| ()));
         }
         done
     }
