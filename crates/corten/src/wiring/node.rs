@@ -477,7 +477,7 @@ async fn ensure_slice(admin: &Client, mut slice: EndpointSlice) -> Result<()> {
 }
 
 /// How long processes that were killed may take to go.
-const ENDING: std::time::Duration = std::time::Duration::from_secs(5);
+const ENDING: Duration = Duration::from_secs(5);
 
 /// Removes the cluster's control groups. They are empty by now, unless containerd has lost sight of something.
 pub fn remove_cgroups(settings: &Settings) -> Result<()> {
@@ -486,7 +486,7 @@ pub fn remove_cgroups(settings: &Settings) -> Result<()> {
     if groups.exists(&root) {
         let begin = std::time::Instant::now();
         while groups.kill(&root)? > 0 && begin.elapsed() < ENDING {
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
         }
         groups.remove(&root)?;
     }
