@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use apimachinery::codec::protobuf::put_varint;
 use apimachinery::schema::Resource;
 use bytes::Bytes;
 use flate2::Compression;
@@ -208,12 +209,8 @@ impl Message {
         self
     }
 
-    fn varint(&mut self, mut value: usize) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
+    fn varint(&mut self, value: usize) {
+        put_varint(value as u64, &mut self.0);
     }
 
     fn bytes(&mut self, tag: usize, bytes: &[u8]) -> &mut Self {

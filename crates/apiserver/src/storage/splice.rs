@@ -1,7 +1,7 @@
 //! Stored messages as they are sent: the resourceVersion put in, an envelope or a frame put around, nothing
 //! decoded.
 
-use apimachinery::codec::protobuf::envelope;
+use apimachinery::codec::protobuf::{envelope, put_varint};
 
 use super::scan;
 
@@ -135,14 +135,6 @@ pub fn put_head(tag: u8, length: usize, out: &mut Vec<u8>) {
 pub fn put_number(tag: u8, number: u64, out: &mut Vec<u8>) {
     out.push(tag << 3);
     put_varint(number, out);
-}
-
-fn put_varint(mut rest: u64, out: &mut Vec<u8>) {
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
 }
 
 /// A field with bytes in it; `tag` is below 16.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::core::v1::{Container, Probe};
+use apimachinery::codec::protobuf::put_bytes;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -121,17 +122,10 @@ async fn tcp(host: &str, port: u16, timeout: Duration) -> Done {
 
 /// A `HealthCheckRequest` in protobuf.
 fn health_request(service: &str) -> Vec<u8> {
-    if service.is_empty() {
-        return Vec::new();
+    let mut message = Vec::new();
+    if !service.is_empty() {
+        put_bytes(1, service.as_bytes(), &mut message);
     }
-    let (mut message, mut length) = (vec![0x0a_u8], service.len());
-    // Seven bits at a time; the eighth says that more follow.
-    while length >= 0x80 {
-        message.push((length & 0x7f) as u8 | 0x80);
-        length >>= 7;
-    }
-    message.push(length as u8);
-    message.extend_from_slice(service.as_bytes());
     message
 }
 

@@ -33,7 +33,9 @@ pub(super) fn to_vec<T: Serialize + ?Sized>(
     Ok(out)
 }
 
-pub(super) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
+/// Appends a number, seven bits at a time; the eighth says that more follow.
+#[inline]
+pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -45,7 +47,8 @@ pub(super) fn put_key(tag: u16, wire_type: u64, out: &mut Vec<u8>) {
     put_varint(u64::from(tag) << 3 | wire_type, out);
 }
 
-pub(super) fn put_bytes(tag: u16, bytes: &[u8], out: &mut Vec<u8>) {
+/// Appends a field with bytes in it.
+pub fn put_bytes(tag: u16, bytes: &[u8], out: &mut Vec<u8>) {
     put_key(tag, 2, out);
     put_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
