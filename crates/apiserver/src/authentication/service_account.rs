@@ -369,7 +369,7 @@ fn check_objects(k: &Kubernetes, lookup: &Lookup, now: Timestamp) -> Result<(), 
 }
 
 fn is_deleted(object: &Value, now: Timestamp) -> bool {
-    let at = object["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
+    let at = object["metadata"]["deletionTimestamp"].as_str().and_then(apimachinery::time::timestamp);
     at.is_some_and(|at| at < now - LEEWAY)
 }
 

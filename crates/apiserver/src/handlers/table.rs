@@ -153,7 +153,7 @@ pub(super) fn make_row(shown: &Shown, object: &Value, now: Timestamp) -> (Row, b
     let later = now.saturating_add(LATER).unwrap_or(now);
     let then = shown.cells(object, later);
     let creation = &object["metadata"]["creationTimestamp"];
-    let created: Option<Timestamp> = creation.as_str().and_then(|text| text.parse().ok());
+    let created = creation.as_str().and_then(apimachinery::time::timestamp);
     let age = |at| kinds::columns::age(creation, at);
     let (mut row, mut keepable) = (Row { text: b"\"cells\":[".to_vec(), age: None }, true);
     for (number, (cell, then)) in cells.iter().zip(&then).enumerate() {

@@ -295,8 +295,7 @@ pub fn before_delete(
         // Only shorter: the time of the end moves by the difference, but not before now plus a second unless
         // the deletion is to be immediate.
         let mut period = wanted;
-        let stored =
-            object["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
+        let stored = object["metadata"]["deletionTimestamp"].as_str().and_then(apimachinery::time::timestamp);
         let begun = stored.map_or(now.as_second(), |at| at.as_second() - current.min(LONGEST_GRACE));
         let mut end = begun + wanted.min(LONGEST_GRACE);
         if end < now.as_second() {

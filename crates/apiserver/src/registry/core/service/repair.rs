@@ -85,8 +85,8 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         let held = service.is_some_and(|service| {
             held_addresses(service).iter().any(|address| address.to_string() == meta::name(object))
         });
-        let made = meta::text(object, "creationTimestamp").parse::<Timestamp>();
-        let old = made.is_ok_and(|made| now.duration_since(made) > GRACE);
+        let made = apimachinery::time::timestamp(meta::text(object, "creationTimestamp"));
+        let old = made.is_some_and(|made| now.duration_since(made) > GRACE);
         let wanted = repairs.iter().any(|repair| match repair {
             Repair::Recreate { wanted, .. } => meta::name(wanted) == meta::name(object),
             _ => false,
