@@ -216,7 +216,7 @@ fn is_expired(lease: &Value, now: Timestamp) -> bool {
     if lease["metadata"]["labels"][IDENTITY_LABEL] != IDENTITY {
         return false;
     }
-    let renewed = lease["spec"]["renewTime"].as_str().and_then(|at| at.parse::<Timestamp>().ok());
+    let renewed = lease["spec"]["renewTime"].as_str().and_then(apimachinery::time::timestamp);
     let seconds = lease["spec"]["leaseDurationSeconds"].as_i64();
     let (Some(renewed), Some(seconds)) = (renewed, seconds) else { return true };
     renewed.as_second().saturating_add(seconds) < now.as_second()

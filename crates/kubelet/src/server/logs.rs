@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::core::v1::{ContainerStatus, PodStatus};
+use apimachinery::time::timestamp;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
@@ -179,7 +180,7 @@ pub fn options(pairs: &[(String, String)], now: Timestamp) -> Result<(Options, b
         None => number("tailLines")?,
     };
     let (limit, since) = (number("limitBytes")?, number("sinceSeconds")?);
-    let since_time = get("sinceTime").map(|v| v.parse::<Timestamp>().map_err(|_| bad())).transpose()?;
+    let since_time = get("sinceTime").map(|v| timestamp(v).ok_or_else(bad)).transpose()?;
     if tail.is_some_and(|t| t < 0)
         || limit.is_some_and(|l| l < 1)
         || since.is_some_and(|s| s < 1)
@@ -243,6 +244,14 @@ fn container_id(status: &PodStatus, pod: &str, name: &str, previous: bool) -> Re
 mod tests {
     use super::*;
     use tree::json;
+
+    #[test]
+    fn since_time_is_read_as_the_api_server_reads_it() {
+        for (since, is_taken) in [("9999-12-31T23:59:59Z", true), ("2026-01-02 03:04:05Z", false)] {
+            let pairs = [("sinceTime".to_owned(), since.to_owned())];
+            assert_eq!(options(&pairs, Timestamp::UNIX_EPOCH).is_ok(), is_taken, "{since}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn following_loses_no_line_to_a_rotation() {
