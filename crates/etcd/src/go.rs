@@ -228,6 +228,7 @@ mod tests {
         check("2.5s", 2_500_000_000, "2.5s");
         check("300ms", 300_000_000, "300ms");
         check("1m0.5s", 60_500_000_000, "1m0.5s");
+        assert_eq!(duration(Duration::new(7_325, 1)), "2h2m5.000000001s");
         for text in ["", "s", "-1s", "1s5", "1..2s", "soon", "2562048h"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }

@@ -1,12 +1,14 @@
 //! What is told of the cluster and of this member: `/v2/machines`, `/v2/stats`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
 use serde_json::json;
 
 use super::request::Action;
 use super::{Body, V2, message, not_allowed, text, time};
+use crate::go;
 
 /// What is counted, in the order in which upstream tells it.
 #[derive(Debug, Clone, Copy)]
@@ -123,7 +125,8 @@ fn own(v2: &V2) -> String {
     // Since when it leads, and how much members send to each other, is not counted: it is known of one alone.
     let (since, sent) = match members.len() {
         1 => {
-            let uptime = time::duration((v2.shared.now)() - v2.shared.started);
+            let nanos = u64::try_from((v2.shared.now)() - v2.shared.started).unwrap_or(0);
+            let uptime = go::duration(Duration::from_nanos(nanos));
             let since = format!(",\"uptime\":\"{uptime}\",\"startTime\":\"{started}\"");
             (since, ",\"recvAppendRequestCnt\":0,\"sendAppendRequestCnt\":0")
         }

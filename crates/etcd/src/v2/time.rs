@@ -32,32 +32,9 @@ fn date(days: i64) -> (i64, i64, i64) {
     (turn * 400 + year + i64::from(month <= 2), month, day)
 }
 
-/// Nanoseconds as Go writes a duration of a second or more.
-pub(super) fn duration(nanos: i64) -> String {
-    let (seconds, nanos) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
-    let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
-    let mut text = match (hours, minutes) {
-        (0, 0) => String::new(),
-        (0, minutes) => format!("{minutes}m"),
-        (hours, minutes) => format!("{hours}h{minutes}m"),
-    };
-    text.push_str(&(seconds % 60).to_string());
-    if nanos > 0 {
-        text.push_str(format!(".{nanos:09}").trim_end_matches('0'));
-    }
-    text.push('s');
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{duration, format};
-
-    #[test]
-    fn durations() {
-        let texts = [1_500_000_000, 60_000_000_000, 7_325_000_000_001].map(duration);
-        assert_eq!(texts, ["1.5s", "1m0s", "2h2m5.000000001s"]);
-    }
+    use super::format;
 
     #[test]
     fn times() {
