@@ -10,7 +10,7 @@ use std::{
 
 use apiextensions::status::{self, Deletion};
 use apimachinery::{schema::Resource, status::Status};
-use etcd::{KeyRange, Range, Watch};
+use etcd::{KeyRange, Watch};
 use futures::StreamExt as _;
 use http::Method;
 use tree::Value;
@@ -74,9 +74,7 @@ pub async fn keep(server: Arc<ApiServer>) {
     while !server.shutdown.is_cancelled() {
         let store = server.storage.store();
         let mut known = Known::default();
-        let Ok(from) = store.range(&Range::prefix(prefix.clone())).map(|found| found.revision + 1) else {
-            return;
-        };
+        let from = store.revision() + 1;
         let mut stream = store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(from));
         known.catch_up(&server, crds);
         let mut again: BTreeSet<String> = known.0.keys().cloned().collect();
