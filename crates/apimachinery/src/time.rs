@@ -101,7 +101,7 @@ pub(crate) fn write_micro(at: Moment, out: &mut Vec<u8>) {
 
 fn write_civil(seconds: i64, out: &mut Vec<u8>) {
     let (days, rest) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     digits(year, 4, out);
     out.push(b'-');
     digits(month, 2, out);
@@ -127,7 +127,7 @@ fn digits(value: i64, width: usize, out: &mut Vec<u8>) {
 
 /// Year, month and day of a number of days since 1970, in the proleptic Gregorian calendar: eras of 400 years
 /// that begin in March, so that the leap day is the last of a year.
-fn civil(days: i64) -> (i64, i64, i64) {
+pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let shifted = days.saturating_add(719_468);
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);
@@ -140,8 +140,8 @@ fn civil(days: i64) -> (i64, i64, i64) {
     (year, month, day)
 }
 
-/// The reverse of [`civil`].
-fn days(year: i64, month: i64, day: i64) -> i64 {
+/// The reverse of [`civil_from_days`]; months and days count from 1.
+pub fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
     let year_of_era = year.rem_euclid(400);
@@ -150,7 +150,8 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-fn days_in(year: i64, month: i64) -> i64 {
+/// How many days a month (1 to 12) has.
+pub fn days_in(year: i64, month: i64) -> i64 {
     match month {
         4 | 6 | 9 | 11 => 30,
         2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
@@ -187,7 +188,8 @@ impl<'a> Parser<'a> {
         if !(1..=days_in(year, month)).contains(&day) {
             return Err(self.out_of_range("day out of range"));
         }
-        let seconds = days(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second - offset;
+        let seconds =
+            days_from_civil(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second - offset;
         Ok(Moment { seconds, nanos })
     }
 

@@ -43,10 +43,10 @@ fn times() {
 
 #[test]
 fn every_day_of_eight_centuries_comes_back() {
-    for day in days(1600, 1, 1)..days(2400, 1, 1) {
-        let (y, m, d) = civil(day);
+    for day in days_from_civil(1600, 1, 1)..days_from_civil(2400, 1, 1) {
+        let (y, m, d) = civil_from_days(day);
         assert!((1..=days_in(y, m)).contains(&d));
-        assert_eq!(days(y, m, d), day);
+        assert_eq!(days_from_civil(y, m, d), day);
     }
 }
 
