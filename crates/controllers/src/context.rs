@@ -10,7 +10,9 @@ use std::time::Duration;
 use api::meta::v1::{LabelSelector, ObjectMeta, Time};
 use apimachinery::clock::{Clock, Entropy};
 use apimachinery::labels::Selector;
-use client::{Client, Key, Kind, PartialObject, Recorder, SharedInformers, WorkQueue};
+use client::{
+    Client, Event, Informer, Key, Kind, PartialObject, Recorder, SharedInformers, WorkQueue, key_of,
+};
 use futures::FutureExt as _;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -112,6 +114,16 @@ impl Context {
             });
         }
     }
+}
+
+/// Puts the key of each object that comes or changes into the queue.
+pub(crate) fn enqueue_unless_deleted<K: client::Object>(informer: &Informer<K>, queue: &WorkQueue<Key>) {
+    let queue = queue.clone();
+    informer.add_handler(move |event| {
+        if !matches!(event, Event::Deleted(_)) {
+            queue.add(key_of(&**event.object()));
+        }
+    });
 }
 
 /// A time without its fraction.

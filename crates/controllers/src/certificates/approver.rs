@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
-use client::{Client, Event, Key, Store, WorkQueue, key_of};
+use client::{Client, Key, Store, WorkQueue};
 
 use super::request::{Asked, fault};
 use super::{KUBELET_CLIENT, QUEUE, WORKERS, has, is_issued};
-use crate::context::{Context, name};
+use crate::context::{Context, enqueue_unless_deleted, name};
 use crate::error::Doing;
 use crate::{Error, Result};
 
@@ -18,12 +18,7 @@ pub(crate) fn start(context: &Context) {
     let controller =
         Arc::new(Controller { client: context.client.clone(), requests: requests.store().clone() });
     let queue = WorkQueue::new();
-    let handler_queue = queue.clone();
-    requests.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            handler_queue.add(key_of(&**event.object()));
-        }
-    });
+    enqueue_unless_deleted(&requests, &queue);
     context.work(QUEUE, &queue, WORKERS, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use api::certificates::v1::CertificateSigningRequest;
 use api::meta::v1::{DeleteOptions, Time};
-use client::{Client, Event, Key, Store, WorkQueue, key_of, with_uid};
+use client::{Client, Key, Store, WorkQueue, with_uid};
 use jiff::{SignedDuration, Timestamp};
 use kinds::certificates::pem;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{QUEUE, conditions, is_issued};
 use crate::Result;
-use crate::context::{Context, uid};
+use crate::context::{Context, enqueue_unless_deleted, uid};
 use crate::error::Doing;
 
 /// How long a request stays that was signed, denied or has failed.
@@ -29,12 +29,7 @@ pub(crate) fn start(context: &Context) {
         requests: requests.store().clone(),
         queue: queue.clone(),
     });
-    let handler_queue = queue.clone();
-    requests.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            handler_queue.add(key_of(&**event.object()));
-        }
-    });
+    enqueue_unless_deleted(&requests, &queue);
     context.work(QUEUE, &queue, 1, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }

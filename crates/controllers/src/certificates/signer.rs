@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use api::ByteString;
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
-use client::{Client, Event, Key, Store, WorkQueue, key_of};
+use client::{Client, Key, Store, WorkQueue};
 
 use super::authority::{self, Authority, Terms};
 use super::request::{Asked, fault};
 use super::{CLIENT, KUBELET_CLIENT, LEGACY, QUEUE, SERVING, WORKERS, conditions, has, is_issued};
-use crate::context::{Context, name};
+use crate::context::{Context, enqueue_unless_deleted, name};
 use crate::error::Doing;
 use crate::{Error, Result};
 
@@ -107,12 +107,7 @@ pub(crate) fn start(context: &Context) {
         signers,
     });
     let queue = WorkQueue::new();
-    let handler_queue = queue.clone();
-    requests.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            handler_queue.add(key_of(&**event.object()));
-        }
-    });
+    enqueue_unless_deleted(&requests, &queue);
     context.work(QUEUE, &queue, WORKERS, move |key| {
         let controller = controller.clone();
         async move { controller.sync(key).await }

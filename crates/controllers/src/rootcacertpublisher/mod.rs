@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, Namespace};
 use api::meta::v1::ObjectMeta;
-use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of};
+use client::{Client, Key, ListParams, Store, WorkQueue};
 use tokio::time::Instant;
 
-use crate::context::{Context, name, namespace};
+use crate::context::{Context, enqueue_unless_deleted, name, namespace};
 use crate::error::Doing;
 use crate::metrics::Metric;
 use crate::{Result, RootCa};
@@ -42,12 +42,7 @@ pub(crate) fn start(context: &Context) {
         root_ca: context.config.root_ca.clone(),
     });
     let queue = WorkQueue::new();
-    let handler_queue = queue.clone();
-    namespaces.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            handler_queue.add(key_of(&**event.object()));
-        }
-    });
+    enqueue_unless_deleted(&namespaces, &queue);
     let handler_queue = queue.clone();
     maps.add_handler(move |event| {
         let map = event.object();

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use api::core::v1::{Namespace, ServiceAccount};
 use api::meta::v1::ObjectMeta;
-use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of};
+use client::{Client, Event, Key, ListParams, Store, WorkQueue};
 
 use crate::Result;
-use crate::context::{Context, name, namespace};
+use crate::context::{Context, enqueue_unless_deleted, name, namespace};
 use crate::error::Doing;
 
 const WORKERS: usize = 1;
@@ -26,12 +26,7 @@ pub(crate) fn start(context: &Context) {
         accounts: accounts.store().clone(),
     });
     let queue = WorkQueue::new();
-    let handler_queue = queue.clone();
-    namespaces.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            handler_queue.add(key_of(&**event.object()));
-        }
-    });
+    enqueue_unless_deleted(&namespaces, &queue);
     let handler_queue = queue.clone();
     accounts.add_handler(move |event| {
         if let Event::Deleted(account) = event
