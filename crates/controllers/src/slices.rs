@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use api::meta::v1::DeleteOptions;
 use apimachinery::names::BASE_MAX;
-use client::{Client, Event, Key, key_of};
+use client::{Client, Event, Key, Store, key_of};
 
 use crate::context::{name, namespace};
 use crate::error::Doing;
@@ -157,8 +157,25 @@ pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -
     [is - kept, changed, was - kept]
 }
 
+/// Shows a controller's [`sizes`] as these gauges, in their order.
+pub(crate) fn show_sizes(
+    metrics: &Metrics,
+    gauges: [&'static Metric; 3],
+    all: &Store<EndpointSlice>,
+    manager: &'static str,
+    max: usize,
+) {
+    for (place, gauge) in gauges.into_iter().enumerate() {
+        let all = all.clone();
+        metrics.read(gauge, move || {
+            let sizes = sizes(&all.list(), manager, max);
+            sizes.get(place).map(|size| (String::new(), *size)).into_iter().collect()
+        });
+    }
+}
+
 /// How many slices a controller has, how many endpoints are in them, and how many slices of at most `max` would do.
-pub(crate) fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f64; 3] {
+fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f64; 3] {
     let mut services: BTreeMap<Key, BTreeMap<(&str, Ports), usize>> = BTreeMap::new();
     let (mut slices, mut endpoints) = (0, 0);
     for slice in all {

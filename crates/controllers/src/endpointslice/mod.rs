@@ -76,13 +76,8 @@ pub(crate) fn start(context: &Context) {
         max: config.max_endpoints_per_slice,
         metrics: context.metrics.clone(),
     });
-    for (place, metric) in [&SLICES, &ENDPOINTS, &WANTED].into_iter().enumerate() {
-        let this = controller.clone();
-        context.metrics.read(metric, move || {
-            let sizes = slices::sizes(&this.slices.list(), MANAGER, this.max);
-            sizes.get(place).map(|size| (String::new(), *size)).into_iter().collect()
-        });
-    }
+    let gauges = [&SLICES, &ENDPOINTS, &WANTED];
+    slices::show_sizes(&context.metrics, gauges, &controller.slices, MANAGER, controller.max);
     let all = services.store().clone();
     context.metrics.read(&BY_DISTRIBUTION, move || {
         let mut counts: BTreeMap<String, f64> = BTreeMap::new();

@@ -72,13 +72,8 @@ pub(crate) fn start(context: &Context) {
         max: config.mirroring_max_endpoints_per_subset,
         metrics: context.metrics.clone(),
     });
-    for (place, metric) in [&SLICES, &ENDPOINTS, &WANTED].into_iter().enumerate() {
-        let this = controller.clone();
-        context.metrics.read(metric, move || {
-            let sizes = slices::sizes(&this.slices.list(), MANAGER, this.max);
-            sizes.get(place).map(|size| (String::new(), *size)).into_iter().collect()
-        });
-    }
+    let gauges = [&SLICES, &ENDPOINTS, &WANTED];
+    slices::show_sizes(&context.metrics, gauges, &controller.slices, MANAGER, controller.max);
     let queue = WorkQueue::new();
     let into = queue.clone();
     services.add_handler(move |event| {
