@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 
 use crate::go;
 use flags::{Argument, Values};
+pub(crate) use output::Format;
 use session::Exit;
 use tree::{Command, ROOT};
 

@@ -11,7 +11,7 @@ use super::{Call, Exit};
 use crate::proto::mvccpb::KeyValue;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     Simple,
     Fields,
     Json,
@@ -20,6 +20,17 @@ pub(super) enum Format {
 }
 
 impl Format {
+    pub(crate) fn named(name: &str) -> Option<Format> {
+        Some(match name {
+            "simple" => Format::Simple,
+            "fields" => Format::Fields,
+            "json" => Format::Json,
+            "protobuf" => Format::Protobuf,
+            "table" => Format::Table,
+            _ => return None,
+        })
+    }
+
     pub(super) fn unsupported(self) -> Exit {
         let name = match self {
             Format::Simple => "simple",
@@ -47,14 +58,8 @@ pub(super) fn warn(line: &str) {
 
 impl Call {
     pub(super) fn format(&self) -> Result<Format, Exit> {
-        Ok(match self.flags.text("write-out") {
-            "simple" => Format::Simple,
-            "fields" => Format::Fields,
-            "json" => Format::Json,
-            "protobuf" => Format::Protobuf,
-            "table" => Format::Table,
-            _ => return Err(Exit::new(Exit::FEATURE, "unsupported output format")),
-        })
+        let format = Format::named(self.flags.text("write-out"));
+        format.ok_or_else(|| Exit::new(Exit::FEATURE, "unsupported output format"))
     }
 
     /// Prints an answer, in the simple format what `simple` writes.

@@ -81,13 +81,13 @@ fn command(flags: Flags) -> Result<(), Failure> {
             let [file] = files.as_slice() else {
                 return Err(Failure::new(BAD_ARGS, "snapshot status requires exactly one argument"));
             };
-            let format = print::Format::parse(&format)?;
+            let format = print::parse_format(&format)?;
             print::status(format, &bbolt::status(open(file)?)?)
         }
         Command::Snapshot(Snapshot::Restore(flags)) => restore::run(&flags),
         Command::Snapshot(Snapshot::Save { data_dir, file }) => data::save(&data_dir, &file),
         Command::Hashkv { file, rev } => {
-            let format = print::Format::parse(&format)?;
+            let format = print::parse_format(&format)?;
             print::hash_kv(format, &bbolt::hash_kv(open(&file)?, rev)?)
         }
         Command::Defrag { data_dir } => data::defrag(&data_dir),

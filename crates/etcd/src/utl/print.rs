@@ -4,27 +4,10 @@ use serde::Serialize;
 
 use super::{BAD_FEATURE, Failure};
 use crate::bbolt::{HashKv, Status};
+use crate::ctl::Format;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
-    Simple,
-    Fields,
-    Json,
-    Protobuf,
-    Table,
-}
-
-impl Format {
-    pub(super) fn parse(name: &str) -> Result<Format, Failure> {
-        Ok(match name {
-            "simple" => Format::Simple,
-            "fields" => Format::Fields,
-            "json" => Format::Json,
-            "protobuf" => Format::Protobuf,
-            "table" => Format::Table,
-            _ => return Err(Failure::new(BAD_FEATURE, "unsupported output format")),
-        })
-    }
+pub(super) fn parse_format(name: &str) -> Result<Format, Failure> {
+    Format::named(name).ok_or_else(|| Failure::new(BAD_FEATURE, "unsupported output format"))
 }
 
 pub(super) fn status(format: Format, status: &Status) -> Result<(), Failure> {
