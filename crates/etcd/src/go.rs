@@ -156,7 +156,7 @@ pub(crate) fn duration(time: Duration) -> String {
     }
 }
 
-/// A size in bytes as the tables of `endpoint status` show it.
+/// A size in bytes as `endpoint status` and `snapshot status` show it.
 pub(crate) fn size(bytes: i64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
@@ -241,5 +241,8 @@ mod tests {
         for (bytes, text) in [(9, "9 B"), (20480, "20 kB"), (1_100_000, "1.1 MB"), (82_854_982, "83 MB")] {
             assert_eq!(size(bytes), text);
         }
+        let sizes = [0, 9, 10, 999, 1000, 9949, 20_480, 38_305_792, 1_234_567_890, i64::MAX];
+        let texts = ["0 B", "9 B", "10 B", "999 B", "1.0 kB", "9.9 kB", "20 kB", "38 MB", "1.2 GB", "9.2 EB"];
+        assert_eq!(sizes.map(size), texts);
     }
 }

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::{BAD_FEATURE, Failure};
 use crate::bbolt::{HashKv, Status};
 use crate::ctl::Format;
+use crate::go;
 
 pub(super) fn parse_format(name: &str) -> Result<Format, Failure> {
     Format::named(name).ok_or_else(|| Failure::new(BAD_FEATURE, "unsupported output format"))
@@ -12,7 +13,7 @@ pub(super) fn parse_format(name: &str) -> Result<Format, Failure> {
 
 pub(super) fn status(format: Format, status: &Status) -> Result<(), Failure> {
     let Status { hash, revision, total_key, total_size } = *status;
-    let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), bytes(total_size)];
+    let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), go::size(total_size as i64)];
     let fields = [
         ("Hash", hash.to_string()),
         ("Revision", revision.to_string()),
@@ -68,28 +69,9 @@ fn table<const N: usize>(names: [&str; N], row: &[String; N]) -> String {
     .concat()
 }
 
-/// A size in decimal units, with one digit behind the point when there is one before it.
-fn bytes(size: u64) -> String {
-    if size < 10 {
-        return format!("{size} B");
-    }
-    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let power = size.ilog(1000);
-    let unit = units.get(power as usize).copied().unwrap_or_default();
-    let tenths = (size as f64 / 1000f64.powi(power as i32) * 10.0 + 0.5).floor() / 10.0;
-    if tenths < 10.0 { format!("{tenths:.1} {unit}") } else { format!("{tenths:.0} {unit}") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes() {
-        let sizes = [0, 9, 10, 999, 1000, 9949, 20_480, 38_305_792, 1_234_567_890, u64::MAX];
-        let texts = ["0 B", "9 B", "10 B", "999 B", "1.0 kB", "9.9 kB", "20 kB", "38 MB", "1.2 GB", "18 EB"];
-        assert_eq!(sizes.map(bytes), texts);
-    }
 
     /// As upstream's tool has printed it.
     #[test]
