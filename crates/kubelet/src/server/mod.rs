@@ -89,17 +89,7 @@ impl Server {
     pub async fn run(self, context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
         let Server { listener, tls, auth } = self;
         let shared = Arc::new(Shared { context, pods, tls, auth, rates: Default::default() });
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
-            let Ok((stream, _)) = accepted else {
-                // Out of file descriptors, most likely.
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            };
+        while let Some(stream) = accept(&listener, &shutdown).await {
             let (shared, acceptor, until) = (shared.clone(), shared.tls.acceptor(), shutdown.clone());
             tokio::spawn(async move {
                 tokio::select! {
@@ -108,6 +98,22 @@ impl Server {
                     () = connection(stream, acceptor, shared) => {}
                 }
             });
+        }
+    }
+}
+
+/// The next connection; `None` once `shutdown` has come.
+async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<TcpStream> {
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return None,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) => return Some(stream),
+            // Out of file descriptors, most likely.
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
@@ -278,16 +284,7 @@ pub async fn health(listener: TcpListener, shutdown: CancellationToken) {
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         })
     };
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, _)) = accepted else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+    while let Some(stream) = accept(&listener, &shutdown).await {
         tokio::spawn(async move {
             let http = hyper::server::conn::http1::Builder::new();
             let _ = http.serve_connection(TokioIo::new(stream), service_fn(handle)).await;
