@@ -118,7 +118,7 @@ impl Rules {
     ) -> Findings {
         let mut findings = Findings::default();
         if let Some(root) = &self.root {
-            validate::run(root, schema, object, old, path, (budget, &mut findings));
+            validate::run(root, schema, object, old, true, path, (budget, &mut findings));
         }
         findings
     }
@@ -134,7 +134,7 @@ impl Rules {
     ) -> ErrorList {
         let mut findings = Findings::default();
         if let Some(root) = &self.root {
-            validate::run_strictly(root, schema, object, old, path, (budget, &mut findings));
+            validate::run(root, schema, object, old, false, path, (budget, &mut findings));
         }
         findings.errors
     }

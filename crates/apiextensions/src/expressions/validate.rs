@@ -18,34 +18,21 @@ const LONGEST_MESSAGE: usize = 5 * 1024;
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// Holds a resource to its rules; what was wrong before and has not changed is only warned of.
+/// Holds a resource to its rules. If it `ratchets`, what was wrong before and has not changed is only warned of.
 pub(super) fn run(
     node: &Node,
     schema: &Structural,
     value: &Value,
     old: Option<&Value>,
+    ratchets: bool,
     path: &Path<'_>,
     results: (&mut i64, &mut Findings),
 ) {
-    let pair = old.map(|old| Pair::new(value, old, schema));
+    let pair = old.filter(|_| ratchets).map(|old| Pair::new(value, old, schema));
     let ratchet = Ratchet { current: pair.as_ref(), parent: None };
     let at = At { node, schema, declared: None, value, old, ratchet, path };
     let (budget, findings) = results;
     // Why it ended is among the findings.
-    let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
-}
-
-/// The same, with everything told.
-pub(super) fn run_strictly(
-    node: &Node,
-    schema: &Structural,
-    value: &Value,
-    old: Option<&Value>,
-    path: &Path<'_>,
-    results: (&mut i64, &mut Findings),
-) {
-    let at = At { node, schema, declared: None, value, old, ratchet: Ratchet::default(), path };
-    let (budget, findings) = results;
     let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
 }
 
