@@ -4,14 +4,9 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        ResolvesClientCert, WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    CertificateError, ClientConfig, RootCertStore,
+    client::{ResolvesClientCert, danger::ServerCertVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -62,9 +57,8 @@ impl Trust<'_> {
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(if own.is_empty() { SYSTEM.clone() } else { own.clone() });
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider()).build();
-        let inner = inner.map_err(|_| "x509: certificate signed by unknown authority".to_owned())?;
-        Ok(Arc::new(Verifier { inner, own }))
+        let verifier = client::handshake::believing(roots, own);
+        verifier.ok_or_else(|| "x509: certificate signed by unknown authority".to_owned())
     }
 }
 
@@ -94,64 +88,6 @@ pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, Strin
         return Err("the private key is not the certificate's".to_owned());
     }
     Ok(CertifiedKey::new(chain, key))
-}
-
-/// As usual; and as Go has it, who presents the very certificate that is among the authorities is believed, whatever that
-/// certificate says of itself. Many webhooks run with one that `openssl req -x509` has made.
-#[derive(Debug)]
-struct Verifier {
-    inner: Arc<WebPkiServerVerifier>,
-    own: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now);
-        if verified.is_ok() || !self.own.iter().any(|own| own.as_ref() == end_entity.as_ref()) {
-            return verified;
-        }
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
-        let (_, certificate) =
-            X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
-        let validity = certificate.validity();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now < validity.not_before.timestamp() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now > validity.not_after.timestamp() {
-            return Err(CertificateError::Expired.into());
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
 }
 
 /// A failed handshake in Go's words.

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, Serv
 use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
-use crate::handshake::AnyServer;
+use crate::handshake::{AnyServer, believing};
 use crate::{Access, Secret};
 
 /// Where Go looks for the authorities that the machine believes.
@@ -46,18 +46,22 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
         let algorithms = provider.signature_verification_algorithms;
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }))
     } else {
-        let mut roots = RootCertStore::empty();
+        let (mut roots, mut own) = (RootCertStore::empty(), Vec::new());
         if let Some(authority) = &access.certificate_authority {
             let pem = authority.read("the certificate authority")?;
             for certificate in CertificateDer::pem_slice_iter(&pem) {
                 let certificate = certificate
                     .map_err(|error| TransportError::config("reading the certificate authority", error))?;
                 roots
-                    .add(certificate)
+                    .add(certificate.clone())
                     .map_err(|error| TransportError::config("reading the certificate authority", error))?;
+                own.push(certificate);
             }
         }
-        builder.with_root_certificates(roots)
+        match believing(roots, own) {
+            Some(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
+            None => builder.with_root_certificates(RootCertStore::empty()),
+        }
     };
     let mut config = match (&access.client_certificate, &access.client_key) {
         (Some(certificate), Some(key)) => {
@@ -90,5 +94,41 @@ mod tests {
         let own = Some(Secret::Inline(Vec::new()));
         assert_eq!(believed(Access { certificate_authority: own.clone(), ..Access::default() }), own);
         assert_eq!(believed(Access { insecure_skip_tls_verify: true, ..Access::default() }), None);
+    }
+
+    /// A certificate that vouches for itself, as `openssl req -x509` makes it, and its key.
+    fn own_authority(name: &str, from: i32, until: i32) -> (rcgen::Certificate, rcgen::KeyPair) {
+        let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let key = rcgen::KeyPair::generate().unwrap();
+        (params.self_signed(&key).unwrap(), key)
+    }
+
+    #[tokio::test]
+    async fn a_server_may_present_the_very_certificate_that_is_believed() {
+        let (another, _) = own_authority("hook", 2000, 4000);
+        for (name, from, until, is_named, expect) in [
+            ("hook", 2000, 4000, true, true),
+            ("hook", 2000, 4000, false, false),
+            ("other", 2000, 4000, true, false),
+            ("hook", 2000, 2001, true, false),
+            ("hook", 3000, 4000, true, false),
+        ] {
+            let (certificate, key) = own_authority(name, from, until);
+            let pem = if is_named { certificate.pem() } else { another.pem() };
+            let authority = Some(Secret::Inline(pem.into_bytes()));
+            let client = client_config(&Access { certificate_authority: authority, ..Access::default() });
+            let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+            let server = crate::handshake::Agreement::default().server().unwrap().with_no_client_auth();
+            let server = server.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+            let connector = tokio_rustls::TlsConnector::from(Arc::new(client.unwrap()));
+            let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let wanted = ServerName::try_from("hook").unwrap();
+            let (connected, _) = tokio::join!(connector.connect(wanted, near), acceptor.accept(far));
+            assert_eq!(connected.is_ok(), expect, "{name} {from} {until} {is_named}");
+        }
     }
 }
