@@ -482,3 +482,25 @@ async fn json_is_laid_out_as_upstreams() {
     );
     assert!(missing.contains(r#""name":"\u003cb\u003e""#), "{missing}");
 }
+
+#[tokio::test]
+async fn who_writes_a_daemon_set_without_its_templates_generation_owns_that() {
+    let w = World::new().await;
+    let sets = "/apis/apps/v1/namespaces/default/daemonsets";
+    let name = "deprecated.daemonset.template.generation";
+    let owners = |set: &Value| -> Vec<Value> {
+        assert_eq!(set["metadata"]["annotations"][name], "1");
+        let entries = set["metadata"]["managedFields"].as_array().unwrap().iter();
+        let owns = |entry: &&Value| {
+            entry["fieldsV1"]["f:metadata"]["f:annotations"][format!("f:{name}")].is_object()
+        };
+        entries.filter(owns).map(|entry| entry["manager"].clone()).collect()
+    };
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
+    let set = json!({"metadata": {"name": "d"}, "spec": spec});
+    let made = w.post(&format!("{sets}?fieldManager=one"), set.clone()).await.ok();
+    assert_eq!(owners(&made), [json!("one")]);
+    let path = format!("{sets}/d?fieldManager=two");
+    assert_eq!(owners(&w.put(&path, made).await.ok()), [json!("one")]);
+    assert_eq!(owners(&w.put(&path, set).await.ok()), [json!("two")]);
+}

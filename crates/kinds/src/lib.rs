@@ -8,7 +8,7 @@
 pub mod admissionregistration;
 pub mod apiextensions;
 mod apiregistration;
-mod apps;
+pub mod apps;
 mod authorization;
 pub mod autoscaling;
 mod batch;

@@ -10,7 +10,7 @@ use crate::strategy::{GENERIC, Strategy};
 use crate::workload::{self, SPEC, TEMPLATE, amount, at_most_all, int_or_percent};
 
 /// Where the version of the template lives that a field held before `apps/v1`.
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,

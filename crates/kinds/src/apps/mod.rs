@@ -6,6 +6,7 @@ mod deployment;
 mod replica_set;
 mod stateful_set;
 
+pub use self::daemon_set::TEMPLATE_GENERATION;
 use crate::strategy::Strategy;
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {

@@ -2,6 +2,7 @@
 //! (`pkg/apis/core/v1/conversion.go`); here that is done to the one object there is.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use kinds::apps::TEMPLATE_GENERATION;
 use tree::{Map, Value, json};
 
 /// Makes the older field and the newer one agree. Idempotent.
@@ -14,6 +15,10 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
         }
         ("", "Node") => first_of_list(object.get_mut("spec"), "podCIDR", "podCIDRs", None),
         ("", "PodTemplate") => service_account(object.pointer_mut("/template/spec")),
+        ("apps", "DaemonSet") => {
+            service_account(object.pointer_mut("/spec/template/spec"));
+            template_generation(object);
+        }
         ("", "ReplicationController") | ("apps", _) | ("batch", "Job") => {
             service_account(object.pointer_mut("/spec/template/spec"));
             // Or the writer would seem to take away what every reader is shown, and come to own it.
@@ -24,6 +29,14 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
         ("batch", "CronJob") => service_account(object.pointer_mut("/spec/jobTemplate/spec/template/spec")),
         ("policy", "PodDisruptionBudget") => empty_selector_mark(object.pointer_mut("/spec/selector")),
         _ => {}
+    }
+}
+
+/// Upstream keeps this annotation as a number, so every DaemonSet has it from the start: its writer owns it, and webhooks
+/// find annotations to add theirs to.
+fn template_generation(set: &mut Value) {
+    if set["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
+        set["metadata"]["annotations"][TEMPLATE_GENERATION] = "0".into();
     }
 }
 
