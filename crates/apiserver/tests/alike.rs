@@ -504,3 +504,20 @@ async fn who_writes_a_daemon_set_without_its_templates_generation_owns_that() {
     assert_eq!(owners(&w.put(&path, made).await.ok()), [json!("one")]);
     assert_eq!(owners(&w.put(&path, set).await.ok()), [json!("two")]);
 }
+
+#[tokio::test]
+async fn who_scales_has_no_time_and_stands_first() {
+    let w = World::new().await;
+    let all = "/apis/apps/v1/namespaces/default/deployments";
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
+    w.post(&format!("{all}?fieldManager=one"), json!({"metadata": {"name": "d"}, "spec": spec})).await.ok();
+    for replicas in [2, 3] {
+        let patch = json!({"spec": {"replicas": replicas}});
+        w.patch("merge", &format!("{all}/d/scale?fieldManager=two"), patch).await.ok();
+        let scaled = w.get(&format!("{all}/d")).await.ok();
+        let entries = scaled["metadata"]["managedFields"].as_array().unwrap().iter();
+        let timed: Vec<_> =
+            entries.map(|entry| (entry["manager"].as_str(), entry.get("time").is_some())).collect();
+        assert_eq!(timed, [(Some("two"), false), (Some("one"), true)]);
+    }
+}

@@ -64,11 +64,9 @@ pub fn to_parent(
         entry.api_version = api_version.to_owned();
         entry.fields = FieldSet::of_fields(&[place.as_slice()]);
         match entries.iter_mut().find(|known: &&mut Entry| known.same_manager(&entry)) {
-            Some(same) => {
-                same.fields = std::mem::take(&mut same.fields).union(entry.fields);
-                same.time = entry.time;
-            }
-            None => entries.push(entry),
+            Some(same) => same.fields = std::mem::take(&mut same.fields).union(entry.fields),
+            // Upstream looks for the time among the workload's entries, and finds none.
+            None => entries.push(Entry { time: None, ..entry }),
         }
     }
     Ok(encode(entries))
