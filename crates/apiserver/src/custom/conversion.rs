@@ -238,11 +238,7 @@ impl ApiServer {
         })?;
         let uid = meta::uid(&*self.entropy);
         let review_version = format!("apiextensions.k8s.io/{version}");
-        let review = json!({
-            "kind": "ConversionReview",
-            "apiVersion": review_version,
-            "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects},
-        });
+        let review = question(&review_version, &uid, api_version, objects);
         let limits = Limits { timeout: TIMEOUT, bytes: LARGEST };
         let answer = match self.webhooks.target(&webhook["clientConfig"], &Credentials::default()) {
             Ok(target) => self.webhooks.post(&target, review.to_string().into(), limits).await,
@@ -269,6 +265,16 @@ impl ApiServer {
             })
             .collect()
     }
+}
+
+/// What a webhook is sent. Some fill in the empty `response` and send the review back, without looking whether there is one.
+fn question(api_version: &str, uid: &str, desired: &str, objects: &[Value]) -> Value {
+    json!({
+        "kind": "ConversionReview",
+        "apiVersion": api_version,
+        "request": {"uid": uid, "desiredAPIVersion": desired, "objects": objects},
+        "response": {"uid": "", "convertedObjects": null, "result": {"metadata": {}}},
+    })
 }
 
 /// The objects in a webhook's answer.
@@ -352,6 +358,16 @@ fn restore(original: &Value, mut converted: Value, api_version: &str) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_question_has_an_empty_response() {
+        let asked = question("apiextensions.k8s.io/v1", "u", "g/v2", &[json!({})]);
+        assert_eq!(asked["request"], json!({"uid": "u", "desiredAPIVersion": "g/v2", "objects": [{}]}));
+        assert_eq!(
+            asked["response"],
+            json!({"uid": "", "convertedObjects": null, "result": {"metadata": {}}})
+        );
+    }
 
     #[test]
     fn answers() {
