@@ -210,9 +210,11 @@ pub fn set_gzip(headers: &mut HeaderMap) {
 const MOST_WARNED: usize = 4096;
 const LONGEST_WARNING: usize = 256;
 
-/// `Warning: 299 - "text"`, one header each; what a header cannot hold is escaped or dropped, and so is what is too
+/// `Warning: 299 - "text"`, one header each; a text that is empty or has a control character is dropped, and so is what is too
 /// much: some of it is said by strangers.
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
+    let is_said = |warning: &&String| !warning.is_empty() && !warning.contains(char::is_control);
+    let warnings: Vec<&String> = warnings.iter().filter(is_said).collect();
     let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
     let longest = if total > MOST_WARNED { LONGEST_WARNING } else { MOST_WARNED };
     let mut written = 0;
@@ -235,14 +237,9 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
 
 /// Appends a text as it stands between the quotes of a header.
 fn escape(mut text: &str, out: &mut String) {
-    while let Some(at) = text.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ' | 0x7f..)) {
-        out.push_str(&text[..at]);
-        let mut rest = text[at..].chars();
-        match rest.next() {
-            Some(c @ ('"' | '\\')) => out.extend(['\\', c]),
-            other => out.extend(other.filter(|c| !c.is_control())),
-        }
-        text = rest.as_str();
+    while let Some(at) = memchr::memchr2(b'"', b'\\', text.as_bytes()) {
+        out.extend([&text[..at], "\\", &text[at..=at]]);
+        text = &text[at + 1..];
     }
     out.push_str(text);
 }
@@ -322,11 +319,12 @@ mod tests {
     #[test]
     fn warnings() {
         let mut headers = HeaderMap::new();
-        add_warnings(&mut headers, &["unknown field \"spec.x\"".into(), "two\nlines".into()]);
+        let all = ["two\nlines", "", "unknown field \"spec.x\"", "a\tb", "c\u{85}d", "\u{7f}"];
+        add_warnings(&mut headers, &all.map(String::from));
         let got: Vec<_> = headers.get_all("warning").iter().map(|v| v.to_str().unwrap()).collect();
-        assert_eq!(got, [r#"299 - "unknown field \"spec.x\"""#, r#"299 - "twolines""#]);
+        assert_eq!(got, [r#"299 - "unknown field \"spec.x\"""#]);
         let mut headers = HeaderMap::new();
-        add_warnings(&mut headers, &["ä\u{85}\\\u{7f}ö".into(), "é".repeat(MOST_WARNED)]);
+        add_warnings(&mut headers, &["ä\\ö".into(), "é".repeat(MOST_WARNED)]);
         let got: Vec<_> = headers.get_all("warning").iter().map(HeaderValue::as_bytes).collect();
         let cut = format!("299 - \"{}\"", "é".repeat(LONGEST_WARNING));
         assert_eq!(got, [r#"299 - "ä\\ö""#.as_bytes(), cut.as_bytes()]);
