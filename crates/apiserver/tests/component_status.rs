@@ -11,11 +11,12 @@ async fn components_say_how_they_are() {
     let mut config = access::config(true);
     config.whole = true;
     let world = World::with(config);
-    let one = |name: &str| {
-        json!({"kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name},
-            "conditions": [{"type": "Healthy", "status": "True", "message": "ok"}]})
-    };
-    assert_eq!(world.get(&format!("{ALL}/scheduler")).await.ok(), one("scheduler"));
+    let well = json!([{"type": "Healthy", "status": "True", "message": "ok"}]);
+    let one = |name: &str| json!({"metadata": {"name": name}, "conditions": well.clone()});
+    let mut alone = one("scheduler");
+    alone["kind"] = json!("ComponentStatus");
+    alone["apiVersion"] = json!("v1");
+    assert_eq!(world.get(&format!("{ALL}/scheduler")).await.ok(), alone);
     let (code, reason, message) = world.get(&format!("{ALL}/x")).await.fault();
     assert_eq!((code, &*reason, &*message), (404, "NotFound", "componentstatus \"x\" not found"));
 

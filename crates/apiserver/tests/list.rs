@@ -284,6 +284,7 @@ async fn every_form_of_a_list() {
         let metadata = w.send("GET", &path, &[("accept", &accept)], vec![]).await.ok();
         assert_eq!(metadata["apiVersion"], "meta.k8s.io/v1");
         assert_eq!(metadata["metadata"], plain["metadata"]);
+        assert_eq!(metadata.get("items") == Some(&tree::Value::Null), plain["items"] == json!([]), "{query}");
         let accept = of_meta("application/json", "Table");
         // Twice: made and kept.
         for _ in 0..2 {
@@ -292,8 +293,10 @@ async fn every_form_of_a_list() {
             assert_eq!(table["metadata"], plain["metadata"]);
             let rows = table["rows"].as_array().unwrap();
             assert_eq!(rows.len(), plain["items"].as_array().unwrap().len());
-            for ((row, item), metadata) in
-                rows.iter().zip(plain["items"].as_array().unwrap()).zip(metadata["items"].as_array().unwrap())
+            for ((row, item), metadata) in rows
+                .iter()
+                .zip(plain["items"].as_array().unwrap())
+                .zip(metadata["items"].as_array().into_iter().flatten())
             {
                 assert_eq!(metadata["kind"], "PartialObjectMetadata");
                 assert_eq!(metadata["metadata"], item["metadata"]);

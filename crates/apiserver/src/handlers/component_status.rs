@@ -48,7 +48,11 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     });
     let items: List = join_all(wanted.map(|name| status(call.server, name))).await.into();
     let (kind, api_version, items) = match output.transform {
-        Transform::None => ("ComponentStatusList", "v1".to_owned(), items),
+        Transform::None => {
+            let untyped =
+                |item: Value| json!({"metadata": item["metadata"], "conditions": item["conditions"]});
+            ("ComponentStatusList", "v1".to_owned(), items.into_iter().map(untyped).collect::<Value>())
+        }
         Transform::Table(version) => {
             let (shown, options) = (Shown::of(call.resource), table::Options::parse(call.query)?);
             let now = call.server.clock.now();
@@ -56,7 +60,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
             return Ok(response::value(200, &table, output));
         }
         Transform::Metadata(version) | Transform::MetadataList(version) => {
-            let items = items.into_iter().map(|item| transform::metadata(item, version)).collect();
+            let items: List = items.into_iter().map(|item| transform::metadata(item, version)).collect();
+            let items = if items.is_empty() { Value::Null } else { Value::from(items) };
             ("PartialObjectMetadataList", format!("meta.k8s.io/{version}"), items)
         }
     };

@@ -238,7 +238,13 @@ impl ListBody {
                 return Ok(json(&kind, &self.resource.api_version(), "\"items\""));
             }
             Shape::Metadata(version) => {
-                return Ok(json(&format!("{METADATA_ONLY}List"), &of_meta(version), "\"items\""));
+                let mut head = json(&format!("{METADATA_ONLY}List"), &of_meta(version), "\"items\"");
+                // Of all lists only this one has `null` for no items.
+                if self.items.len() == 0 {
+                    head.pop();
+                    self.end = b"null}\n".into();
+                }
+                return Ok(head);
             }
             Shape::Table { version, options, columns, .. } => {
                 let definitions = table::definitions(columns, *options);
