@@ -521,3 +521,11 @@ async fn who_scales_has_no_time_and_stands_first() {
         assert_eq!(timed, [(Some("two"), false), (Some("one"), true)]);
     }
 }
+
+#[tokio::test]
+async fn a_review_of_oneself_has_no_metadata_but_its_time() {
+    let w = World::new().await;
+    let review = json!({"metadata": {"name": "x", "labels": {"a": "b"}}});
+    let answer = w.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", review).await.ok();
+    assert_eq!(answer["metadata"], json!({"creationTimestamp": "2023-11-14T22:13:20Z"}));
+}

@@ -373,6 +373,7 @@ async fn tokens_that_a_webhook_knows() {
     }
     let asked = outside.asked();
     assert_eq!(asked.len(), 2, "both answers are remembered");
+    assert_eq!(asked[0].1["metadata"], json!({}));
     assert_eq!(
         (&asked[0].1["apiVersion"], &asked[0].1["spec"]["token"]),
         (&json!("authentication.k8s.io/v1"), &json!("outsider"))
@@ -495,6 +496,7 @@ async fn rights_that_a_webhook_knows() {
         assert!(words.is_empty() || answer.text.contains(words), "{user}: {}", answer.text);
     }
     let asked = outside.asked();
+    assert_eq!(asked[0].1["metadata"], json!({}));
     assert_eq!(
         asked[0].1["spec"],
         json!({

@@ -115,7 +115,7 @@ impl Webhook {
         let review = json!({
             "kind": "TokenReview",
             "apiVersion": format!("authentication.k8s.io/{}", self.program.version),
-            "metadata": {"creationTimestamp": null},
+            "metadata": {},
             "spec": spec,
             "status": {"user": {}},
         });

@@ -225,7 +225,7 @@ impl Webhook {
         let review = json!({
             "kind": "SubjectAccessReview",
             "apiVersion": format!("authorization.k8s.io/{version}"),
-            "metadata": {"creationTimestamp": null},
+            "metadata": {},
             "spec": spec,
             "status": {"allowed": false},
         });

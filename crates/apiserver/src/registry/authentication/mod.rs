@@ -21,7 +21,7 @@ pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions
     scope.check(Operation::Create, &object, None, options.into()).await?;
     match &*scope.resource.plural {
         "selfsubjectreviews" => {
-            meta::set(&mut object, "creationTimestamp", Some(meta::time(scope.server.clock.now())));
+            object["metadata"] = json!({ "creationTimestamp": meta::time(scope.server.clock.now()) });
             object["status"] = json!({ "userInfo": user_info(scope.user) });
             Ok(object)
         }
