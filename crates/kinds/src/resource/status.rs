@@ -75,11 +75,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
             }
         },
     );
-    let known = allocated(status);
-    let devices = items(status, "devices");
-    set(devices, usize::MAX, device_id, &path.child("devices"), errors, &mut |device, at, errors| {
-        self::device(device, &known, at, errors);
-    });
+    distinct_devices(status, &path.child("devices"), errors);
     let (allocation, was) = (present(status, "allocation"), present(before, "allocation"));
     if !consumers.is_empty() {
         let at = path.child("reservedFor");
@@ -136,6 +132,19 @@ fn device_names(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     csi_driver_name(text(device, "driver"), &path.child("driver"), errors);
     pool_name(text(device, "pool"), &path.child("pool"), errors);
     name(device, "device", path, errors);
+}
+
+/// What drivers say, once for each device.
+fn distinct_devices(status: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    let (all, known) = (items(status, "devices"), allocated(status));
+    list(all, usize::MAX, path, errors, &mut |one, at, errors| device(one, &known, at, errors));
+    let mut seen = BTreeSet::new();
+    for (index, one) in all.iter().enumerate() {
+        if !seen.insert(device_id(one)) {
+            let twice = Error::duplicate(&path.index(index), Value::Null);
+            errors.push(Error { bad_value: None, detail: shown_id(one), ..twice });
+        }
+    }
 }
 
 fn device(device: &Value, allocated: &BTreeSet<String>, path: &Path<'_>, errors: &mut ErrorList) {
@@ -314,6 +323,15 @@ mod tests {
         let id = r#"{"Driver":"d","Pool":"p","Device":"x","ShareID":""}"#;
         let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(said, [format!("at: Invalid value: {id}: must be an allocated device in the claim")]);
+    }
+
+    #[test]
+    fn so_is_one_that_is_named_twice() {
+        let (mut errors, one) = (super::ErrorList::new(), || result(json!({})));
+        let status = json!({"allocation": {"devices": {"results": [one()]}}, "devices": [one(), one()]});
+        super::distinct_devices(&status, &super::Path::new("at"), &mut errors);
+        let said: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(said, [r#"at[1]: Duplicate value: {"Driver":"d","Pool":"p","Device":"x","ShareID":""}"#]);
     }
 
     #[test]
