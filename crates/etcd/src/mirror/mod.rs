@@ -17,6 +17,7 @@ mod request;
 mod scope;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -83,6 +84,10 @@ pub enum MirrorError {
     )]
     TooOld { version: String },
     #[error(
+        "this etcd takes no transactions over several keys, which Services need ({said}): if it is kine, use an etcd in its place"
+    )]
+    NoTransactions { said: String },
+    #[error(
         "etcd's data have been replaced by older ones, or by those of another cluster: start anew to use them"
     )]
     Replaced,
@@ -132,11 +137,12 @@ impl Mirror {
     /// Loads what is there.
     ///
     /// # Errors
-    /// When nobody answers within twenty seconds, or what is read is refused.
+    /// When nobody answers within twenty seconds, or what is read is refused, or transactions are.
     pub async fn open(config: Config) -> Result<(Store, Mirror), MirrorError> {
         let client = Client::new(config.client.clone())?;
         let names = Arc::new(Names::new(&config.prefix, &config.remote_prefix));
         contact(&client, &names, &config.client.endpoints).await?;
+        transactions::check(&client, &names).await?;
         let (view, header) = load::load(&client, &names).await.map_err(MirrorError::Refused)?;
         let segments = Arc::new(Segments::default());
         no_log(&segments, view.revision);

@@ -24,6 +24,10 @@ async fn listen() -> (TcpListener, String) {
 
 /// An empty store, and where it answers.
 async fn member() -> (Store, String) {
+    member_with(server::Config::default()).await
+}
+
+async fn member_with(config: server::Config) -> (Store, String) {
     let (store, mut writer) = Store::open(crate::Config::default(), Arc::new(SimDisk::new())).unwrap();
     tokio::spawn(async move {
         loop {
@@ -37,17 +41,21 @@ async fn member() -> (Store, String) {
         aside: Arc::new(|work: Work| work()),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
-    let served = Server::new(store.clone(), server::Config::default(), tokens, world);
+    let served = Server::new(store.clone(), config, tokens, world);
     let (listener, address) = listen().await;
     tokio::spawn(async move { served.serve(listener, None, CancellationToken::new()).await });
     (store, format!("http://{address}"))
 }
 
-async fn open(endpoints: [String; 2]) -> (Store, Mirror) {
+fn config(endpoints: [String; 2]) -> Config {
     let tls = client::Tls { skip_verify: true, ..client::Tls::default() };
     let client = client::Config { endpoints: endpoints.into(), tls, ..client::Config::default() };
     let (prefix, remote_prefix) = ("/registry".to_owned(), "/registry".to_owned());
-    Mirror::open(Config { client, prefix, remote_prefix, memory: 1 << 20 }).await.unwrap()
+    Config { client, prefix, remote_prefix, memory: 1 << 20 }
+}
+
+async fn open(endpoints: [String; 2]) -> (Store, Mirror) {
+    Mirror::open(config(endpoints)).await.unwrap()
 }
 
 async fn put(store: &Store) -> i64 {
@@ -63,6 +71,13 @@ async fn an_etcd_that_has_gone_back_is_not_followed() {
     let running = tokio::spawn(mirror.run());
     assert!(store.linearizable().await.is_err());
     assert!(matches!(running.await.unwrap(), Err(MirrorError::Replaced)));
+}
+
+#[tokio::test]
+async fn an_etcd_must_take_transactions_over_several_keys() {
+    let (_there, address) = member_with(server::Config { max_txn_ops: 1, ..server::Config::default() }).await;
+    let opened = Mirror::open(config([address.clone(), address])).await;
+    assert!(matches!(opened, Err(MirrorError::NoTransactions { .. })));
 }
 
 #[tokio::test]
