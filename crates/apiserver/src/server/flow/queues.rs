@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::classify::Queuing;
 
-/// What a request is taken to last until it is known, as by upstream.
+/// What a request is taken to last until one of its queue has ended. Upstream takes it for all.
 const GUESS: Duration = Duration::from_millis(3);
 
 /// Who waits.
@@ -34,6 +34,8 @@ pub struct Waiter {
 pub struct Turn {
     queue: usize,
     width: u32,
+    /// The work that its queue was charged in advance.
+    advance: u64,
 }
 
 #[derive(Default)]
@@ -43,6 +45,9 @@ pub struct Queue {
     at_work: u32,
     /// Where its last turn ends.
     next: u64,
+    /// About how long its last turns were, and so what the next is charged in advance. Charged less, a queue of slow
+    /// requests would take every seat that comes free until one of them has ended.
+    usual: Duration,
 }
 
 #[derive(Default)]
@@ -104,13 +109,13 @@ impl Queues {
         let queue = self.queues.get_mut(shortest).filter(|queue| queue.waiters.len() < queuing.length)?;
         if queue.is_idle() {
             // Flows share queues: one that is slow now and then leaves no debts to the next.
-            queue.next = self.now;
+            (queue.next, queue.usual) = (self.now, GUESS);
         }
         Some(&mut queue.waiters)
     }
 
     fn first(&self) -> Option<usize> {
-        let ends = |queue: &Queue| Some(queue.begin() + work(queue.waiters.front()?.width, GUESS));
+        let ends = |queue: &Queue| Some(queue.begin() + work(queue.waiters.front()?.width, queue.usual));
         let waits = self.queues.iter().enumerate().filter_map(|(at, queue)| Some((ends(queue)?, at)));
         waits.min().map(|(_, at)| at)
     }
@@ -127,18 +132,20 @@ impl Queues {
         let begin = queue.begin();
         let waiter = queue.waiters.pop_front()?;
         self.now = self.now.max(begin);
-        queue.next = begin + work(waiter.width, GUESS);
+        let advance = work(waiter.width, queue.usual);
+        queue.next = begin + advance;
         queue.at_work += 1;
-        let turn = Turn { queue: at, width: waiter.width };
+        let turn = Turn { queue: at, width: waiter.width, advance };
         Some((waiter, turn))
     }
 
-    /// Charges a turn's queue for as long as its seats were `kept`, in place of the guess.
+    /// Charges a turn's queue for as long as its seats were `kept`, in place of the advance.
     pub fn end(&mut self, turn: Turn, kept: Duration) {
         let busy = self.queues.iter().filter(|queue| !queue.is_idle()).count().max(1);
         let Some(queue) = self.queues.get_mut(turn.queue) else { return };
         let done = work(turn.width, kept);
-        queue.next = (queue.next + done).saturating_sub(work(turn.width, GUESS));
+        queue.next = (queue.next + done).saturating_sub(turn.advance);
+        queue.usual = (queue.usual + kept) / 2;
         queue.at_work = queue.at_work.saturating_sub(1);
         self.now += done.div_ceil(busy as u64);
     }
@@ -256,6 +263,33 @@ mod tests {
         ] {
             let got = part_of_the_second(flows);
             assert!((40..=60).contains(&got), "{flows:?}: {got}");
+        }
+    }
+
+    #[test]
+    fn a_quiet_flow_gets_one_of_the_next_seats_among_many_slow_requests() {
+        let queuing = Queuing { queues: 64, hand: 6, length: 50 };
+        let mut queues = Queues::default();
+        (0..200).for_each(|_| assert!(push(&mut queues, &queuing, "slow", 1)));
+        let mut seats: VecDeque<Turn> = (0..40).map(|_| queues.pop().unwrap().1).collect();
+        // How many seats have gone to others since the quiet flow asked, while it waits.
+        let mut passed_over: Option<usize> = None;
+        for round in 0..2_000_u64 {
+            if round >= 200 && round.is_multiple_of(100) {
+                assert!(push(&mut queues, &queuing, "quiet", 1));
+                passed_over = Some(0);
+            }
+            queues.end(seats.pop_front().unwrap(), Duration::from_millis(500 + round * 37 % 1000));
+            assert!(push(&mut queues, &queuing, "slow", 1));
+            let (waiter, mut turn) = queues.pop().unwrap();
+            if waiter.flow == "quiet" {
+                queues.end(turn, Duration::from_millis(5));
+                turn = queues.pop().unwrap().1;
+                passed_over = None;
+            }
+            seats.push_back(turn);
+            passed_over = passed_over.map(|count| count + 1);
+            assert!(passed_over.is_none_or(|count| count <= queuing.hand), "{round}");
         }
     }
 }
