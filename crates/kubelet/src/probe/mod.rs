@@ -7,6 +7,8 @@ pub mod run;
 pub mod state;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -92,6 +94,14 @@ struct Task {
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Where a pod on the node's network is reached. Behind NAT, or after a move, the node goes by an address that the
+/// machine does not have: a probe sent there would leave the machine, and fail a healthy container.
+fn on_this_machine(node_ip: &str) -> &str {
+    let is_foreign =
+        |ip: IpAddr| UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
+    if node_ip.parse::<IpAddr>().is_ok_and(is_foreign) { "127.0.0.1" } else { node_ip }
 }
 
 impl Probes {
@@ -228,9 +238,11 @@ impl Probes {
     /// One probe with its tries, and an event when it did not succeed.
     async fn once(&self, task: &Task, probe: &Probe) -> Outcome {
         let name = task.kind.name();
+        // Each time, since addresses come and go.
+        let ip = if spec::host_network(&task.pod) { on_this_machine(&task.ip) } else { task.ip.as_str() };
         let mut error = String::new();
         for _ in 0..TRIES {
-            match run::run(&self.client, &task.id, &task.ip, &task.container, probe).await {
+            match run::run(&self.client, &task.id, ip, &task.container, probe).await {
                 Ok(run::Done::Success) => return Outcome::Success,
                 Ok(run::Done::Warning(output)) => {
                     let message = format!("{name} probe warning: {output}");
@@ -288,6 +300,20 @@ impl Probes {
             entry.started.notify_waiters();
             let mut results = lock(&entry.results);
             results.liveness = Some(true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_that_the_machine_does_not_have_is_not_probed() {
+        assert_eq!(on_this_machine("127.0.0.2"), "127.0.0.2");
+        // Some machines let any address be bound.
+        if !linux::sysctl::read("net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value == "1") {
+            assert_eq!(on_this_machine("203.0.113.77"), "127.0.0.1");
         }
     }
 }
