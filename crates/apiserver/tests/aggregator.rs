@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::io::Read as _;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -723,9 +724,8 @@ async fn what_connection_names_does_not_go_on() {
     assert_eq!(has, [false, true, true, true]);
 }
 
-/// Neither by the window of a connection, nor by its number of streams.
-#[tokio::test]
-async fn answers_that_nobody_reads_hold_up_no_others() {
+/// A server of HTTP/2 that allows so many streams, and whose answers never end. It counts its connections.
+async fn endless_server(streams: u32) -> (Arc<Server>, Address, Arc<AtomicUsize>) {
     let (chain, key) = crate::tls::Authority::new().certificate();
     let mut config = ServerConfig::builder_with_provider(tls::provider())
         .with_safe_default_protocol_versions()
@@ -743,19 +743,42 @@ async fn answers_that_nobody_reads_hold_up_no_others() {
         let body: Content = StreamBody::new(Box::pin(frames.take(pieces).chain(futures::stream::pending())));
         Ok(Response::new(body))
     }
+    let connections = Arc::new(AtomicUsize::new(0));
+    let count = connections.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
+            count.fetch_add(1, Ordering::SeqCst);
             stream.set_nodelay(true).unwrap();
             let stream = TokioIo::new(acceptor.accept(stream).await.unwrap());
             tokio::spawn(async move {
                 let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                builder.max_concurrent_streams(100);
+                builder.max_concurrent_streams(streams);
                 let _ = builder.serve_connection(stream, service_fn(endless)).await;
             });
         }
     });
     let trust = Trust { anybody: true, ..Trust::default() };
-    let server = Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, true));
+    (Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, true)), to, connections)
+}
+
+#[tokio::test]
+async fn a_server_that_allows_few_streams_gets_more_connections() {
+    let (server, to, connections) = endless_server(2).await;
+    let locate = || Ok::<_, String>(to.clone());
+    let get = || Request::get("/silent").body(apiserver::server::body("")).unwrap();
+    let mut watches = Vec::new();
+    for (more, expect) in [(1, 1), (8, 5), (1, 5), (1, 6)] {
+        let asked = futures::future::join_all((0..more).map(|_| server.send(&to, &locate, get())));
+        watches.extend(tokio::time::timeout(Duration::from_secs(60), asked).await.expect("some wait"));
+        assert!(watches.iter().all(Result::is_ok));
+        assert_eq!(connections.load(Ordering::SeqCst), expect);
+    }
+}
+
+/// Neither by the window of a connection, nor by its number of streams.
+#[tokio::test]
+async fn answers_that_nobody_reads_hold_up_no_others() {
+    let (server, to, _) = endless_server(100).await;
     let locate = || Ok::<_, String>(to.clone());
     let get = |path: &str| Request::get(path).body(apiserver::server::body("")).unwrap();
     let mut unread = Vec::new();

@@ -3,7 +3,10 @@
 //! A request that is queued just as its connection ends stays in hyper's queue until the last sender has gone
 //! (hyperium/hyper#4122): who holds a sender and waits for the answer waits for ever. So hyper's sender is kept in one
 //! place, and dropped when the connection ends. Then hyper gives the request back.
+//!
+//! A [`Pool`] shares connections of HTTP/2 among requests. It does not dial.
 
+mod pool;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +17,8 @@ use std::task::Poll;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
+
+pub use pool::{Opening, Pool, Seat, Spawner};
 
 pub type Http1<B> = Sender<http1::SendRequest<B>>;
 pub type Http2<B> = Sender<http2::SendRequest<B>>;

@@ -1,9 +1,13 @@
+use std::convert::Infallible;
 use std::time::Duration;
 
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
+use super::pool::{CONNECTIONS, STREAMS};
 use super::*;
 
 /// Time is paused: it passes only when nothing else can happen.
@@ -70,4 +74,71 @@ async fn a_connection_ends_with_its_last_handle() {
     let (sender, mut far) = older().await;
     drop(sender);
     assert_eq!(ends(far.read_to_end(&mut Vec::new())).await.unwrap(), 0);
+}
+
+async fn answer(_: Request<Incoming>) -> Result<Response<String>, Infallible> {
+    Ok(Response::new(String::new()))
+}
+
+/// A new connection in the pool, to a server that allows so many streams and ends with it.
+async fn add(pool: &mut Pool<String>, streams: u32) -> (Seat<String>, JoinHandle<hyper::Result<()>>) {
+    let (near, far) = duplex(4096);
+    let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    builder.max_concurrent_streams(streams);
+    let server = tokio::spawn(builder.serve_connection(TokioIo::new(far), service_fn(answer)));
+    let new = ends(Seat::<String>::open(TokioIo::new(near), |_| {})).await.unwrap();
+    (pool.keep(new), server)
+}
+
+fn fill(pool: &mut Pool<String>) -> Vec<Seat<String>> {
+    std::iter::from_fn(|| pool.seat()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_has_as_many_seats_as_its_server_allows() {
+    for (allowed, expect) in [(1, 1), (2, 2), (250, STREAMS)] {
+        let mut pool = Pool::default();
+        let (first, _) = add(&mut pool, allowed).await;
+        let others = fill(&mut pool);
+        assert_eq!(1 + others.len(), expect);
+        assert!(ends(first.send(Request::get("http://server/").body(String::new()).unwrap())).await.is_ok());
+        drop(first);
+        assert_eq!(fill(&mut pool).len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_wait_when_there_are_enough_connections() {
+    let (mut pool, mut seats) = (Pool::default(), Vec::new());
+    for _ in 0..CONNECTIONS {
+        assert!(fill(&mut pool).is_empty());
+        seats.push(add(&mut pool, 1).await.0);
+    }
+    let (seat, surplus) = add(&mut pool, 1).await;
+    seats.push(seat);
+    assert!(ends(surplus).await.is_ok());
+    assert_eq!(seats.len() + fill(&mut pool).len(), CONNECTIONS * STREAMS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_connections_end_when_they_are_idle() {
+    let mut pool = Pool::default();
+    let (_, first) = add(&mut pool, 1).await;
+    let (watch, busy) = add(&mut pool, 1).await;
+    let (_, idle) = add(&mut pool, 1).await;
+    assert!(ends(idle).await.is_ok());
+    tokio::time::sleep(Duration::from_secs(3600)).await;
+    assert!(!busy.is_finished());
+    drop(watch);
+    assert!(ends(busy).await.is_ok());
+    assert!(!first.is_finished());
+    assert_eq!(fill(&mut pool).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_are_not_waited_for_when_the_server_has_hung_up() {
+    let (near, mut far) = duplex(4096);
+    let hang_up = async move { far.read_u8().await.is_ok() };
+    let (opened, has_read) = tokio::join!(ends(Seat::<String>::open(TokioIo::new(near), |_| {})), hang_up);
+    assert!(has_read && opened.is_err());
 }

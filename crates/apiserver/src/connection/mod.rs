@@ -1,7 +1,7 @@
 //! Connections to other servers: extension servers, webhooks, kubelets, what is proxied.
 //!
-//! A [`Server`] keeps its connections: HTTP/2 where it is spoken, up to a hundred requests on one; else HTTP/1.1 with a few that wait
-//! for the next request. [`once`] sends one request on a connection of its own. [`wire`] is the way there, [`trust`] who
+//! A [`Server`] keeps its connections: HTTP/2 where it is spoken, as many as its requests need; else HTTP/1.1 with a few
+//! that wait for the next request. [`once`] sends one request on a connection of its own. [`wire`] is the way there, [`trust`] who
 //! is believed there. Faults are told in the words of Go's client, which are what users look for.
 
 pub mod egress;
@@ -20,12 +20,12 @@ use http::{Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use outbound::{Http1, Http2};
+use hyper::client::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use outbound::{Http1, Pool, Seat};
 use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub(crate) use self::socket::grpc;
 use self::trust::Trust;
@@ -38,8 +38,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// Go's: HTTP/1.1 connections kept for later, and for how long.
 const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
-/// Requests on one connection of HTTP/2: what every server allows. More would wait, behind watches for ever.
-const STREAMS: usize = 100;
+/// For one's turn to open a connection of HTTP/2, and for its server's first word.
+const OPENING: Duration = Duration::from_secs(30);
 /// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const H2: &[u8] = b"h2";
@@ -56,21 +56,33 @@ pub struct Server {
     /// In its certificate.
     name: String,
     open: Mutex<Open>,
+    /// Held while a further connection of HTTP/2 is made, so that requests that come at once share it.
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct Open {
-    newer: Vec<(Address, Http2<Body>, Seat)>,
+    newer: Pool<Body>,
+    /// Where those lead.
+    to: Option<Address>,
     older: Vec<(Address, Http1<Body>, Instant)>,
     /// Whom we were when they were opened.
     shown: Option<Arc<CertifiedKey>>,
 }
 
-/// Each request on a connection has a clone, until its answer has gone.
-type Seat = Arc<()>;
+impl Open {
+    /// Those to another address are let go.
+    fn newer_to(&mut self, to: &Address) -> &mut Pool<Body> {
+        if self.to.as_ref() != Some(to) {
+            self.newer = Pool::default();
+            self.to = Some(to.clone());
+        }
+        &mut self.newer
+    }
+}
 
 enum Sender {
-    Newer(Http2<Body>, Seat),
+    Newer(Seat<Body>),
     Older(Http1<Body>),
 }
 
@@ -82,7 +94,7 @@ impl Server {
     pub fn new(way: Way, name: String, trust: &Trust<'_>, newer: bool) -> Self {
         let protocols = if newer { &[H2, H1][..] } else { &[H1] };
         let tls = trust.config(protocols).map(Arc::new);
-        Self { way, tls, name, open: Mutex::default() }
+        Self { way, tls, name, open: Mutex::default(), turn: tokio::sync::Mutex::new(()) }
     }
 
     /// Why there is no speaking to it.
@@ -113,7 +125,7 @@ impl Server {
                 Err((None, why)) => return Err(why),
             }
         }
-        let sender = self.connect(to, &locate()?).await?;
+        let sender = self.connect_in_turn(to, locate).await?;
         self.send_on(sender, to, request).await.map_err(|(_, why)| why)
     }
 
@@ -138,15 +150,8 @@ impl Server {
         if !same {
             *open = Open { shown, ..Open::default() };
         }
-        // One is kept to spare, further ones while they are used.
-        let mut place = 0;
-        open.newer.retain(|(address, sender, seat)| {
-            place += 1;
-            address == to && !sender.is_closed() && (place <= 2 || Arc::strong_count(seat) > 1)
-        });
-        let free = open.newer.iter().find(|(_, _, seat)| Arc::strong_count(seat) <= STREAMS);
-        if let Some((_, sender, seat)) = free {
-            return Some(Sender::Newer(sender.clone(), seat.clone()));
+        if let Some(seat) = open.newer_to(to).seat() {
+            return Some(Sender::Newer(seat));
         }
         open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < KEPT_FOR);
         let at = open.older.iter().rposition(|(address, ..)| address == to)?;
@@ -184,9 +189,9 @@ impl Server {
             })
         };
         match sender {
-            Sender::Newer(sender, seat) => {
-                let answer = sender.send(request).await.map_err(|failure| {
-                    self.open().newer.retain(|(_, _, other)| !Arc::ptr_eq(other, &seat));
+            Sender::Newer(seat) => {
+                let answer = seat.send(request).await.map_err(|failure| {
+                    self.open().newer.forget(&seat);
                     let (request, why) = failed(failure);
                     (again(request), why)
                 })?;
@@ -211,6 +216,22 @@ impl Server {
         }
     }
 
+    /// Without a connection of HTTP/2 nobody waits for another: the server may speak none, or not be there.
+    async fn connect_in_turn(&self, to: &Address, locate: Locate<'_>) -> Result<Sender, String> {
+        let is_first = self.open().newer_to(to).is_empty();
+        let _turn = match is_first {
+            true => None,
+            false => {
+                let turn = timeout(OPENING, self.turn.lock()).await.map_err(|_| "dial tcp: i/o timeout")?;
+                if let Some(sender) = self.take(to) {
+                    return Ok(sender);
+                }
+                Some(turn)
+            }
+        };
+        self.connect(to, &locate()?).await
+    }
+
     async fn connect(&self, to: &Address, at: &Address) -> Result<Sender, String> {
         let tls = self.tls.as_ref().map_err(Clone::clone)?;
         let stream = self.way.connect(at).await?;
@@ -218,14 +239,13 @@ impl Server {
         let newer = stream.get_ref().1.alpn_protocol() == Some(H2);
         let stream = TokioIo::new(stream);
         if newer {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
-            builder.initial_connection_window_size(CONNECTION_WINDOW);
-            let (sender, connection) = builder.handshake(stream).await.map_err(|e| why(&e))?;
-            let sender = Http2::spawn(sender, async move { ended(connection.await) });
-            let seat = Seat::default();
-            self.open().newer.push((to.clone(), sender.clone(), seat.clone()));
-            return Ok(Sender::Newer(sender, seat));
+            let opening = Seat::<Body>::open(stream, |builder| {
+                builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
+                builder.initial_connection_window_size(CONNECTION_WINDOW);
+            });
+            let opened = timeout(OPENING, opening).await.map_err(|_| "http2: client connection lost")?;
+            let new = opened.map_err(|e| why(&e))?;
+            return Ok(Sender::Newer(self.open().newer_to(to).keep(new)));
         }
         let (sender, connection) = http1::handshake(stream).await.map_err(|e| why(&e))?;
         Ok(Sender::Older(Http1::spawn(sender, async move { ended(connection.await) })))

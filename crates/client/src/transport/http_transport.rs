@@ -1,7 +1,6 @@
 //! HTTP and HTTPS: HTTP/2 connections shared by many requests, HTTP/1.1 where the server offers no better.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -12,9 +11,9 @@ use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use outbound::{Failure, Http1, Http2, Sender};
+use hyper::client::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use outbound::{Failure, Http1, Pool, Seat, Sender};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -28,8 +27,6 @@ const DIAL: Duration = Duration::from_secs(30);
 const ANSWER: Duration = Duration::from_secs(120);
 /// How often files of tokens and certificates are looked at.
 const LOOK: Duration = Duration::from_secs(10);
-/// Servers allow a connection 100 to 250 streams, and watches hold theirs: past this many another is opened.
-const STREAMS: usize = 90;
 /// Idle HTTP/1.1 connections kept.
 const IDLE: usize = 16;
 
@@ -57,18 +54,12 @@ struct State {
     bearer: Option<HeaderValue>,
     stamps: Vec<Stamp>,
     looked: Instant,
-    shared: Vec<Shared>,
+    shared: Pool<Full<Bytes>>,
     idle: Vec<Http1<Full<Bytes>>>,
 }
 
-#[derive(Clone)]
-struct Shared {
-    sender: Http2<Full<Bytes>>,
-    streams: Arc<AtomicUsize>,
-}
-
 enum Connection {
-    Shared(Shared),
+    Shared(Seat<Full<Bytes>>),
     Own(Http1<Full<Bytes>>),
 }
 
@@ -96,7 +87,7 @@ impl HttpTransport {
                 bearer: access.bearer()?,
                 stamps: access.stamps(),
                 looked: Instant::now(),
-                shared: Vec::new(),
+                shared: Pool::default(),
                 idle: Vec::new(),
             }),
             scheme,
@@ -127,11 +118,17 @@ impl Inner {
         self.look();
         let mut retried = false;
         loop {
-            let connection = self.connection().await?;
+            let ready = self.ready();
+            let was_open = ready.is_some();
+            let connection = match ready {
+                Some(connection) => connection,
+                None => self.connect().await?,
+            };
             let answer = tokio::time::timeout(ANSWER, self.exchange(connection, &request)).await;
             match answer.map_err(|_| TransportError::exchange("no answer within 120 s"))? {
                 // The connection was found closed before the request left: nothing was done yet.
-                Err(failure) if !retried && failure.unsent.is_some() => retried = true,
+                // A server that ends leaves many such connections, and each is found so once.
+                Err(failure) if failure.unsent.is_some() && (was_open || !retried) => retried |= !was_open,
                 Err(failure) => return Err(TransportError::exchange(failure.error)),
                 Ok(response) => return Ok(response),
             }
@@ -157,7 +154,7 @@ impl Inner {
                 if state.tls.is_some() {
                     state.tls = Some(tls);
                     // New requests go over new connections; streams on the old ones run to their end.
-                    state.shared.clear();
+                    state.shared = Pool::default();
                     state.idle.clear();
                 }
             }
@@ -169,11 +166,8 @@ impl Inner {
 
     fn ready(&self) -> Option<Connection> {
         let mut state = self.state();
-        state.shared.retain(|c| !c.sender.is_closed());
-        let free = state.shared.iter().find(|c| c.streams.load(Ordering::Relaxed) < STREAMS);
-        if let Some(shared) = free {
-            shared.streams.fetch_add(1, Ordering::Relaxed);
-            return Some(Connection::Shared(shared.clone()));
+        if let Some(seat) = state.shared.seat() {
+            return Some(Connection::Shared(seat));
         }
         while let Some(own) = state.idle.pop() {
             if own.is_ready() {
@@ -183,10 +177,7 @@ impl Inner {
         None
     }
 
-    async fn connection(&self) -> Result<Connection, TransportError> {
-        if let Some(ready) = self.ready() {
-            return Ok(ready);
-        }
+    async fn connect(&self) -> Result<Connection, TransportError> {
         // Waiting for one's turn counts, or the hundredth request would wait for a hundred attempts.
         let made = tokio::time::timeout(DIAL, self.dial_in_turn()).await;
         let fail =
@@ -228,20 +219,18 @@ impl Inner {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));
         }
-        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .keep_alive_interval(Duration::from_secs(30))
-            .keep_alive_timeout(Duration::from_secs(15))
-            // For hyper a connection is idle, too, if it takes no more requests and has one watch left.
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(4 << 20)
-            .handshake(TokioIo::new(stream))
-            .await?;
-        let sender = Sender::spawn(sender, connection);
-        let shared = Shared { sender, streams: Arc::new(AtomicUsize::new(1)) };
-        self.state().shared.push(shared.clone());
-        Ok(Connection::Shared(shared))
+        let opening = Seat::<Full<Bytes>>::open(TokioIo::new(stream), |builder| {
+            builder
+                .timer(TokioTimer::new())
+                .keep_alive_interval(Duration::from_secs(30))
+                .keep_alive_timeout(Duration::from_secs(15))
+                // For hyper a connection is idle, too, if it takes no more requests and has one watch left.
+                .keep_alive_while_idle(true)
+                .initial_stream_window_size(1 << 20)
+                .initial_connection_window_size(4 << 20);
+        });
+        let new = opening.await?;
+        Ok(Connection::Shared(self.state().shared.keep(new)))
     }
 
     async fn exchange(
@@ -251,10 +240,9 @@ impl Inner {
     ) -> Result<Response<Body>, Failure<Full<Bytes>>> {
         let request = self.address(request, matches!(connection, Connection::Shared(_)));
         match connection {
-            Connection::Shared(shared) => {
-                let stream = Stream(shared.streams.clone());
-                let response = shared.sender.send(request).await?;
-                Ok(response.map(|body| Held { body, end: End::Stream(stream) }.boxed_unsync()))
+            Connection::Shared(seat) => {
+                let response = seat.send(request).await?;
+                Ok(response.map(|body| Held { body, end: End::Stream(seat) }.boxed_unsync()))
             }
             Connection::Own(sender) => {
                 sender.ready().await;
@@ -298,17 +286,8 @@ impl Inner {
     }
 }
 
-/// Counts a stream of a shared connection while it lives.
-struct Stream(Arc<AtomicUsize>);
-
-impl Drop for Stream {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 enum End {
-    Stream(#[expect(dead_code, reason = "held for its drop")] Stream),
+    Stream(#[expect(dead_code, reason = "held for its drop")] Seat<Full<Bytes>>),
     Own(Option<(Http1<Full<Bytes>>, Arc<Inner>)>),
 }
 

@@ -1,3 +1,4 @@
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,8 +7,8 @@ use bytes::Bytes;
 use client::{Access, Client, HttpTransport, Secret};
 use futures::future::join_all;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
@@ -44,7 +45,7 @@ async fn echo(
     request: Request<Incoming>,
     client: String,
     connections: usize,
-) -> Result<Response<Full<Bytes>>, std::convert::Infallible> {
+) -> Result<Response<Full<Bytes>>, Infallible> {
     let version = format!("{:?}", request.version());
     let uri = request.uri().path_and_query().unwrap().to_string();
     let header =
@@ -137,6 +138,42 @@ async fn http2_over_tls_with_a_client_certificate_shares_one_connection() {
         assert_eq!(answer["connections"], 1);
         assert_eq!(answer["agent"], "corten-test/1");
         assert!(answer["client"].as_str().unwrap().ends_with("bytes"), "no client certificate came");
+    }
+}
+
+#[tokio::test]
+async fn watches_get_more_connections_where_a_server_allows_few_streams() {
+    type Silence = StreamBody<futures::stream::Pending<Result<Frame<Bytes>, Infallible>>>;
+    async fn watch(_: Request<Incoming>) -> Result<Response<Silence>, Infallible> {
+        Ok(Response::new(StreamBody::new(futures::stream::pending())))
+    }
+    let authority = Authority::new();
+    let acceptor = tokio_rustls::TlsAcceptor::from(server_config(&authority, &["h2"]));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(Access {
+        server: format!("https://{}", listener.local_addr().unwrap()),
+        tls_server_name: "localhost".into(),
+        certificate_authority: inline(&authority.pem),
+        ..Access::default()
+    });
+    let connections = Arc::new(AtomicUsize::new(0));
+    let count = connections.clone();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            count.fetch_add(1, Ordering::SeqCst);
+            let stream = TokioIo::new(acceptor.accept(stream).await.unwrap());
+            let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            builder.max_concurrent_streams(2);
+            tokio::spawn(builder.serve_connection(stream, service_fn(watch)));
+        }
+    });
+    let mut watches = Vec::new();
+    // At once, before the server has said what it allows; then behind answers that have begun.
+    for (more, expect) in [(7, 4), (1, 4), (1, 5)] {
+        let asked = (0..more).map(|_| client.raw(Request::get("/").body(Bytes::new()).unwrap()));
+        watches.extend(join_all(asked).await);
+        assert!(watches.iter().all(Result::is_ok));
+        assert_eq!(connections.load(Ordering::SeqCst), expect);
     }
 }
 
