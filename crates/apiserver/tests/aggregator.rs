@@ -34,6 +34,7 @@ use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
 
 use crate::access;
+use crate::hooks::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
 use crate::world::{Answer, Events, World};
 
 const V1: &str = "/apis/ext.test/v1";
@@ -725,7 +726,8 @@ async fn what_connection_names_does_not_go_on() {
 }
 
 /// A server of HTTP/2 that allows so many streams, and whose answers never end. It counts its connections.
-async fn endless_server(streams: u32) -> (Arc<Server>, Address, Arc<AtomicUsize>) {
+/// Each of the first says one of the `frames`, and no more.
+async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>, Address, Arc<AtomicUsize>) {
     let (chain, key) = crate::tls::Authority::new().certificate();
     let mut config = ServerConfig::builder_with_provider(tls::provider())
         .with_safe_default_protocol_versions()
@@ -741,7 +743,8 @@ async fn endless_server(streams: u32) -> (Arc<Server>, Address, Arc<AtomicUsize>
         let pieces = if request.uri().path() == "/loud" { usize::MAX } else { 0 };
         let frames = futures::stream::repeat_with(|| Ok(Frame::data(Bytes::from(vec![0; 64 << 10]))));
         let body: Content = StreamBody::new(Box::pin(frames.take(pieces).chain(futures::stream::pending())));
-        Ok(Response::new(body))
+        let asked = format!("{} {} {:?}", request.method(), request.uri(), request.headers().get("x-who"));
+        Ok(Response::builder().header("x-asked", asked).body(body).unwrap())
     }
     let connections = Arc::new(AtomicUsize::new(0));
     let count = connections.clone();
@@ -749,7 +752,12 @@ async fn endless_server(streams: u32) -> (Arc<Server>, Address, Arc<AtomicUsize>
         while let Ok((stream, _)) = listener.accept().await {
             count.fetch_add(1, Ordering::SeqCst);
             stream.set_nodelay(true).unwrap();
-            let stream = TokioIo::new(acceptor.accept(stream).await.unwrap());
+            let stream = acceptor.accept(stream).await.unwrap();
+            if let Some(frame) = frames.pop() {
+                tokio::spawn(async move { say_only(stream, &frame).await });
+                continue;
+            }
+            let stream = TokioIo::new(stream);
             tokio::spawn(async move {
                 let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 builder.max_concurrent_streams(streams);
@@ -763,7 +771,7 @@ async fn endless_server(streams: u32) -> (Arc<Server>, Address, Arc<AtomicUsize>
 
 #[tokio::test]
 async fn a_server_that_allows_few_streams_gets_more_connections() {
-    let (server, to, connections) = endless_server(2).await;
+    let (server, to, connections) = endless_server(2, Vec::new()).await;
     let locate = || Ok::<_, String>(to.clone());
     let get = || Request::get("/silent").body(apiserver::server::body("")).unwrap();
     let mut watches = Vec::new();
@@ -775,10 +783,30 @@ async fn a_server_that_allows_few_streams_gets_more_connections() {
     }
 }
 
+#[tokio::test]
+async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
+    for (frames, content, is_answered, tries) in [
+        (vec![goaway(), reset(REFUSED_STREAM)], "", true, 3),
+        (vec![goaway(); 20], "", false, 11),
+        // The server may have acted on this one.
+        (vec![reset(INTERNAL_ERROR)], "", false, 1),
+        (vec![reset(REFUSED_STREAM)], "{}", false, 1),
+    ] {
+        let (server, to, connections) = endless_server(100, frames).await;
+        let locate = || Ok::<_, String>(to.clone());
+        let request = Request::delete("/a?b=c").header(header::HOST, "h").header("x-who", "me");
+        let request = request.body(apiserver::server::body(content)).unwrap();
+        let answer = server.send(&to, &locate, request).await.ok();
+        let asked = answer.as_ref().map(|answer| answer.headers()["x-asked"].to_str().unwrap());
+        assert_eq!(asked, is_answered.then_some(r#"DELETE https://h/a?b=c Some("me")"#));
+        assert_eq!(connections.load(Ordering::SeqCst), tries);
+    }
+}
+
 /// Neither by the window of a connection, nor by its number of streams.
 #[tokio::test]
 async fn answers_that_nobody_reads_hold_up_no_others() {
-    let (server, to, _) = endless_server(100).await;
+    let (server, to, _) = endless_server(100, Vec::new()).await;
     let locate = || Ok::<_, String>(to.clone());
     let get = |path: &str| Request::get(path).body(apiserver::server::body("")).unwrap();
     let mut unread = Vec::new();

@@ -133,7 +133,20 @@ impl Hooks {
     }
 }
 
-async fn say_only(mut stream: TlsStream<TcpStream>, frame: &[u8]) -> std::io::Result<u64> {
+pub const INTERNAL_ERROR: u8 = 2;
+pub const REFUSED_STREAM: u8 = 7;
+
+/// The frame that turns all requests away.
+pub fn goaway() -> Vec<u8> {
+    vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
+}
+
+/// The frame that ends the first request.
+pub fn reset(code: u8) -> Vec<u8> {
+    vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code]
+}
+
+pub async fn say_only(mut stream: TlsStream<TcpStream>, frame: &[u8]) -> std::io::Result<u64> {
     const HEADERS: u8 = 1;
     const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     stream.write_all(&NO_SETTINGS).await?;

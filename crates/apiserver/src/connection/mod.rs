@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout};
 pub(crate) use self::socket::grpc;
 use self::trust::Trust;
 pub use self::wire::{Address, Way};
-use crate::server::{Body, BoxError};
+use crate::server::{Body, BoxError, body};
 
 /// After so long without a sign of life a connection with requests is asked for one, and given up so much later.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -40,6 +40,8 @@ const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
 /// For one's turn to open a connection of HTTP/2, and for its server's first word.
 const OPENING: Duration = Duration::from_secs(30);
+/// How often a request that was turned away is sent again.
+const RETRIES: usize = 10;
 /// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const H2: &[u8] = b"h2";
@@ -107,7 +109,8 @@ impl Server {
     }
 
     /// Sends a request whose target is a path, and gives the answer when its headers are there. Connections are known by
-    /// `to`, which is also the request's host if it names none; `locate` says where that is.
+    /// `to`, which is also the request's host if it names none; `locate` says where that is. One without a body is sent
+    /// again if the server has turned it away; of a body nothing is kept.
     ///
     /// # Errors
     /// What the transport says.
@@ -117,16 +120,23 @@ impl Server {
         locate: Locate<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, String> {
-        // One that is open may have been closed at the other end in this moment: then the request comes back.
-        while let Some(sender) = self.take(to) {
-            match self.send_on(sender, to, request).await {
-                Ok(answer) => return Ok(answer),
-                Err((Some(back), _)) => request = back,
-                Err((None, why)) => return Err(why),
-            }
+        let mut retries = 0..RETRIES;
+        loop {
+            let (sender, was_open) = match self.take(to) {
+                Some(sender) => (sender, true),
+                None => (self.connect_in_turn(to, locate).await?, false),
+            };
+            let is_newer = matches!(sender, Sender::Newer(_));
+            let copy = (is_newer && request.body().is_end_stream()).then(|| bodiless(&request));
+            request = match (self.send_on(sender, to, request).await, copy) {
+                (Ok(answer), _) => return Ok(answer),
+                // One that is open may have been closed at the other end in this moment, and a new one may begin with a
+                // GOAWAY: then the request comes back.
+                (Err((Some(back), _)), _) if was_open || (is_newer && retries.next().is_some()) => back,
+                (Err((_, why)), Some(copy)) if is_turned_away(&why) && retries.next().is_some() => copy,
+                (Err((_, why)), _) => return Err(why),
+            };
         }
-        let sender = self.connect_in_turn(to, locate).await?;
-        self.send_on(sender, to, request).await.map_err(|(_, why)| why)
     }
 
     /// Sends a request that asks for another protocol, on a connection of its own.
@@ -278,6 +288,14 @@ pub(crate) async fn once_on(
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| why(&e))?;
     let sender = Http1::spawn(sender, async move { ended(connection.with_upgrades().await) });
     sender.send(request).await.map_err(|failure| failed(failure).1)
+}
+
+fn bodiless(request: &Request<Body>) -> Request<Body> {
+    let mut copy = Request::new(body(Bytes::new()));
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
+    copy
 }
 
 fn failed(failure: outbound::Failure<Body>) -> Failure {
