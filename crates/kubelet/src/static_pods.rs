@@ -8,6 +8,7 @@ use api::core::v1::{Node, Pod};
 use api::meta::v1::{DeleteOptions, OwnerReference};
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::Context;
 use crate::pod::{manifest, spec, status};
@@ -16,13 +17,12 @@ use crate::pods::Pods;
 const SOURCE: &str = "file";
 /// How soon a mirror shows a change of its pod.
 const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
-/// An API that says nothing does not keep a pod from starting: it may be the one that the API needs.
-const MIRRORED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
 pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
     let Some(dir) = context.config.static_pod_path.clone() else { return };
     let mut known: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
+    let mut mirroring: Option<AbortOnDropHandle<()>> = None;
     loop {
         let found = read(&dir, &context.config.node_name);
         for (uid, pod) in &known {
@@ -34,7 +34,12 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
         let read_again = tokio::time::Instant::now() + context.config.file_check_frequency;
         loop {
             start(&pods, &known);
-            let _ = tokio::time::timeout(MIRRORED_WITHIN, mirror(&context, &pods, &known)).await;
+            // No pod waits for it, since it may be the one that the API needs. Nor is it broken off: behind a slow
+            // webhook no mirror would ever be made.
+            if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
+                let round = mirror(context.clone(), pods.clone(), known.clone());
+                mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
+            }
             // Statuses are compared in memory: only a change costs a request.
             let quick = if known.is_empty() && pods.mirrors().is_empty() {
                 read_again
@@ -133,7 +138,7 @@ pub fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
 }
 
 /// Brings the API's mirrors in line, with their statuses.
-async fn mirror(context: &Context, pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
+async fn mirror(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc<Pod>>) {
     let client = &context.client;
     for mirror in pods.mirrors() {
         let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
@@ -151,7 +156,7 @@ async fn mirror(context: &Context, pods: &Pods, known: &BTreeMap<String, Arc<Pod
     }
     for pod in known.values() {
         let Some(mirror) = pods.mirror(pod) else {
-            if let Err(error) = create(context, pod).await {
+            if let Err(error) = create(&context, pod).await {
                 tracing::debug!("making a mirror pod: {error}");
             }
             continue;

@@ -31,6 +31,8 @@ struct State {
     down: bool,
     /// The resource whose watches stay open and tell nothing.
     muted: String,
+    /// How long the making of a pod takes. Who gives up before has made none.
+    admission: std::time::Duration,
 }
 
 #[derive(Clone)]
@@ -147,6 +149,10 @@ impl Api {
 
     pub fn set_down(&self, down: bool) {
         self.state.lock().expect("lock").down = down;
+    }
+
+    pub fn admit_pods_after(&self, time: std::time::Duration) {
+        self.state.lock().expect("lock").admission = time;
     }
 
     pub fn mute(&self, resource: &str) {
@@ -411,6 +417,15 @@ fn not_found(at: &Target) -> Response<Body> {
 
 impl Transport for Api {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+        let admission = self.state.lock().expect("lock").admission;
+        if !admission.is_zero() && request.method() == Method::POST && request.uri().path().ends_with("/pods")
+        {
+            let this = self.clone();
+            return Box::pin(async move {
+                tokio::time::sleep(admission).await;
+                Ok(this.answer(request))
+            });
+        }
         let answer = self.answer(request);
         Box::pin(async move { Ok(answer) })
     }

@@ -805,6 +805,24 @@ async fn a_static_pod_with_its_own_uid_is_changed_in_place() {
     node.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_static_pod_gets_its_mirror_behind_a_slow_webhook() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("slow").await;
+    node.api.admit_pods_after(Duration::from_secs(6));
+    let mut c = shell(WAIT);
+    c["image"] = json!("localhost/busybox:1");
+    let manifest = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"},
+        "spec": {"hostNetwork": true, "containers": [c]}});
+    let dir = node.dir.path().join("manifests");
+    std::fs::create_dir_all(&dir).expect("dir");
+    std::fs::write(dir.join("s.yaml"), manifest.to_string()).expect("write");
+    until_ready(&node, "s-slow").await;
+    node.end().await;
+}
+
 /// One GET over TLS with whatever certificate.
 async fn https(address: std::net::SocketAddr, path: String, token: String) -> (u16, String) {
     let mut command = tokio::process::Command::new("curl");
