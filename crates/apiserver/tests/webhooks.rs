@@ -301,6 +301,30 @@ async fn an_answer_in_chunks_leaves_its_connection_to_the_next() {
 }
 
 #[tokio::test]
+async fn a_connection_that_came_too_late_for_its_call_serves_the_next() {
+    let (w, hooks) = (World::new().await, Hooks::self_signed(&["127.0.0.1"]).await);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = hooks.url("v");
+    client["url"] = json!(format!("https://{}/v", listener.local_addr().unwrap()));
+    configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
+    // The call is given up before the handshake.
+    let mut near = tokio::select! {
+        accepted = listener.accept() => accepted.unwrap().0,
+        answer = w.post(MAPS, config_map("a", &[])) => panic!("{}", answer.text),
+    };
+    let mut far = tokio::net::TcpStream::connect(("127.0.0.1", hooks.port)).await.unwrap();
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+    // No other connection gets through.
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let asking = async {
+        while w.post(MAPS, config_map("a", &[])).await.code != 201 {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), asking).await.unwrap();
+}
+
+#[tokio::test]
 async fn versions_scales_and_connections() {
     let hooks = Hooks::new(|path, asked| {
         Reply::Response(match path {

@@ -4,8 +4,9 @@
 //! (hyperium/hyper#4122): who holds a sender and waits for the answer waits for ever. So hyper's sender is kept in one
 //! place, and dropped when the connection ends. Then hyper gives the request back.
 //!
-//! A [`Pool`] shares connections of HTTP/2 among requests. It does not dial.
+//! A [`Pool`] shares connections of HTTP/2 among requests. It does not dial. [`Dials`] lets a dial outlast its request.
 
+mod dials;
 mod pool;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 
+pub use dials::Dials;
 pub use pool::{Opening, Pool, Seat, Spawner};
 
 pub type Http1<B> = Sender<http1::SendRequest<B>>;

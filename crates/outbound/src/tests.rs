@@ -142,3 +142,23 @@ async fn settings_are_not_waited_for_when_the_server_has_hung_up() {
     let (opened, has_read) = tokio::join!(ends(Seat::<String>::open(TokioIo::new(near), |_| {})), hang_up);
     assert!(has_read && opened.is_err());
 }
+
+/// Waits so many seconds for a dial that takes ten. Whether that was enough.
+async fn dial(dials: &Dials, kept: &Arc<Mutex<Vec<u64>>>, patience: u64) -> bool {
+    let slow = async move {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        Ok::<u64, Infallible>(patience)
+    };
+    let kept = Arc::clone(kept);
+    let made = dials.make(slow, move |made| lock(&kept).push(made));
+    tokio::time::timeout(Duration::from_secs(patience), made).await.is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_dial_at_a_time_outlasts_its_request() {
+    let (dials, kept) = (Dials::default(), Arc::new(Mutex::new(Vec::new())));
+    for (patience, expect) in [(1, false), (2, false), (20, true), (3, false), (30, true)] {
+        assert_eq!(dial(&dials, &kept, patience).await, expect);
+    }
+    assert_eq!(*lock(&kept), [1, 3]);
+}

@@ -22,7 +22,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use outbound::{Http1, Pool, Seat};
+use outbound::{Dials, Http1, Pool, Seat};
 use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
@@ -60,6 +60,7 @@ pub struct Server {
     open: Mutex<Open>,
     /// Held while a further connection of HTTP/2 is made, so that requests that come at once share it.
     turn: tokio::sync::Mutex<()>,
+    dials: Dials,
 }
 
 #[derive(Default)]
@@ -96,7 +97,14 @@ impl Server {
     pub fn new(way: Way, name: String, trust: &Trust<'_>, newer: bool) -> Self {
         let protocols = if newer { &[H2, H1][..] } else { &[H1] };
         let tls = trust.config(protocols).map(Arc::new);
-        Self { way, tls, name, open: Mutex::default(), turn: tokio::sync::Mutex::new(()) }
+        Self {
+            way,
+            tls,
+            name,
+            open: Mutex::default(),
+            turn: tokio::sync::Mutex::new(()),
+            dials: Dials::default(),
+        }
     }
 
     /// Why there is no speaking to it.
@@ -227,7 +235,7 @@ impl Server {
     }
 
     /// Without a connection of HTTP/2 nobody waits for another: the server may speak none, or not be there.
-    async fn connect_in_turn(&self, to: &Address, locate: Locate<'_>) -> Result<Sender, String> {
+    async fn connect_in_turn(self: &Arc<Self>, to: &Address, locate: Locate<'_>) -> Result<Sender, String> {
         let is_first = self.open().newer_to(to).is_empty();
         let _turn = match is_first {
             true => None,
@@ -239,7 +247,24 @@ impl Server {
                 Some(turn)
             }
         };
-        self.connect(to, &locate()?).await
+        let (dialer, known_as, at) = (Arc::clone(self), to.clone(), locate()?);
+        let dial = async move { dialer.connect(&known_as, &at).await };
+        let (keeper, to) = (Arc::clone(self), to.clone());
+        // One of HTTP/2 is in the pool already.
+        let keep = move |late: Sender| {
+            if let Sender::Older(sender) = late {
+                keeper.rest(to, sender);
+            }
+        };
+        self.dials.make(dial, keep).await
+    }
+
+    /// The connection waits for the next request.
+    fn rest(&self, to: Address, sender: Http1<Body>) {
+        let mut open = self.open();
+        if open.older.len() < KEPT {
+            open.older.push((to, sender, Instant::now()));
+        }
     }
 
     async fn connect(&self, to: &Address, at: &Address) -> Result<Sender, String> {
@@ -321,10 +346,7 @@ struct Kept {
 impl Kept {
     fn rest(&mut self) {
         if let Some((server, to, sender)) = self.then.take() {
-            let mut open = server.open();
-            if open.older.len() < KEPT {
-                open.older.push((to, sender, Instant::now()));
-            }
+            server.rest(to, sender);
         }
     }
 }

@@ -13,7 +13,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use outbound::{Failure, Http1, Pool, Seat, Sender};
+use outbound::{Dials, Failure, Http1, Pool, Seat, Sender};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -23,6 +23,7 @@ use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
 const DIAL: Duration = Duration::from_secs(30);
+const LATE: &str = "no answer within 30 s";
 /// For the head of an answer. An API server gives up after one minute; who waits for much longer waits for nothing.
 const ANSWER: Duration = Duration::from_secs(120);
 /// How often files of tokens and certificates are looked at.
@@ -47,6 +48,7 @@ struct Inner {
     state: Mutex<State>,
     /// Held while a connection is made, so that requests that come at once share one.
     dialing: tokio::sync::Mutex<()>,
+    dials: Dials,
 }
 
 struct State {
@@ -93,6 +95,7 @@ impl HttpTransport {
             scheme,
             access,
             dialing: tokio::sync::Mutex::new(()),
+            dials: Dials::default(),
         };
         Ok(HttpTransport { inner: Arc::new(inner) })
     }
@@ -177,7 +180,15 @@ impl Inner {
         None
     }
 
-    async fn connect(&self) -> Result<Connection, TransportError> {
+    /// The connection waits for the next request.
+    fn rest(&self, sender: Http1<Full<Bytes>>) {
+        let mut state = self.state();
+        if state.idle.len() < IDLE {
+            state.idle.push(sender);
+        }
+    }
+
+    async fn connect(self: &Arc<Self>) -> Result<Connection, TransportError> {
         // Waiting for one's turn counts, or the hundredth request would wait for a hundred attempts.
         let made = tokio::time::timeout(DIAL, self.dial_in_turn()).await;
         let fail =
@@ -185,16 +196,26 @@ impl Inner {
         match made {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(source)) => Err(fail(source)),
-            Err(_) => Err(fail("no answer within 30 s".into())),
+            Err(_) => Err(fail(LATE.into())),
         }
     }
 
-    async fn dial_in_turn(&self) -> Result<Connection, super::BoxError> {
+    async fn dial_in_turn(self: &Arc<Self>) -> Result<Connection, super::BoxError> {
         let _turn = self.dialing.lock().await;
         if let Some(ready) = self.ready() {
             return Ok(ready);
         }
-        self.dial().await
+        let (dialer, keeper) = (Arc::clone(self), Arc::clone(self));
+        let dial = async move {
+            tokio::time::timeout(DIAL, dialer.dial()).await.unwrap_or_else(|_| Err(LATE.into()))
+        };
+        // One of HTTP/2 is in the pool already.
+        let keep = move |late: Connection| {
+            if let Connection::Own(sender) = late {
+                keeper.rest(sender);
+            }
+        };
+        self.dials.make(dial, keep).await
     }
 
     /// The proxy, if it reads requests and passes them on: without TLS they need no tunnel.
@@ -326,10 +347,7 @@ impl Held {
         if let End::Own(own) = &mut self.end
             && let Some((sender, inner)) = own.take()
         {
-            let mut state = inner.state();
-            if state.idle.len() < IDLE {
-                state.idle.push(sender);
-            }
+            inner.rest(sender);
         }
     }
 }

@@ -253,6 +253,36 @@ async fn a_rotated_certificate_and_a_lost_connection_lead_to_a_new_connection() 
 }
 
 #[tokio::test]
+async fn a_connection_that_came_too_late_for_its_request_serves_the_next() {
+    let authority = Authority::new();
+    for protocol in ["h2", "http/1.1"] {
+        let server = serve(Some(server_config(&authority, &[protocol]))).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = client(Access {
+            server: format!("https://{}", listener.local_addr().unwrap()),
+            tls_server_name: "localhost".into(),
+            certificate_authority: inline(&authority.pem),
+            ..Access::default()
+        });
+        // The request is given up before the handshake.
+        let mut near = tokio::select! {
+            accepted = listener.accept() => accepted.unwrap().0,
+            answer = client.get_path::<Value>("/") => panic!("{answer:?}"),
+        };
+        let mut far = TcpStream::connect(server).await.unwrap();
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        // No other connection gets through.
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let asking = async {
+            while client.get_path::<Value>("/").await.is_err() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(30), asking).await.expect(protocol);
+    }
+}
+
+#[tokio::test]
 async fn a_connection_that_has_died_while_idle_is_not_used() {
     let authority = Authority::new();
     let server = serve(Some(server_config(&authority, &["h2"]))).await;
