@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use api::dynamic_resources::v1::DeviceClass;
 use client::{
-    ApiResource, Client, Event, Key, ListParams, PartialObject, SharedInformers, Store, WorkQueue, key_of,
+    ApiResource, Client, Event, Gvr, Key, ListParams, PartialObject, SharedInformers, Store, WorkQueue,
+    key_of,
 };
 use kinds::quota::{Object, charge_extended, is_ignored, recount};
 use tree::Value;
@@ -101,7 +102,8 @@ struct Controller {
     quotas: Store<ResourceQuota>,
     queue: WorkQueue<Key>,
     informers: SharedInformers,
-    followed: Mutex<BTreeSet<(String, String)>>,
+    /// Each with the quotas that limit it.
+    followed: Mutex<BTreeMap<Gvr, BTreeSet<Key>>>,
     /// By group and resource.
     served: Mutex<BTreeMap<(String, String), ApiResource>>,
 }
@@ -118,12 +120,15 @@ impl Controller {
     }
 
     async fn sync(self: &Arc<Self>, key: Key) -> Result<()> {
-        let Some(quota) = self.quotas.get_key(&key) else { return Ok(()) };
+        let Some(quota) = self.quotas.get_key(&key) else {
+            self.follow(&key, &[]);
+            return Ok(());
+        };
         let value = tree::to_value(&*quota).map_err(|error| Error::NotYet(error.to_string()))?;
         let limited = self.limited(&value).await?;
+        self.follow(&key, &limited);
         let (mut objects, mut counted, mut done) = (Vec::new(), Vec::new(), Ok(()));
         for resource in &limited {
-            self.follow(resource);
             let (group, name) = (&*resource.gvr.group, &*resource.gvr.resource);
             let all = self.client.dynamic(&resource.gvr);
             let doing = || format!("counting {name} for quota {key}");
@@ -174,13 +179,11 @@ impl Controller {
         done
     }
 
-    /// A kind that is no longer served is followed no longer; the next try finds out what there is.
+    /// A kind that is no longer served is forgotten; the next try finds out what there is.
     fn listed<T>(&self, resource: &ApiResource, answer: client::Result<T>) -> client::Result<T> {
         if answer.as_ref().is_err_and(|error| error.is_not_found()) {
             let key = (resource.gvr.group.to_string(), resource.gvr.resource.to_string());
-            self.informers.forget(&resource.gvr);
             self.served().remove(&key);
-            self.followed.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
         }
         answer
     }
@@ -219,15 +222,30 @@ impl Controller {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hears of deletions from now on.
-    fn follow(self: &Arc<Self>, resource: &ApiResource) {
-        let (group, name) = (resource.gvr.group.to_string(), resource.gvr.resource.to_string());
+    /// Hears of deletions of what a quota limits from now on, and no longer of what none does.
+    fn follow(self: &Arc<Self>, quota: &Key, limited: &[ApiResource]) {
         let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        if !followed.insert((group.clone(), name.clone())) {
-            return;
+        for quotas in followed.values_mut() {
+            quotas.remove(quota);
         }
-        let this = self.clone();
-        self.informers.metadata(&resource.gvr).add_handler(move |event: &Event<PartialObject>| {
+        for resource in limited {
+            let quotas = followed.entry(resource.gvr.clone()).or_insert_with(|| {
+                self.listen(&resource.gvr);
+                BTreeSet::new()
+            });
+            quotas.insert(quota.clone());
+        }
+        followed.retain(|gvr, quotas| {
+            if quotas.is_empty() {
+                self.informers.forget(gvr);
+            }
+            !quotas.is_empty()
+        });
+    }
+
+    fn listen(self: &Arc<Self>, gvr: &Gvr) {
+        let (this, group, name) = (self.clone(), gvr.group.to_string(), gvr.resource.to_string());
+        self.informers.metadata(gvr).add_handler(move |event: &Event<PartialObject>| {
             if let Event::Deleted(object) = event {
                 this.changed(&group, &name, object.metadata.namespace.as_deref().unwrap_or_default());
             }

@@ -97,3 +97,26 @@ async fn a_kind_that_does_not_list_holds_up_no_other() {
     assert_eq!(used(), json!({name: "1", "pods": "0"}));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_kind_is_followed_as_long_as_some_quota_limits_it() {
+    let (fake, name) = (World::cluster(), "count/widgets.example.com");
+    let meta = |name: &str| json!({"name": name, "namespace": "n"});
+    fake.put("widgets", json!({"metadata": meta("w")}));
+    for quota in ["a", "b"] {
+        fake.put("resourcequotas", json!({"metadata": meta(quota), "spec": {"hard": {name: "5"}}}));
+    }
+    let world = World::over(fake, &["resourcequota-controller"]).await;
+    world.fake.edit("resourcequotas", "n", "a", |quota| quota["spec"]["hard"] = json!({"pods": "5"}));
+    world.settle().await;
+    world.fake.delete("widgets", "n", "w", json!({}));
+    world.settle().await;
+    assert_eq!(world.fake.get("resourcequotas", "n", "b").unwrap()["status"]["used"][name], "0");
+
+    world.fake.delete("resourcequotas", "n", "b", json!({}));
+    world.settle().await;
+    world.fake.serve("widgets", false);
+    tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+    assert_eq!(world.fake.refused(), 0);
+    world.stop().await;
+}
