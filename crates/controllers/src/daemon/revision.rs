@@ -85,7 +85,7 @@ impl Controller {
         if count(&fresh) != count(ds) {
             return Err(Error::Behind(format!("the collision count of DaemonSet {}", name(ds))));
         }
-        let next = count(&fresh).unwrap_or_default() + 1;
+        let next = count(&fresh).unwrap_or_default().wrapping_add(1);
         fresh.status.get_or_insert_default().collision_count = Some(next);
         client.update_status(&fresh).await.doing(doing)?;
         Err(taken).doing(doing)

@@ -73,7 +73,7 @@ impl Controller {
             return self.note_revision(rollout).await;
         }
         let status = rollout.d.status.get_or_insert_default();
-        status.collision_count = Some(status.collision_count.unwrap_or_default() + 1);
+        status.collision_count = Some(status.collision_count.unwrap_or_default().wrapping_add(1));
         self.write_rollout(rollout).await?;
         Err(error).doing(|| format!("creating ReplicaSet {set_name}, whose name is taken"))
     }

@@ -225,7 +225,8 @@ impl Controller {
                     if same(&found) {
                         return Ok(Arc::new(found));
                     }
-                    *collisions += 1;
+                    // A count that stayed the largest would try the same name for ever.
+                    *collisions = collisions.wrapping_add(1);
                 }
                 made => return made.map(Arc::new).doing(doing),
             }

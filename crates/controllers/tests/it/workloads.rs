@@ -289,3 +289,23 @@ async fn a_daemon_set_keeps_conditions_that_its_informer_has_not_seen() {
     assert_eq!(status["desiredNumberScheduled"], 2);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stateful_set_finds_another_name_after_the_largest_count_of_collisions() {
+    let mut set = stateful_set(json!({}));
+    set["status"] = json!({"replicas": 0, "collisionCount": 2_147_483_647});
+    let world = World::quiet().await;
+    world.fake.put("statefulsets", set.clone());
+    world.settle().await;
+    let taken = world.names("controllerrevisions").remove(0);
+    world.stop().await;
+
+    let world = World::quiet().await;
+    let metadata = json!({"name": taken.as_str(), "namespace": "n"});
+    world.fake.put("controllerrevisions", json!({"metadata": metadata, "revision": 1, "data": {}}));
+    world.fake.put("statefulsets", set);
+    world.settle().await;
+    assert_eq!(world.count("controllerrevisions"), 2);
+    assert_eq!(world.images(), ["one"; 3]);
+    world.stop().await;
+}
