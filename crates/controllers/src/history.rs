@@ -126,7 +126,7 @@ pub(crate) fn sort(revisions: &mut [Arc<ControllerRevision>]) {
 
 /// The number after the highest.
 pub(crate) fn next_number(revisions: &[Arc<ControllerRevision>]) -> i64 {
-    revisions.iter().map(|revision| revision.revision).max().unwrap_or_default().max(0) + 1
+    revisions.iter().map(|revision| revision.revision).max().unwrap_or_default().max(0).saturating_add(1)
 }
 
 /// Of sorted revisions the oldest that the history limit leaves no place for, without those in use.
@@ -282,6 +282,7 @@ mod tests {
         let mut all = [("c", 3), ("a", 1), ("d", 3), ("b", 2)].map(|(name, n)| revision(name, n, json!({})));
         sort(&mut all);
         assert_eq!(next_number(&all), 4);
+        assert_eq!(next_number(&[revision("r", i64::MAX, json!({}))]), i64::MAX);
         let check = |limit: Option<i32>, used: &str, expect: &str| {
             let all: Vec<_> = all.iter().collect();
             let gone = superfluous(&all, limit, |revision| used.contains(name(revision)));
