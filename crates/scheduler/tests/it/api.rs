@@ -30,6 +30,8 @@ struct Inner {
     silent: Silent,
     /// How long the next write to a pod's status is on its way.
     delay: Option<Duration>,
+    /// The same of a claim's.
+    claim_delay: Option<Duration>,
 }
 
 /// What happens to bindings, and to whoever asks where a pod is.
@@ -179,6 +181,11 @@ impl Api {
         self.inner.lock().unwrap().delay = Some(Duration::from_secs(seconds));
     }
 
+    /// The next write to a claim's status arrives so much later, whether or not anybody waits for it.
+    pub fn delay_claim(&self, seconds: u64) {
+        self.inner.lock().unwrap().claim_delay = Some(Duration::from_secs(seconds));
+    }
+
     /// From now on.
     pub fn be_silent(&self, silent: Silent) {
         self.inner.lock().unwrap().silent = silent;
@@ -208,6 +215,15 @@ impl Transport for Api {
                 tokio::time::sleep(delay).await;
                 api.send(request).await
             });
+        }
+        let allocates = path.contains("/resourceclaims/") && path.ends_with("/status");
+        if let Some(delay) = inner.claim_delay.take_if(|_| allocates) {
+            let api = self.clone();
+            let answer = tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                api.send(request).await
+            });
+            return Box::pin(async move { answer.await.unwrap() });
         }
         let binds = path.ends_with("/binding");
         let asks = request.method() == "GET" && path.contains("/pods/");

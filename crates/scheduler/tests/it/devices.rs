@@ -238,3 +238,25 @@ async fn a_claim_that_goes_with_its_device_is_noticed() {
     pass(1).await;
     assert_eq!(node_of(&api, "q"), "b");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_device_is_held_while_the_claim_of_a_pod_that_is_gone_is_written() {
+    let api = cluster(json!(null));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    api.delay_claim(5);
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    api.delete("pods", "p");
+    api.put("pods", claiming("q"));
+    make_claim(&api, "q");
+    pass(20).await;
+    let mut claim = api.get("resourceclaims", "p-gpu");
+    assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "x");
+    assert!(api.get("resourceclaims", "q-gpu")["status"]["allocation"].is_null());
+    assert_eq!(claim["status"]["reservedFor"], json!([]));
+    claim["status"] = json!({});
+    api.put("resourceclaims", claim);
+    pass(20).await;
+    assert_eq!(node_of(&api, "q"), "b");
+}

@@ -1,6 +1,6 @@
 //! How the API learns what was decided about a pod's claims.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::core::v1::{ContainerExtendedResourceRequest as Mapping, Pod};
@@ -9,7 +9,8 @@ use api::dynamic_resources::v1::{
 };
 use api::meta::v1::Time;
 use client::{EventType, Key, Patch, key_of};
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use jiff::Timestamp;
 use tree::json;
 
@@ -48,7 +49,11 @@ pub(super) struct Taken {
     pub allocation: Option<AllocationResult>,
     /// For a claim that is made for extended resources: which container is to have which.
     mappings: Vec<Mapping>,
+    /// The write that is on its way. It may arrive though the binding is given up, so it is kept until it is answered.
+    pending: Mutex<Option<Write>>,
 }
+
+type Write = Shared<BoxFuture<'static, Result<Arc<ResourceClaim>, String>>>;
 
 enum WriteError {
     /// The claim has changed, or may have: it must be read again.
@@ -58,7 +63,13 @@ enum WriteError {
 
 impl Taken {
     pub fn new(claim: Arc<ResourceClaim>, allocation: Option<AllocationResult>) -> Taken {
-        Taken { decided: claim.clone(), claim: Mutex::new(claim), allocation, mappings: Vec::new() }
+        Taken {
+            decided: claim.clone(),
+            claim: Mutex::new(claim),
+            allocation,
+            mappings: Vec::new(),
+            pending: Mutex::default(),
+        }
     }
 
     pub fn extended(
@@ -75,6 +86,10 @@ impl Taken {
 
     fn set(&self, claim: Arc<ResourceClaim>) {
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = claim;
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Option<Write>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_extended(&self) -> bool {
@@ -98,14 +113,17 @@ impl Binder {
     }
 
     /// Writes what was decided, and waits until the devices are prepared.
-    pub async fn bind(&self, taken: &[Taken], pod: &Arc<PodInfo>, node: &str) -> Result<(), String> {
+    pub async fn bind(
+        self: &Arc<Binder>,
+        taken: &[Taken],
+        pod: &Arc<PodInfo>,
+        node: &str,
+    ) -> Result<(), String> {
         for it in taken {
             let claim = it.claim();
             if !is_reserved_for(&claim, pod) {
                 let written = self.write(it, &claim, pod).await;
-                if it.allocation.is_some() {
-                    self.claims.give_up(&it.decided);
-                }
+                self.give_up(it);
                 written?;
             }
         }
@@ -122,7 +140,12 @@ impl Binder {
         Ok(())
     }
 
-    async fn write(&self, it: &Taken, claim: &Arc<ResourceClaim>, pod: &PodInfo) -> Result<(), String> {
+    async fn write(
+        self: &Arc<Binder>,
+        it: &Taken,
+        claim: &Arc<ResourceClaim>,
+        pod: &Arc<PodInfo>,
+    ) -> Result<(), String> {
         let mut claim = claim.clone();
         if it.is_extended() && is_unnamed(&claim) {
             let mut new = ResourceClaim::clone(&claim);
@@ -133,12 +156,16 @@ impl Binder {
             })?);
             it.set(claim.clone());
         }
-        claim = Arc::new(self.reserve(ResourceClaim::clone(&claim), it.allocation.as_ref(), pod).await?);
-        it.set(claim.clone());
+        let (binder, found, user) = (self.clone(), it.allocation.clone(), pod.clone());
+        let write = async move {
+            binder.reserve(ResourceClaim::clone(&claim), found.as_ref(), &user).await.map(Arc::new)
+        };
+        *it.pending() = Some(write.boxed().shared());
+        self.until_written(it).await?;
         if !it.is_extended() {
-            self.claims.wrote(&claim);
             return Ok(());
         }
+        let claim = it.claim();
         self.until_seen(&claim).await;
         let status = json!({"extendedResourceClaimStatus": {
             "requestMappings": it.mappings, "resourceClaimName": claim.metadata.name}});
@@ -146,6 +173,26 @@ impl Binder {
         let patched = self.handle.client.patch_status::<Pod>(pod.namespace(), pod.name(), &patch).await;
         let doing = || format!("update pod {} ExtendedResourceClaimStatus", pod.key());
         patched.map(drop).map_err(|error| format!("{}: {error}", doing()))
+    }
+
+    /// Waits for the write that is on its way, if there is one, and takes note of its answer.
+    async fn until_written(&self, it: &Taken) -> Result<(), String> {
+        let Some(write) = it.pending().clone() else { return Ok(()) };
+        let written = write.await;
+        *it.pending() = None;
+        let claim = written?;
+        if !it.is_extended() {
+            self.claims.wrote(&claim);
+        }
+        it.set(claim);
+        Ok(())
+    }
+
+    /// What was found for the claim is no longer kept from others, unless the API says so.
+    fn give_up(&self, it: &Taken) {
+        if it.allocation.is_some() {
+            self.claims.give_up(&it.decided);
+        }
     }
 
     /// Adds the allocation, if there is one, and the pod.
@@ -284,10 +331,12 @@ impl Binder {
     ) -> Option<BoxFuture<'static, ()>> {
         let mut written = false;
         for it in taken.iter() {
-            let claim = it.claim();
-            if it.allocation.is_some() {
-                self.claims.give_up(&it.decided);
+            if it.pending().is_some() {
+                written = true;
+                continue;
             }
+            self.give_up(it);
+            let claim = it.claim();
             written |= is_reserved_for(&claim, pod) || it.is_extended() && !is_unnamed(&claim);
         }
         let (binder, taken, pod) = (self.clone(), taken.clone(), pod.clone());
@@ -301,6 +350,13 @@ impl Binder {
     }
 
     async fn undo(&self, it: &Taken, pod: &PodInfo) {
+        let unanswered = it.pending().is_some();
+        if unanswered {
+            if let Err(error) = self.until_written(it).await {
+                tracing::debug!(pod = %pod.key(), "after its binding was given up: {error}");
+            }
+            self.give_up(it);
+        }
         let claim = it.claim();
         if it.is_extended() {
             if !is_unnamed(&claim) {
