@@ -138,9 +138,14 @@ impl Server {
         request: CompactionRequest,
     ) -> Result<CompactionResponse, Status> {
         self.admin(caller)?;
-        let revision = match request.physical {
-            true => self.store().compact_and_wait(request.revision).await?,
-            false => self.store().compact(request.revision).await?,
+        let done = match request.physical {
+            true => self.store().compact_and_wait(request.revision).await,
+            false => self.store().compact(request.revision).await,
+        };
+        let revision = match done {
+            // To etcd a store that was never compacted is so at -1, not at 0.
+            Err(Error::Compacted { compact_revision: 0 }) if request.revision == 0 => self.store().revision(),
+            done => done?,
         };
         Ok(CompactionResponse { header: self.header_at(revision) })
     }

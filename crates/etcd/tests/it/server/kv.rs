@@ -118,6 +118,19 @@ async fn what_is_refused() {
 }
 
 #[tokio::test]
+async fn a_compaction_at_zero_is_refused_only_after_another() {
+    let mut served = Served::new(Config::default()).await;
+    served.client.put("a", "1").await;
+    let at = |revision| pb::CompactionRequest { revision, physical: true };
+    let compacted = refused(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(fault(served.client.kv.compact(at(-1)).await), compacted);
+    let answer = served.client.kv.compact(at(0)).await.expect("does nothing").into_inner();
+    assert_eq!(answer.header.expect("a header").revision, 2);
+    served.client.kv.compact(at(2)).await.expect("compacts");
+    assert_eq!(fault(served.client.kv.compact(at(0)).await), compacted);
+}
+
+#[tokio::test]
 async fn puts_and_deletions() {
     let mut served = Served::new(Config::default()).await;
     let kv = &mut served.client.kv;
