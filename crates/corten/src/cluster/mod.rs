@@ -6,6 +6,7 @@ pub mod invitation;
 pub mod kubeconfig;
 pub mod preflight;
 pub mod ranges;
+pub mod routing;
 pub mod settings;
 
 pub use directory::Directory;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use super::directory::{Directory, FORMAT, Settings, default_domain};
-use super::ranges::{self, Range};
+use super::{ranges, routing};
 use crate::commands::up::Flags;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
@@ -49,7 +49,7 @@ pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> 
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
-    let taken = routes(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+    let taken: Vec<_> = routing::table().iter().map(|route| route.range).collect();
     let ranges = ranges::plan(flags.cluster_cidr, flags.service_cluster_ip_range, &taken)?;
     let node_name = match &flags.node_name {
         Some(name) => name.clone(),
@@ -249,20 +249,6 @@ fn is_inner(interface: &str) -> bool {
     inner.iter().any(|prefix| interface.starts_with(prefix))
 }
 
-/// The ranges that the kernel's IPv4 routing table knows, the default route left out.
-fn routes(table: &str) -> Vec<Range> {
-    table
-        .lines()
-        .skip(1)
-        .filter_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
-            let (address, mask) = (number(1)?, number(7)?);
-            (mask != 0).then(|| Range { address: address.into(), prefix: mask.count_ones() as u8 })
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -319,16 +305,6 @@ mod tests {
             up(temporary.path(), &["--write-kubeconfig", name]);
             assert_eq!(up(temporary.path(), &[]).kubeconfig, std::path::absolute(name).ok());
         }
-    }
-
-    #[test]
-    fn the_routing_table_is_read() {
-        let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-                     eth0\t00000000\t0102A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
-                     cni0\t0000F40A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
-                     junk\n";
-        let got: Vec<String> = routes(table).iter().map(Range::to_string).collect();
-        assert_eq!(got, ["10.244.0.0/16"]);
     }
 
     #[test]

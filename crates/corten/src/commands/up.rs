@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Which, process};
 use crate::cluster::ranges::Range;
-use crate::cluster::{Directory, preflight, settings};
+use crate::cluster::{Directory, preflight, routing, settings};
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 use crate::{logging, wiring};
@@ -256,6 +256,11 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
     let turn = process::turn(STARTS, STARTS_WITHIN);
     let settings = settings::decide(directory, flags)?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::answers)?;
+    if let Some(clash) =
+        routing::clash(settings.ranges, &network::cni::names(&directory.root), &routing::table())
+    {
+        progress.say(&clash);
+    }
 
     let runtime = wiring::runtime()?;
     let ended = runtime.block_on(async {
