@@ -121,7 +121,7 @@ impl Directory {
         place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
-    /// The id of a cluster that is new here.
+    /// The id that goes with this path.
     pub fn id(&self) -> String {
         let digest = Sha256::digest(self.root.as_os_str().as_encoded_bytes());
         digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect()

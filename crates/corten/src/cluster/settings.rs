@@ -45,7 +45,9 @@ pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> 
         Some(kept) => again(kept, flags)?,
         None => first(directory, flags)?,
     };
-    Ok(Settings { data_dir: directory.root.to_str().map(str::to_owned), ..settings })
+    // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
+    let id = if crate::wiring::node::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
+    Ok(Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings })
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
@@ -296,6 +298,17 @@ mod tests {
         assert_eq!(old(), id);
         assert_eq!(up(&root, &[]).id, id);
         assert_ne!(old(), id);
+    }
+
+    #[test]
+    fn a_cluster_that_was_moved_and_started_does_not_share_the_id_of_the_next() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, moved] = ["d", "moved"].map(|name| temporary.path().join(name));
+        up(&root, &[]);
+        std::fs::rename(&root, &moved).unwrap();
+        let id = up(&moved, &[]).id;
+        assert_ne!(up(&root, &[]).id, id);
+        assert_eq!(up(&moved, &[]).id, id);
     }
 
     #[test]

@@ -476,6 +476,11 @@ async fn ensure_slice(admin: &Client, mut slice: EndpointSlice) -> Result<()> {
     Ok(())
 }
 
+/// Whether the cluster's control groups are there, as they are from its start until `corten down` or a reboot.
+pub fn has_cgroups(settings: &Settings) -> bool {
+    Cgroups::discover().is_ok_and(|groups| groups.exists(&cgroup_root(settings)))
+}
+
 /// How long processes that were killed may take to go.
 const ENDING: Duration = Duration::from_secs(5);
 
