@@ -22,6 +22,10 @@ pub const KUBELET_PORT: u16 = 10250;
 pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
     let settings = wanted(directory, kept.as_ref(), flags)?;
+    if let Some(file) = &flags.write_kubeconfig {
+        // Now, so that a wrong place is not kept.
+        try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
+    }
     free(settings.secure_port, "the API server", "--secure-port")?;
     keep(directory, kept.as_ref(), &settings)?;
     Ok(settings)
@@ -102,23 +106,21 @@ fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
     flags.snapshot_dir.as_ref().map(absolute).transpose()
 }
 
-/// Absolute, or a start from elsewhere would replace a file of that name there. The place is tried here already, so that a
-/// wrong one is not kept.
+/// Absolute, or a start from elsewhere would replace a file of that name there.
 fn kubeconfig(flags: &Flags) -> Result<Option<PathBuf>> {
-    let Some(given) = &flags.write_kubeconfig else { return Ok(None) };
-    let check = || -> std::io::Result<PathBuf> {
-        let file = std::path::absolute(given)?;
-        if file.is_dir() {
-            return Err(std::io::ErrorKind::IsADirectory.into());
-        }
-        // The name under which it is written first.
-        let mut trial = file.clone().into_os_string();
-        trial.push(".new");
-        etcd::disk::create_anew(Path::new(&trial))?;
-        std::fs::remove_file(&trial)?;
-        Ok(file)
-    };
-    check().map(Some).with_context(|| format!("--write-kubeconfig {}", given.display()))
+    let absolute = |path| std::path::absolute(path).context("finding the place of the kubeconfig");
+    flags.write_kubeconfig.as_ref().map(absolute).transpose()
+}
+
+fn try_writing(file: &Path) -> std::io::Result<()> {
+    if file.is_dir() {
+        return Err(std::io::ErrorKind::IsADirectory.into());
+    }
+    // The name under which it is written first.
+    let mut trial = file.as_os_str().to_owned();
+    trial.push(".new");
+    etcd::disk::create_anew(Path::new(&trial))?;
+    std::fs::remove_file(&trial)
 }
 
 /// The etcd that has the data. One without a name brings the built-in store back.
@@ -342,6 +344,17 @@ mod tests {
             try_up(root, &["--write-kubeconfig", place.to_str().unwrap()]).unwrap_err();
             assert_eq!(up(root, &[]).kubeconfig, None);
         }
+    }
+
+    #[test]
+    fn finding_out_what_is_wanted_touches_no_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [file, trial] = ["config", "config.new"].map(|name| temporary.path().join(name));
+        std::fs::write(&trial, "mine").unwrap();
+        let flags =
+            Up::parse_from(["up", "--node-name=a", "--write-kubeconfig", file.to_str().unwrap()]).flags;
+        wanted(&Directory::new(temporary.path()).unwrap(), None, &flags).unwrap();
+        assert_eq!(std::fs::read_to_string(&trial).unwrap(), "mine");
     }
 
     #[test]
