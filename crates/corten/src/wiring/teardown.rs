@@ -51,10 +51,10 @@ fn unmount_volumes(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// Pods' mounts lie deep. One at `root` or right in it is a disk that the user has given: without it the next start
-/// would find no images.
+/// Pods' mounts lie deep. One at `root` or up to two levels below, where containerd has a directory for each plugin, is a
+/// disk that the user has given: without it the next start would find no images.
 fn is_of_pod(mount: &Path, root: &Path) -> bool {
-    mount.strip_prefix(root).is_ok_and(|rest| rest.components().count() > 1)
+    mount.strip_prefix(root).is_ok_and(|rest| rest.components().count() > 2)
 }
 
 /// Ends shims that containerd has lost sight of, which it does when it is stopped while it makes many containers at
@@ -108,6 +108,8 @@ mod tests {
         for (mount, expect) in [
             ("/d/containerd", false),
             ("/d/containerd/root", false),
+            ("/d/containerd/root/io.containerd.snapshotter.v1.overlayfs", false),
+            ("/d/containerd/root/tmpmounts/containerd-mount1", true),
             ("/d/containerd/state/io.containerd.grpc.v1.cri/netns/cni-1", true),
         ] {
             assert_eq!(is_of_pod(Path::new(mount), Path::new("/d/containerd")), expect, "{mount}");
