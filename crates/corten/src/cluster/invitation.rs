@@ -28,6 +28,20 @@ pub struct Told {
     pub cluster_domain: String,
 }
 
+impl Told {
+    /// What to tell the user if the node has another address now: the control plane signs only for the invitation's.
+    pub fn outdated(&self, now: IpAddr) -> Option<String> {
+        let Told { name, address, .. } = self;
+        (*address != now).then(|| {
+            format!(
+                "node {name} was invited at {address} and is at {now}, for which it gets no certificate, so logs and \
+                 exec fail: run corten invite {name} {now} > node.conf on the control plane's machine, then stop this \
+                 node and run corten join node.conf here"
+            )
+        })
+    }
+}
+
 /// An invitation that was read.
 pub struct Invitation {
     pub server: String,
@@ -105,5 +119,15 @@ mod tests {
         let access = client::Access::from_kubeconfig_text(&text, "".as_ref(), None).unwrap();
         assert!(access.client_certificate == Some(client::Secret::Inline(b"kubelet-crt".to_vec())));
         assert!(super::read("{}").is_err() && super::read("apiVersion: v1").is_err());
+    }
+
+    #[test]
+    fn a_node_at_another_address_is_told_what_to_do() {
+        let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
+        let address = IpAddr::from([192, 0, 2, 2]);
+        let told = Told { name: "b".into(), address, ranges, cluster_domain: "c.local".into() };
+        assert_eq!(told.outdated(address), None);
+        let advice = told.outdated(IpAddr::from([192, 0, 2, 3])).unwrap();
+        assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");
     }
 }

@@ -193,7 +193,7 @@ async fn join(
     let (failure, failed) = tokio::sync::mpsc::channel(8);
     let node_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
     let runtime = node::start_runtime(directory, settings, &node_parts)?;
-    let clients = node::Clients::invited(directory, settings, &world, &node_parts)?;
+    let clients = node::Clients::invited(directory, settings, &world, &node_parts, progress)?;
     let client = clients.kubelet.clone();
     let cluster = Cluster { server: None, parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;

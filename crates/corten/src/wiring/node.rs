@@ -23,6 +23,7 @@ use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, preflight};
+use crate::commands::up::Progress;
 use crate::components::{kube_proxy_checks, kube_proxy_pages};
 
 /// The image that holds a pod's namespaces open; made by this program at the first start.
@@ -182,11 +183,16 @@ impl Clients {
         settings: &Settings,
         world: &World,
         parts: &Parts,
+        progress: &Progress,
     ) -> Result<Clients> {
         let [own, serving] = own_certificates(directory, settings, world);
         let text = std::fs::read_to_string(directory.node_conf())
             .with_context(|| format!("reading {}", directory.node_conf().display()))?;
-        serving.offer(Some(&invitation::read(&text)?.kubelet))?;
+        let invited = invitation::read(&text)?;
+        if let Some(advice) = invited.told.outdated(settings.advertise_address) {
+            progress.say(&advice);
+        }
+        serving.offer(Some(&invited.kubelet))?;
         let way = Arc::new(HttpTransport::new(access(directory, settings, world)?)?);
         let client = |agent: &str| Client::new(way.clone(), agent);
         for certificate in [own, serving] {
