@@ -73,6 +73,13 @@ impl Purpose {
         }
     }
 
+    fn is_met_by(&self, facts: &Facts) -> bool {
+        match self {
+            Purpose::Client => true,
+            Purpose::Serving(_, address) => facts.addresses.contains(address),
+        }
+    }
+
     fn names(&self) -> Result<Vec<SanType>> {
         Ok(match self {
             Purpose::Client => Vec::new(),
@@ -102,13 +109,13 @@ impl Requested {
         self.directory.join(format!("{}-current.pem", self.purpose.prefix()))
     }
 
-    /// Keeps a certificate that came by another way, unless the one that is kept lasts longer. Tells whether there is
-    /// one now.
+    /// Keeps a certificate that came by another way, unless the one that is kept is better: first by being for the
+    /// node's address, then by lasting longer. Tells whether there is one now.
     pub fn offer(&self, given: Option<&Pair>) -> Result<bool> {
-        let until = |pem: &str| facts(pem).map(|facts| facts.not_after);
-        let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| until(&pem));
+        let worth = |pem: &str| facts(pem).map(|facts| (self.purpose.is_met_by(&facts), facts.not_after));
+        let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| worth(&pem));
         match given {
-            Some(pair) if until(&pair.certificate) > kept => self.keep(pair).map(|()| true),
+            Some(pair) if worth(&pair.certificate) > kept => self.keep(pair).map(|()| true),
             _ => Ok(kept.is_some()),
         }
     }
@@ -326,6 +333,27 @@ mod tests {
         let facts = Facts { not_before: 1000, not_after: 2000, names: vec![], addresses: vec![] };
         for (random, expect) in [(0, 1790), (1 << 63, 1860), (u64::MAX, 1929)] {
             assert_eq!(deadline(&facts, random).as_second(), expect, "{random}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_for_the_nodes_address_is_better_than_one_that_lasts_longer() {
+        use crate::certificates::issue::{Authority, Subject};
+
+        let temporary = tempfile::tempdir().unwrap();
+        let (old, new) = (IpAddr::from([192, 0, 2, 2]), IpAddr::from([192, 0, 2, 3]));
+        let purpose = Purpose::Serving("b".to_owned(), new);
+        let serving = Requested::new(temporary.path().to_owned(), "b", purpose, World::real());
+        let now: Timestamp = "2026-12-22T12:00:00Z".parse().unwrap();
+        let authority = Authority::new("kubernetes", None, now).unwrap();
+        for (address, seconds, taken) in
+            [(old, 3000, true), (new, 1000, true), (old, 4000, false), (new, 2000, true), (new, 1000, false)]
+        {
+            let subject = Subject::server("b", vec!["b".to_owned()], vec![address]);
+            let pair = authority.sign_for(&subject, now, seconds).unwrap();
+            assert!(serving.offer(Some(&pair)).unwrap());
+            let kept = std::fs::read_to_string(serving.current()).unwrap();
+            assert_eq!(kept.starts_with(pair.certificate.trim_end()), taken, "{address} {seconds}");
         }
     }
 
