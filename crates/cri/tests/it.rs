@@ -125,6 +125,15 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let running = tokio::spawn(containerd.run(shutdown.clone()));
     handle.ready().await.expect("taken over");
     assert_eq!(pid(), before);
+    // Also if its number was never written down.
+    running.abort();
+    let _ = running.await;
+    std::fs::remove_file(&pid_file).expect("remove");
+    let (containerd, shutdown) = started(&config).await;
+    let handle = containerd.handle();
+    let running = tokio::spawn(containerd.run(shutdown.clone()));
+    handle.ready().await.expect("found");
+    assert_eq!(pid(), before);
     // … and sees it end.
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(before), nix::sys::signal::Signal::SIGKILL)
         .expect("kill");

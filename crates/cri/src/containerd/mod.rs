@@ -8,6 +8,7 @@
 mod config;
 mod images;
 mod log;
+mod pid;
 mod process;
 
 pub use config::{Config, Mirror, Runtime};

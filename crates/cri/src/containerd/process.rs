@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::log::{self, tail};
+use super::pid::{alive, left_over, write_down};
 use super::{Config, Error};
 use crate::Client;
 
@@ -179,7 +180,7 @@ impl Containerd {
     }
 
     async fn start(&mut self) -> Result<Process, Error> {
-        if let Some(pid) = left_over(&self.config) {
+        if let Some(pid) = left_over(&self.config).await {
             if !self.changed {
                 tracing::info!(pid = pid.as_raw(), "taking over the containerd of an earlier run");
                 return Ok(Process::Adopted(pid));
@@ -213,17 +214,13 @@ impl Containerd {
             .process_group(0)
             .spawn()
             .map_err(|source| Error::Io { doing: "starting", path: self.binary.clone(), source })?;
-        if let Some(id) = child.id() {
-            let path = config.pid_file();
-            // By a rename, so that a reader finds the old number or the new one, and never an empty file.
-            let new = path.with_extension("pid.new");
-            if let Err(source) = fs::write(&new, id.to_string()).and_then(|()| fs::rename(&new, &path)) {
-                // Nobody would find it again, and every later one would wait for its database.
-                stop(&mut Process::Child(child)).await;
-                return Err(Error::Io { doing: "writing the pid file", path, source });
-            }
+        let mut process = Process::Child(child);
+        if let Some(Err(source)) = process.pid().map(|pid| write_down(config, pid)) {
+            // Until it listens nobody would find it, and a later one would wait for its database.
+            stop(&mut process).await;
+            return Err(Error::Io { doing: "writing the pid file", path: config.pid_file(), source });
         }
-        Ok(Process::Child(child))
+        Ok(process)
     }
 
     async fn await_ready(&self, process: &mut Process) -> Result<(), Error> {
@@ -326,21 +323,6 @@ fn write_all(config: &Config) -> Result<bool, Error> {
     }
     write(&path, &text)?;
     Ok(true)
-}
-
-fn alive(pid: Pid) -> bool {
-    // A process that nobody has waited for still has its number.
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z') && !rest.starts_with('X'))
-}
-
-/// The containerd of an earlier run with this very configuration file, when it still runs.
-fn left_over(config: &Config) -> Option<Pid> {
-    let pid: i32 = fs::read_to_string(config.pid_file()).ok()?.trim().parse().ok()?;
-    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let path = config.path();
-    let ours = line.split(|b| *b == 0).any(|arg| arg == path.as_os_str().as_encoded_bytes());
-    (ours && alive(Pid::from_raw(pid))).then(|| Pid::from_raw(pid))
 }
 
 /// Waits for the end of the process.
