@@ -7,12 +7,14 @@ use std::time::Duration;
 
 /// A log beyond this size is moved aside.
 const MAX_SIZE: u64 = 16 << 20;
+/// How much is copied before other tasks get their turn.
+const PIECE: u64 = 256 << 10;
 /// How often the size is looked at.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// For appending, so that the writer goes on at the beginning when the file has been emptied.
-pub(super) fn open(path: &Path) -> io::Result<File> {
-    trim(path);
+pub(super) async fn open(path: &Path) -> io::Result<File> {
+    trim(path).await;
     File::options().create(true).append(true).open(path)
 }
 
@@ -22,25 +24,33 @@ pub(super) async fn small_during<T>(path: &Path, work: impl Future<Output = T>) 
     loop {
         match tokio::time::timeout(PERIOD, work.as_mut()).await {
             Ok(outcome) => return outcome,
-            Err(_) => trim(path),
+            Err(_) => trim(path).await,
         }
     }
 }
 
 /// Copies a large log aside and empties it. containerd never opens it anew, and a pipe would break when our process ends.
 /// A line that is written between the two steps is lost.
-fn trim(path: &Path) {
+async fn trim(path: &Path) {
     if !fs::metadata(path).is_ok_and(|meta| meta.len() > MAX_SIZE) {
         return;
     }
-    // It can be of any size after a time in which nobody looked.
-    let copied = last(path, 2 * MAX_SIZE)
-        .and_then(|mut end| io::copy(&mut end, &mut File::create(path.with_extension("log.1"))?));
+    let copied = copy_aside(path).await;
     // Also without a copy: the disk may be full.
     let emptied = File::options().write(true).open(path).and_then(|file| file.set_len(0));
     if let Err(error) = copied.and(emptied) {
         tracing::warn!("moving {} aside: {error}", path.display());
     }
+}
+
+async fn copy_aside(path: &Path) -> io::Result<()> {
+    // It can be of any size after a time in which nobody looked.
+    let mut end = last(path, 2 * MAX_SIZE)?;
+    let mut copy = File::create(path.with_extension("log.1"))?;
+    while io::copy(&mut end.by_ref().take(PIECE), &mut copy)? == PIECE {
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 /// The file, to be read from so many bytes before its end.
@@ -70,7 +80,7 @@ mod tests {
     async fn a_large_log_is_moved_aside_under_its_writer() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("containerd.log");
-        let mut writer = open(&path).unwrap();
+        let mut writer = open(&path).await.unwrap();
         writer.set_len(MAX_SIZE).unwrap();
         let work = async {
             for lines in ["\na\nb\nc\n", "d\n", "e\n"] {
@@ -82,5 +92,15 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().len(), 4);
         assert_eq!(tail(&path), "d | e");
         assert_eq!(tail(&directory.path().join("containerd.log.1")), "a | b | c");
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_log_is_copied() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, aside] = ["containerd.log", "containerd.log.1"].map(|name| directory.path().join(name));
+        File::create(&path).unwrap().set_len(MAX_SIZE + 1).unwrap();
+        let copied = || fs::metadata(&aside).unwrap().len();
+        let ((), meanwhile) = tokio::join!(trim(&path), async { copied() });
+        assert_eq!((meanwhile, copied()), (PIECE, MAX_SIZE + 1));
     }
 }

@@ -193,7 +193,7 @@ impl Containerd {
         }
         self.changed = false;
         let config = &self.config;
-        let log = log::open(&config.log).map_err(|source| Error::Io {
+        let log = log::open(&config.log).await.map_err(|source| Error::Io {
             doing: "opening containerd's log",
             path: config.log.clone(),
             source,
