@@ -28,7 +28,6 @@ use crate::components::{kube_proxy_checks, kube_proxy_pages};
 
 /// The image that holds a pod's namespaces open; made by this program at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
-const RESOLVERS_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a part of the node needs of the rest.
 #[derive(Clone)]
@@ -327,18 +326,6 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
     }
 }
 
-/// The machine's name servers, without `own`.
-fn resolvers(own: &[IpAddr]) -> Vec<SocketAddr> {
-    dns::parse_resolv_conf(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), own)
-}
-
-/// A machine gets other name servers with another network, and may have none when it starts.
-async fn follow_resolvers(server: dns::Handle, own: [IpAddr; 2], shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(RESOLVERS_PERIOD)).await.is_some() {
-        server.set_resolvers(resolvers(&own));
-    }
-}
-
 pub fn routes_config(settings: &Settings) -> routes::Config {
     routes::Config {
         node_name: settings.node_name.clone(),
@@ -417,15 +404,14 @@ impl PodNetwork {
     async fn dns(&self, gateway: IpAddr) -> Result<()> {
         let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
         config.domain = self.settings.cluster_domain.clone();
-        let own = [gateway, self.settings.ranges.dns_address()];
-        config.resolvers = resolvers(&own);
+        let own = vec![gateway, self.settings.ranges.dns_address()];
+        config.resolv_conf = Some(dns::ResolvConf { path: "/etc/resolv.conf".into(), own });
         config.reverse = [self.settings.ranges.pods, self.settings.ranges.services]
             .into_iter()
             .filter_map(prefix)
             .collect();
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         let address = *server.addresses().first().context("the DNS listens nowhere")?;
-        self.parts.tracker.spawn(follow_resolvers(server.handle(), own, self.parts.shutdown.clone()));
         self.parts.tracker.spawn(server.run(self.parts.shutdown.clone()));
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
         self.services.stand_in(slice.clone());

@@ -5,6 +5,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,6 +16,8 @@ use tokio::time::{Instant, timeout};
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a server that did not answer is asked last.
 const REST: Duration = Duration::from_secs(10);
+/// How long what was read of a resolv.conf is taken for true.
+const FRESH: Duration = Duration::from_secs(5);
 /// The longest datagram that we read, and so the longest that a server is told to send.
 const MAX_UDP: u16 = 4096;
 
@@ -22,7 +25,17 @@ const MAX_UDP: u16 = 4096;
 /// questions waits for it. It is still asked when no other answers: it may have been slow for one name only.
 pub struct Resolvers {
     servers: Mutex<Arc<[Server]>>,
+    /// With the time from which it is to be read again.
+    file: Option<(ResolvConf, Mutex<Instant>)>,
     entropy: Arc<dyn Entropy>,
+}
+
+/// Where the machine names its name servers. It gets others with another network, and may have none when it starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResolvConf {
+    pub path: PathBuf,
+    /// Addresses that lead back to ourselves.
+    pub own: Vec<IpAddr>,
 }
 
 struct Server {
@@ -41,7 +54,7 @@ pub enum Unanswered {
 
 /// The `nameserver` lines of a resolv.conf (resolv.conf(5)), without those that lead back to ourselves.
 /// Whatever does not parse is passed over.
-pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
+fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = (words.next()? == "nameserver").then(|| words.next())??;
@@ -52,15 +65,30 @@ pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
 }
 
 impl Resolvers {
-    pub fn new(servers: Vec<SocketAddr>, entropy: Arc<dyn Entropy>) -> Self {
-        let resolvers = Resolvers { servers: Mutex::new(Vec::new().into()), entropy };
+    /// Those that `file` names take the place of `servers`.
+    pub fn new(servers: Vec<SocketAddr>, file: Option<ResolvConf>, entropy: Arc<dyn Entropy>) -> Self {
+        let file = file.map(|file| (file, Mutex::new(Instant::now())));
+        let resolvers = Resolvers { servers: Mutex::new(Vec::new().into()), file, entropy };
         resolvers.set(servers);
+        resolvers.refresh();
         resolvers
+    }
+
+    /// Reads the file, unless that was done lately.
+    fn refresh(&self) {
+        let Some((file, due)) = &self.file else { return };
+        // Held while it is read: a question that comes meanwhile must not go to the servers of long ago.
+        let mut due = due.lock().unwrap_or_else(|e| e.into_inner());
+        let now = Instant::now();
+        if now >= *due {
+            *due = now + FRESH;
+            self.set(parse_resolv_conf(&std::fs::read_to_string(&file.path).unwrap_or_default(), &file.own));
+        }
     }
 
     /// Asks these from now on. None at all changes nothing: a resolv.conf is empty while it is written, and a wrong
     /// "no such name" would be remembered.
-    pub fn set(&self, addresses: Vec<SocketAddr>) {
+    fn set(&self, addresses: Vec<SocketAddr>) {
         let mut servers = self.servers.lock().unwrap_or_else(|e| e.into_inner());
         if !addresses.is_empty() && !servers.iter().map(|server| &server.address).eq(&addresses) {
             *servers = addresses
@@ -71,6 +99,7 @@ impl Resolvers {
     }
 
     fn servers(&self) -> Arc<[Server]> {
+        self.refresh();
         self.servers.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
@@ -197,7 +226,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_rests_and_is_tried_by_one() {
-        let resolvers = Resolvers::new(vec!["127.0.0.1:1".parse().unwrap()], Arc::new(Zeros));
+        let resolvers = Resolvers::new(vec!["127.0.0.1:1".parse().unwrap()], None, Arc::new(Zeros));
         let servers = resolvers.servers();
         let server = &servers[0];
         assert!(server.may_be_asked() && server.may_be_asked());
@@ -207,7 +236,7 @@ mod tests {
         assert!(server.may_be_asked() && !server.may_be_asked());
         server.recovered();
         assert!(server.may_be_asked() && server.may_be_asked());
-        let none = Resolvers::new(vec![], Arc::new(Zeros));
+        let none = Resolvers::new(vec![], None, Arc::new(Zeros));
         let query = Message::query();
         assert_eq!(none.ask(&query, false).await.unwrap_err(), Unanswered::NoServers);
     }
@@ -215,7 +244,7 @@ mod tests {
     #[test]
     fn other_servers_take_the_place_of_the_old_ones() {
         let [a, b]: [SocketAddr; 2] = ["127.0.0.1:1", "127.0.0.1:2"].map(|a| a.parse().unwrap());
-        let resolvers = Resolvers::new(vec![], Arc::new(Zeros));
+        let resolvers = Resolvers::new(vec![], None, Arc::new(Zeros));
         let check = |given: Vec<SocketAddr>, expect: SocketAddr, resting: bool| {
             resolvers.set(given);
             let servers = resolvers.servers();
@@ -227,6 +256,26 @@ mod tests {
         check(vec![a], a, true);
         check(vec![], a, true);
         check(vec![b], b, false);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_file_is_read_again_when_it_is_needed_and_old() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("resolv.conf");
+        let file = ResolvConf { path: path.clone(), own: Vec::new() };
+        let resolvers = Resolvers::new(vec![], Some(file), Arc::new(Zeros));
+        for (text, after, expect) in [
+            ("nameserver 192.0.2.1", Duration::ZERO, None),
+            ("nameserver 192.0.2.1", FRESH, Some("192.0.2.1:53")),
+            ("nameserver 192.0.2.2", FRESH / 2, Some("192.0.2.1:53")),
+            ("nameserver 192.0.2.2", FRESH / 2, Some("192.0.2.2:53")),
+            ("", FRESH, Some("192.0.2.2:53")),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            tokio::time::advance(after).await;
+            let first = resolvers.servers().first().map(|server| server.address.to_string());
+            assert_eq!(first.as_deref(), expect, "{text} {after:?}");
+        }
     }
 
     #[test]

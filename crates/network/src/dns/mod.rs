@@ -18,7 +18,7 @@ mod objects;
 mod server;
 mod zone;
 
-pub use forward::{Resolvers, parse_resolv_conf};
+pub use forward::{ResolvConf, Resolvers};
 pub use objects::service_objects;
 pub use server::{BindError, Config, Handle, Server};
 pub use zone::{Answer, Question, Zone, answer};

@@ -1,6 +1,6 @@
 //! Sockets around [`answer`](super::answer).
 
-use super::forward::{Resolvers, Unanswered};
+use super::forward::{ResolvConf, Resolvers, Unanswered};
 use super::zone::{Answer, Question, Zone, answer};
 use api::core::v1::Service;
 use api::discovery::v1::EndpointSlice;
@@ -41,9 +41,10 @@ pub struct Config {
     pub listen: Vec<SocketAddr>,
     /// `cluster.local` by default.
     pub domain: String,
-    /// Who to ask for other names; see [`parse_resolv_conf`](super::parse_resolv_conf). With nobody to ask,
-    /// such names do not exist (NXDOMAIN), at once.
+    /// Who to ask for other names. With nobody to ask, such names do not exist (NXDOMAIN), at once.
     pub resolvers: Vec<SocketAddr>,
+    /// A file whose name servers are asked instead, from the moment that it has any.
+    pub resolv_conf: Option<ResolvConf>,
     /// Ranges of pods and Services, whose reverse names are never asked of others.
     pub reverse: Vec<Prefix>,
     /// Seconds; 5 to 30 is sensible.
@@ -56,6 +57,7 @@ impl Config {
             listen,
             domain: "cluster.local".to_owned(),
             resolvers: Vec::new(),
+            resolv_conf: None,
             reverse: Vec::new(),
             ttl: 5,
         }
@@ -74,7 +76,7 @@ pub struct Server {
 
 struct Core {
     zone: Zone,
-    resolvers: Arc<Resolvers>,
+    resolvers: Resolvers,
     /// Turns the order of several addresses from answer to answer: most clients take the first.
     turn: AtomicUsize,
     waiting: Semaphore,
@@ -88,19 +90,13 @@ struct Stats {
     failed: AtomicU64,
 }
 
-/// Numbers and resolvers of a running server. Cheap to clone.
+/// Numbers of a running server. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     stats: Arc<Stats>,
-    resolvers: Arc<Resolvers>,
 }
 
 impl Handle {
-    /// See [`Resolvers::set`].
-    pub fn set_resolvers(&self, addresses: Vec<SocketAddr>) {
-        self.resolvers.set(addresses);
-    }
-
     /// In Prometheus' text format.
     pub fn metrics(&self) -> String {
         let get = |n: &AtomicU64| n.load(Ordering::Relaxed);
@@ -139,7 +135,7 @@ impl Server {
         }
         let core = Core {
             zone: Zone::of(&config.domain, config.ttl, config.reverse, informers),
-            resolvers: Arc::new(Resolvers::new(config.resolvers, entropy)),
+            resolvers: Resolvers::new(config.resolvers, config.resolv_conf, entropy),
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
             stats: Arc::default(),
@@ -160,7 +156,7 @@ impl Server {
     }
 
     pub fn handle(&self) -> Handle {
-        Handle { stats: self.core.stats.clone(), resolvers: self.core.resolvers.clone() }
+        Handle { stats: self.core.stats.clone() }
     }
 
     /// Runs until `shutdown`. Questions that come before the first list is there wait in the sockets: a wrong
