@@ -4,8 +4,10 @@
 //! functions say in their result whether they changed anything; what is already so is not touched.
 
 mod prefix;
+mod watch;
 
 pub use prefix::{Prefix, PrefixError};
+pub use watch::RouteWatch;
 
 use crate::netns::Namespace;
 use crate::{Error, Result};

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use api::core::v1::Node;
 use client::{Informer, SharedInformers};
-use linux::netlink::{Netlink, Prefix, Route};
+use linux::netlink::{Netlink, Prefix, Route, RouteWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// How often routes are looked at while there are other nodes: the kernel drops them when their link goes down.
-const PERIOD: Duration = Duration::from_secs(10);
+/// How long after the kernel has told of a change the routes are looked at: changes come in bursts.
+const SETTLE: Duration = Duration::from_secs(1);
+/// How long after a failure.
+const RETRY: Duration = Duration::from_secs(10);
 
 /// What the routes of a node depend on beside the Nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,18 +103,36 @@ pub async fn run(config: Config, informers: SharedInformers, shutdown: Cancellat
         return;
     }
     loop {
-        let all = nodes.store().list();
-        let mut again = if all.len() > 1 { PERIOD } else { Duration::MAX };
-        if let Err(error) = sync(&config, &all).await {
+        let watch = sync_and_watch(&config, &nodes.store().list()).await;
+        if let Err(error) = &watch {
             tracing::warn!(error = %error.chain(), "pods on another node cannot be reached; trying again");
-            again = PERIOD;
         }
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
             () = changed.notified() => {}
-            () = tokio::time::sleep(again) => {}
+            () = due(watch) => {}
         }
+    }
+}
+
+/// Routes are watched while there are other nodes: the kernel drops them when their link goes down.
+async fn sync_and_watch(config: &Config, nodes: &[Arc<Node>]) -> linux::Result<Option<RouteWatch>> {
+    let ipv6 = config.cluster_cidrs.iter().any(|range| !range.is_ipv4());
+    // First, so that no change falls between the two.
+    let watch = (nodes.len() > 1).then(|| RouteWatch::open(ipv6)).transpose();
+    sync(config, nodes).await.and(watch)
+}
+
+/// Waits until the routes are worth another look, though no Node has changed.
+async fn due(watch: linux::Result<Option<RouteWatch>>) {
+    match watch {
+        Ok(Some(watch)) => {
+            watch.changed().await;
+            tokio::time::sleep(SETTLE).await;
+        }
+        Ok(None) => std::future::pending().await,
+        Err(_) => tokio::time::sleep(RETRY).await,
     }
 }
 

@@ -1,0 +1,58 @@
+//! Hearing from the kernel that routes have changed.
+
+use crate::{Error, Result};
+use rtnetlink::constants::{RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
+
+/// Tells of the first change of any route since it was opened.
+///
+/// IPv4 routes that go with their link go without a word. But when the link is back, so is the route to its own
+/// network, and that is told. So links need not be watched, of which every container brings one.
+pub struct RouteWatch(TokioSocket);
+
+impl RouteWatch {
+    /// For IPv4, and for IPv6 if asked. In the calling thread's network namespace, within a tokio runtime.
+    pub fn open(ipv6: bool) -> Result<Self> {
+        let failed = |e: std::io::Error| Error::new("listening for changes of routes", e);
+        let groups = if ipv6 { RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE } else { RTMGRP_IPV4_ROUTE };
+        let mut socket = TokioSocket::new(NETLINK_ROUTE).map_err(failed)?;
+        socket.socket_mut().bind(&SocketAddr::new(0, groups)).map_err(failed)?;
+        Ok(RouteWatch(socket))
+    }
+
+    pub async fn changed(self) {
+        // An error says that more has changed than the socket holds.
+        let _ = self.0.recv_from_full().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::netlink::Netlink;
+    use crate::netns::Namespace;
+    use std::time::Duration;
+    use tokio::time::timeout;
+
+    #[test]
+    fn a_link_is_told_of_only_if_it_brings_a_route() {
+        if !crate::testing::root_or_skip("changes of routes") {
+            return;
+        }
+        let run = async || {
+            let net = Netlink::connect().unwrap();
+            let watch = RouteWatch::open(false).unwrap();
+            net.add_veth("v0", "v1").await.unwrap();
+            net.set_up(net.expect_link("v1").await.unwrap().index).await.unwrap();
+            assert!(timeout(Duration::from_millis(100), watch.changed()).await.is_err());
+
+            let index = net.expect_link("v0").await.unwrap().index;
+            net.ensure_address(index, "10.9.0.1/24".parse().unwrap()).await.unwrap();
+            let watch = RouteWatch::open(false).unwrap();
+            net.set_up(index).await.unwrap();
+            timeout(Duration::from_secs(60), watch.changed()).await.unwrap();
+        };
+        Namespace::new().unwrap().run_async(run).unwrap();
+    }
+}
