@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use apimachinery::codec::yaml;
 use base64::Engine;
 use http::HeaderValue;
 use serde::Deserialize;
 
 use crate::TransportError;
-use crate::client::null_is_empty;
 use crate::transport::proxy;
 
 /// Everything that a connection needs.
@@ -84,20 +84,23 @@ impl Access {
         directory: &Path,
         context: Option<&str>,
     ) -> Result<Access, KubeconfigError> {
-        let config: Kubeconfig = serde_saphyr::from_str(text)
-            .map_err(|error| KubeconfigError::Syntax { what: error.to_string() })?;
+        let config = Kubeconfig::parse(text)?;
         let missing =
             |kind: &'static str, name: &str| KubeconfigError::Missing { kind, name: name.to_owned() };
         let name = context.unwrap_or(&config.current_context);
-        let context =
-            config.contexts.iter().find(|c| c.name == name).ok_or_else(|| missing("context", name))?;
-        let context = &context.context;
+        // What has no name is found without a context.
+        let unnamed = Context::default();
+        let context = match config.contexts.iter().find(|c| c.name == name) {
+            Some(named) => &named.context,
+            None if name.is_empty() && config.clusters.iter().any(|c| c.name.is_empty()) => &unnamed,
+            None => return Err(missing("context", name)),
+        };
         let cluster = config.clusters.iter().find(|c| c.name == context.cluster);
         let cluster = &cluster.ok_or_else(|| missing("cluster", &context.cluster))?.cluster;
         let user = match config.users.iter().find(|u| u.name == context.user) {
             Some(user) => user.user.access(directory)?,
-            None if context.user.is_empty() => Access::default(),
-            None => return Err(missing("user", &context.user)),
+            // Files of webhooks that want no credentials name a user all the same.
+            None => Access::default(),
         };
         Ok(Access {
             server: cluster.server.clone(),
@@ -125,8 +128,7 @@ impl Access {
         text: &str,
         directory: &Path,
     ) -> Result<(BTreeMap<String, Access>, Option<String>), KubeconfigError> {
-        let config: Kubeconfig = serde_saphyr::from_str(text)
-            .map_err(|error| KubeconfigError::Syntax { what: error.to_string() })?;
+        let config = Kubeconfig::parse(text)?;
         let users = config.users.iter().map(|user| Ok((user.name.clone(), user.user.access(directory)?)));
         let current = config.contexts.iter().find(|context| context.name == config.current_context);
         Ok((users.collect::<Result<_, _>>()?, current.map(|current| current.context.user.clone())))
@@ -209,7 +211,7 @@ pub enum KubeconfigError {
     /// It refers to something that it does not hold.
     #[error("the kubeconfig has no {kind} {name:?}")]
     Missing {
-        /// `context`, `cluster` or `user`.
+        /// `context` or `cluster`.
         kind: &'static str,
         /// Its name.
         name: String,
@@ -230,20 +232,27 @@ pub enum KubeconfigError {
     },
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
 struct Kubeconfig {
-    #[serde(default)]
     current_context: String,
-    #[serde(default, deserialize_with = "null_is_empty")]
     clusters: Vec<NamedCluster>,
-    #[serde(default, deserialize_with = "null_is_empty")]
     contexts: Vec<NamedContext>,
-    #[serde(default, deserialize_with = "null_is_empty")]
     users: Vec<NamedUser>,
 }
 
-#[derive(Deserialize)]
+impl Kubeconfig {
+    fn parse(text: &str) -> Result<Self, KubeconfigError> {
+        let value =
+            yaml::settings(text).map_err(|error| KubeconfigError::Syntax { what: error.to_string() })?;
+        let read = tree::from_value::<Option<Self>>(value);
+        read.map(Option::unwrap_or_default)
+            .map_err(|error| KubeconfigError::Syntax { what: error.to_string() })
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct NamedCluster {
     name: String,
     cluster: Cluster,
@@ -260,7 +269,8 @@ struct Cluster {
     proxy_url: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct NamedContext {
     name: String,
     context: Context,
@@ -274,10 +284,10 @@ struct Context {
     namespace: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct NamedUser {
     name: String,
-    #[serde(default)]
     user: User,
 }
 
@@ -333,7 +343,7 @@ fn secret(
 ) -> Result<Option<Secret>, KubeconfigError> {
     if !data.is_empty() {
         let bytes = base64::engine::general_purpose::STANDARD
-            .decode(data.trim())
+            .decode(data.trim().replace(['\r', '\n'], ""))
             .map_err(|error| KubeconfigError::Data { field, what: error.to_string() })?;
         return Ok(Some(Secret::Inline(bytes)));
     }
@@ -361,13 +371,33 @@ users:
   user: {token: abc, tokenFile: token}
 contexts:
 - {name: a, context: {cluster: c, user: u}}
-- {name: b, context: {cluster: d, user: t, namespace: n}}
+- {name: b, context: {cluster: d, user: t, namespace: ns}}
 ";
 
     #[test]
     fn kubectl_writes_null_for_an_empty_list() {
         let text = "clusters: null\ncontexts: null\ncurrent-context: ''\nusers: null\n";
         assert!(Access::users(text, Path::new("")).unwrap().0.is_empty());
+    }
+
+    /// Upstream's API server (v1.36.2) starts with such files, and calls their webhooks.
+    #[test]
+    fn as_people_write_them() {
+        let read = |text: &str| Access::from_kubeconfig_text(text, Path::new(""), None).unwrap();
+        for (old, new) in [
+            ("preferences: {}", "preferences: {}\npreferences: {}"),
+            ("namespace: ns}}\n", "namespace: ns}}\n---\n"),
+            ("user: {token: abc, tokenFile: token}", "user:"),
+            ("token: abc", "token: null"),
+            ("user: u}", "user: unlisted}"),
+            ("clusters:\n", "clusters:\n- name: bare\n"),
+            ("UEVN", r#""UE\r\nVN\n""#),
+        ] {
+            let authority = read(&TEXT.replace(old, new)).certificate_authority;
+            assert_eq!(authority, Some(Secret::Inline(b"PEM".to_vec())), "{new}");
+        }
+        let unnamed = read("clusters:\n- cluster: {server: 'https://h'}\nusers:\n- user: {token: t}\n");
+        assert_eq!(unnamed.token, Some(Secret::Inline(b"t".to_vec())));
     }
 
     #[test]
@@ -389,7 +419,7 @@ contexts:
         let b = Access::from_kubeconfig_text(TEXT, dir, Some("b")).unwrap();
         assert_eq!(b.token, Some(Secret::File("/dir/token".into())));
         assert!(b.insecure_skip_tls_verify);
-        assert_eq!(b.namespace, "n");
+        assert_eq!(b.namespace, "ns");
         let missing = Access::from_kubeconfig_text(TEXT, dir, Some("x")).unwrap_err();
         assert_eq!(missing.to_string(), "the kubeconfig has no context \"x\"");
     }

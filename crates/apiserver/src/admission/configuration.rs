@@ -132,9 +132,9 @@ impl Configuration {
             }
             let broken = |why: String| Error::OfPlugin { plugin: entry.name.clone(), why };
             let given = match entry.configuration {
-                Some(given) if !given.is_null() => given,
-                _ if entry.path.is_empty() => continue,
-                _ => parse(&open(&entry.path).map_err(broken)?).map_err(broken)?,
+                Some(given) => given,
+                None if entry.path.is_empty() => continue,
+                None => parse(&open(&entry.path).map_err(broken)?).map_err(broken)?,
             };
             self.of_plugin(&entry.name, &given, &open)?;
         }
@@ -166,8 +166,7 @@ impl Configuration {
                         check(given, "resourcequota.admission.k8s.io", &versions, kind).map_err(|_| why)
                     })
                     .map_err(broken)?;
-                let limited = given.get("limitedResources").filter(|list| !list.is_null());
-                self.limited_resources = match limited {
+                self.limited_resources = match given.get("limitedResources") {
                     Some(list) => Vec::deserialize(list).map_err(|e| broken(e.to_string()))?,
                     None => Vec::new(),
                 };
@@ -214,9 +213,9 @@ fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> 
     Credentials::read(&open(path)?, file.parent().unwrap_or(file))
 }
 
-/// YAML or JSON.
+/// YAML or JSON, without the fields that are null.
 pub(crate) fn parse(text: &str) -> Result<Value, String> {
-    apimachinery::codec::yaml::parse(text.as_bytes()).map(|(value, _)| value).map_err(|e| e.to_string())
+    apimachinery::codec::yaml::settings(text).map_err(|e| e.to_string())
 }
 
 fn check(given: &Value, group: &str, versions: &[&str], kind: &str) -> Result<(), String> {

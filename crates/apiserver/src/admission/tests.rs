@@ -947,7 +947,8 @@ fn configured() {
         read("PodSecurity", given)
     };
     let exempt = json!({"usernames": ["eve"], "namespaces": ["free"], "runtimeClasses": ["vm"]});
-    let set = security(json!({"enforce": "baseline", "warn-version": "v1.20"}), exempt).unwrap();
+    let set =
+        security(json!({"enforce": "baseline", "warn-version": "v1.20", "audit": null}), exempt).unwrap();
     let chain = Chain::new(&[], &["ServiceAccount", "RuntimeClass", "NamespaceLifecycle"], set);
     let host = |class: Option<&str>| {
         json!({"metadata": {"name": "p"},

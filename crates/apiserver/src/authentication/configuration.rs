@@ -136,7 +136,6 @@ pub(crate) const GROUP: &str = "apiserver.config.k8s.io";
 /// When it is none, or of another kind.
 pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -> Result<Value, String> {
     let mut value = crate::admission::configuration::parse(text)?;
-    drop_nulls(&mut value);
     let object = value.as_object_mut().ok_or_else(|| format!("expected {kind}"))?;
     let mut take = |key: &str| match object.remove(key) {
         Some(Value::String(text)) => text,
@@ -152,17 +151,6 @@ pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -
         return Err(format!("no kind {found:?} is registered for version {version:?}: expected {kind}"));
     }
     Ok(value)
-}
-
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
 }
 
 impl Configuration {

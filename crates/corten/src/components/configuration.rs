@@ -25,7 +25,7 @@ pub fn decode_with<T: DeserializeOwned>(
     anyway: &[(&str, &str)],
     idle: &[(&str, &str)],
 ) -> Result<T> {
-    let mut value: Value = serde_saphyr::from_str(text).context("decoding it")?;
+    let mut value = apimachinery::codec::yaml::settings(text).context("decoding it")?;
     let object = value.as_object_mut().context("it is no object")?;
     let (version, is) = (object.remove("apiVersion"), object.remove("kind"));
     if version != Some(api_version.into()) || is != Some(kind.into()) {
@@ -118,6 +118,7 @@ mod tests {
             }
         };
         check("kubeconfig: /a", Ok(()));
+        check("kubeconfig: /a\nqps:\n---\n", Ok(()));
         check("logging: {verbosity: 0, options: {json: {infoBufferSize: '0'}}}\ntracing: null", Ok(()));
         check("logging: {verbosity: 3}", Err("logging is not built"));
         check("tracing: 0", Err("tracing is not built"));

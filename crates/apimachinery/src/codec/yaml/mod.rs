@@ -48,6 +48,24 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     document::read(first_document(text))
 }
 
+/// Reads a file of settings, in YAML or JSON. A field that is null is absent, as it is to Go: templates leave keys without a value.
+pub fn settings(text: &str) -> Result<Value, Error> {
+    let (mut value, _) = parse(text.as_bytes())?;
+    drop_nulls(&mut value);
+    Ok(value)
+}
+
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
+}
+
 /// What follows the first document is not looked at.
 fn first_document(text: &str) -> &str {
     let (mut length, mut begun) = (0, false);

@@ -20,6 +20,11 @@ fn yaml_is_read_as_json() {
     check("d: 2026-11-21\n", json!({"d": "2026-11-21"}));
 }
 
+#[test]
+fn a_setting_without_a_value_is_absent() {
+    assert_eq!(settings("a:\nb:\n- c: ~\n  d: 1\n---\n").unwrap(), json!({"b": [{"d": 1}]}));
+}
+
 /// Each line has a value as it was written, and what upstream's server (v1.36.2) stored of it unless it refused it.
 #[test]
 fn values_mean_what_they_mean_upstream() {
