@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use apimachinery::codec::yaml;
+use apimachinery::percent;
 use base64::Engine;
 use http::HeaderValue;
 use serde::Deserialize;
@@ -102,7 +103,7 @@ impl Access {
             // Files of webhooks that want no credentials name a user all the same.
             None => Access::default(),
         };
-        Ok(Access {
+        let access = Access {
             server: cluster.server.clone(),
             certificate_authority: secret(
                 "certificate-authority-data",
@@ -119,7 +120,25 @@ impl Access {
                 context.namespace.clone()
             },
             ..user
-        })
+        };
+        Ok(access.by_url())
+    }
+
+    /// What the server's URL means for the credentials. A user's token or password does not travel without TLS. A name and a
+    /// password in the URL itself come before them, and leave it, for it is shown in errors.
+    fn by_url(mut self) -> Access {
+        let Some((scheme, rest)) = self.server.split_once("://") else { return self };
+        if !scheme.eq_ignore_ascii_case("https") {
+            (self.token, self.basic) = (None, None);
+        }
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        if let Some((login, host)) = authority.rsplit_once('@') {
+            let (name, password) = login.split_once(':').unwrap_or((login, ""));
+            self.token = None;
+            self.basic = Some((percent::decode(name, false), percent::decode(password, false)));
+            self.server = format!("{scheme}://{host}{path}");
+        }
+        self
     }
 
     /// The credentials of all users in a kubeconfig's text, by name, and the current context's user, if there is one:
@@ -398,6 +417,21 @@ contexts:
         }
         let unnamed = read("clusters:\n- cluster: {server: 'https://h'}\nusers:\n- user: {token: t}\n");
         assert_eq!(unnamed.token, Some(Secret::Inline(b"t".to_vec())));
+    }
+
+    #[test]
+    fn the_url_has_a_say_in_the_credentials() {
+        for (given, server, expect) in [
+            ("https://h/a@b", "https://h/a@b", Some("Bearer t")),
+            ("http://h", "http://h", None),
+            ("https://a:b@h/x", "https://h/x", Some("Basic YTpi")),
+            ("http://%61:b@h:1", "http://h:1", Some("Basic YTpi")),
+        ] {
+            let text = format!("clusters:\n- cluster: {{server: '{given}'}}\nusers:\n- user: {{token: t}}\n");
+            let access = Access::from_kubeconfig_text(&text, Path::new(""), None).unwrap();
+            assert_eq!(access.server, server);
+            assert_eq!(access.bearer().unwrap(), expect.map(HeaderValue::from_static), "{given}");
+        }
     }
 
     #[test]
