@@ -47,7 +47,7 @@ impl Endpoint {
     pub fn from_kubeconfig(file: &Path) -> Result<Self, Error> {
         let access =
             Access::from_kubeconfig(file, None).map_err(|e| Error::Configuration(with_causes(&e)))?;
-        Self::new(access)
+        Self::new(Access { server: with_clean_path(&access.server), ..access })
     }
 
     /// A URL, with the authorities (PEM) that its server is believed by, or the machine's.
@@ -185,6 +185,14 @@ impl Endpoint {
     }
 }
 
+/// The URL that client-go calls: no slash is doubled, and none ends the path. Routers tell `/audit/` from `/audit`.
+fn with_clean_path(url: &str) -> String {
+    let (before, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let Some((scheme, rest)) = before.split_once("://") else { return url.to_owned() };
+    let Some((host, path)) = rest.split_once('/') else { return url.to_owned() };
+    format!("{scheme}://{host}/{}{query}", crate::proxy::target::cleaned(path).trim_matches('/'))
+}
+
 /// Whether another try may do better.
 fn may_pass(failure: &Error) -> bool {
     match failure {
@@ -205,4 +213,18 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
         cause = next.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_path_of_a_kubeconfig_is_cleaned() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (given, expect) in [("", "/"), ("/", "/"), ("/audit/", "/audit"), ("//a//b/?c=/", "/a/b?c=/")] {
+            std::fs::write(&file, format!("clusters:\n- cluster: {{server: 'http://h{given}'}}\n")).unwrap();
+            assert_eq!(Endpoint::from_kubeconfig(file.path()).unwrap().path.to_string(), expect);
+        }
+    }
 }
