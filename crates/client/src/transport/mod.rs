@@ -2,6 +2,7 @@
 
 mod http_transport;
 pub(crate) mod proxy;
+mod system_roots;
 mod tls;
 
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! The TLS side of a connection: which server is believed, and how the client proves itself.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -11,21 +10,11 @@ use super::TransportError;
 use crate::handshake::{AnyServer, believing};
 use crate::{Access, Secret};
 
-/// Where Go looks for the authorities that the machine believes.
-pub(super) const SYSTEM_ROOTS: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-/// Who names no authority believes those in the first of these files that is there.
-pub(super) fn or_authorities(mut access: Access, files: &[&str]) -> Access {
+/// Who names no authority believes those that the machine believes.
+pub(super) fn or_authorities(mut access: Access) -> Access {
     if access.certificate_authority.is_none() && !access.insecure_skip_tls_verify {
         access.certificate_authority =
-            files.iter().map(PathBuf::from).find(|path| path.exists()).map(Secret::File);
+            Some(Secret::Inline(super::system_roots::SYSTEM_ROOTS.as_bytes().to_vec()));
     }
     access
 }
@@ -87,10 +76,8 @@ mod tests {
 
     #[test]
     fn the_machines_authorities_count_only_where_none_is_named() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let files = ["/no/such/file", file.path().to_str().unwrap()];
-        let believed = |access: Access| or_authorities(access, &files).certificate_authority;
-        assert_eq!(believed(Access::default()), Some(Secret::File(file.path().to_owned())));
+        let believed = |access: Access| or_authorities(access).certificate_authority;
+        assert!(believed(Access::default()).is_some());
         let own = Some(Secret::Inline(Vec::new()));
         assert_eq!(believed(Access { certificate_authority: own.clone(), ..Access::default() }), own);
         assert_eq!(believed(Access { insecure_skip_tls_verify: true, ..Access::default() }), None);
