@@ -2,6 +2,7 @@
 //! configuration for each of some plugins, in the file itself or in another one (upstream
 //! `apiserver/pkg/admission/config.go`), and a few flags.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -126,9 +127,14 @@ impl Configuration {
         if !known || document.kind != "AdmissionConfiguration" {
             return Err(Error::Kind { kind: document.kind, api_version: document.api_version });
         }
+        let mut seen = BTreeSet::new();
         for entry in document.plugins {
             if !names().any(|name| name == entry.name) {
                 return Err(Error::Plugin(entry.name));
+            }
+            // A plugin's first entry counts.
+            if !seen.insert(entry.name.clone()) {
+                continue;
             }
             let broken = |why: String| Error::OfPlugin { plugin: entry.name.clone(), why };
             let given = match entry.configuration {

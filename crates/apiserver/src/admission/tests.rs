@@ -996,3 +996,16 @@ fn configured() {
         assert_eq!(got.unwrap_err(), expect);
     }
 }
+
+#[test]
+fn the_first_entry_of_a_plugin_counts() {
+    let entry = |matched: &str| {
+        json!({"name": "ResourceQuota", "configuration": {"apiVersion": "apiserver.config.k8s.io/v1",
+            "kind": "ResourceQuotaConfiguration", "limitedResources": [{"resource": "pods", "matchContains": [matched]}]}})
+    };
+    let (first, second) = (entry("cpu"), entry("memory"));
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [first, second]});
+    let mut set = configuration::Configuration::default();
+    set.read(&file.to_string(), |path| Err(path.to_owned())).unwrap();
+    assert_eq!(set.limited_resources[0].match_contains, ["cpu"]);
+}
