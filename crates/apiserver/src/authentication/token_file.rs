@@ -10,8 +10,6 @@ use super::{UserInfo, authenticated};
 pub enum Error {
     #[error("token file line {0}: at least token, user name and user uid are needed")]
     TooFewColumns(usize),
-    #[error("token file line {0}: empty token")]
-    EmptyToken(usize),
 }
 
 /// The users by their tokens.
@@ -30,7 +28,8 @@ impl Tokens {
                 return Err(Error::TooFewColumns(i + 1));
             };
             if token.is_empty() {
-                return Err(Error::EmptyToken(i + 1));
+                tracing::warn!(line = i + 1, "the token file has a line without a token");
+                continue;
             }
             let groups: Vec<&str> = match rest.first() {
                 // An empty column is one group without a name, to upstream too.
@@ -48,7 +47,7 @@ impl Tokens {
     }
 }
 
-/// A line of comma-separated values; a column in double quotes may hold commas, and quotes doubled.
+/// A line of comma-separated values; a column in double quotes may hold commas, and quotes doubled. Spaces count.
 fn columns(line: &str) -> Vec<String> {
     let mut out = vec![String::new()];
     let mut quoted = false;
@@ -70,5 +69,19 @@ fn columns(line: &str) -> Vec<String> {
             }
         }
     }
-    out.iter().map(|c| c.trim_start().to_owned()).collect()
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_token_is_nobodys_and_spaces_count() {
+        let tokens = Tokens::parse(",a,1\nt, u,2, system:masters\r\n").unwrap();
+        assert!(tokens.get("").is_none());
+        let user = tokens.get("t").unwrap();
+        assert_eq!(user.name, " u");
+        assert_eq!(user.groups[0], " system:masters");
+    }
 }
