@@ -69,6 +69,18 @@ fn one_that_is_marked_as_an_authority_is_checked_like_any() {
 }
 
 #[test]
+fn a_name_may_be_in_an_older_type_of_text() {
+    use rcgen::DnValue::{BmpString, TeletexString};
+    let (root, key) = (Authority::new(), rcgen::KeyPair::generate().unwrap());
+    for name in [TeletexString("a_b".try_into().unwrap()), BmpString("a_b".try_into().unwrap())] {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        let own = params.signed_by(&key, &root.issuer).unwrap();
+        assert_eq!(who(root.pem().as_bytes(), own.der(), 2027).unwrap().0, "a_b");
+    }
+}
+
+#[test]
 fn of_a_long_chain_the_first_are_looked_at() {
     let named = |name: &str| {
         let mut params = rcgen::CertificateParams::default();

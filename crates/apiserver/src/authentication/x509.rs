@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
 use jiff::{SignedDuration, Timestamp};
+use kinds::certificates::attribute_text;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -177,13 +178,13 @@ fn verifier(authorities: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCer
 /// The user that a certificate names. Go takes the last common name, and so do we.
 fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInfo>> {
     let subject = cert.subject();
-    let name = subject.iter_common_name().last()?.as_str().ok()?;
+    let name = attribute_text(subject.iter_common_name().last()?)?;
     if name.is_empty() {
         return None;
     }
-    let mut user = UserInfo::new(name, &[]);
+    let mut user = UserInfo::new(name.as_str(), &[]);
     user.uid = uid.into();
-    user.groups.extend(subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned));
+    user.groups.extend(subject.iter_organization().filter_map(attribute_text));
     let fingerprint: String = Sha256::digest(der).iter().map(|b| format!("{b:02x}")).collect();
     user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={fingerprint}")]);
     Some(authenticated(user))

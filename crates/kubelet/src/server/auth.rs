@@ -8,6 +8,7 @@ use api::authorization::v1::{ResourceAttributes, SubjectAccessReviewSpec};
 use client::Client;
 use client::reviews::{Lifetimes, Reviews};
 use http::{Request, StatusCode};
+use kinds::certificates::attribute_text;
 
 use super::tls::Certificate;
 use crate::config::{Authorization, Config};
@@ -150,9 +151,8 @@ impl Auth {
 fn user_of_certificate(der: &[u8]) -> Option<User> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let subject = certificate.subject();
-    let name = subject.iter_common_name().last()?.as_str().ok().filter(|name| !name.is_empty())?.to_owned();
-    let mut groups: Vec<String> =
-        subject.iter_organization().filter_map(|o| o.as_str().ok().map(str::to_owned)).collect();
+    let name = attribute_text(subject.iter_common_name().last()?).filter(|name| !name.is_empty())?;
+    let mut groups: Vec<String> = subject.iter_organization().filter_map(attribute_text).collect();
     groups.push("system:authenticated".into());
     Some(User { name, groups, ..User::default() })
 }
@@ -253,7 +253,7 @@ mod tests {
             (rcgen::DnType::CommonName, "kube-apiserver-kubelet-client"),
             (rcgen::DnType::OrganizationName, "kubeadm:cluster-admins"),
         ] {
-            params.distinguished_name.push(kind, value);
+            params.distinguished_name.push(kind, rcgen::DnValue::TeletexString(value.try_into().unwrap()));
         }
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
