@@ -17,10 +17,11 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("linux", &["apimachinery"]),
     ("oci", &[]),
     ("outbound", &[]),
+    ("handshake", &[]),
     ("api", &["apimachinery", "tree"]),
     ("kinds", &["apimachinery", "api", "apiextensions", "cel", "tree"]),
-    ("etcd", &["linux", "outbound"]),
-    ("client", &["apimachinery", "api", "linux", "outbound", "tree"]),
+    ("etcd", &["handshake", "linux", "outbound"]),
+    ("client", &["apimachinery", "api", "handshake", "linux", "outbound", "tree"]),
     ("cri", &["oci"]),
     (
         "apiserver",

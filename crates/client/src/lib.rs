@@ -18,7 +18,6 @@ mod discovery;
 mod dynamic;
 mod error;
 pub mod exposition;
-pub mod handshake;
 mod head;
 mod informer;
 mod kubeconfig;
@@ -35,6 +34,8 @@ mod store;
 pub mod streaming;
 mod transport;
 mod watch;
+
+pub use handshake;
 
 pub use backoff::Backoff;
 pub use bearer::bearer_token;

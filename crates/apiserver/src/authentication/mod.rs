@@ -19,7 +19,6 @@ pub mod token_file;
 pub mod token_webhook;
 mod websocket;
 pub mod x509;
-pub(crate) mod x509_direct;
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -9,16 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use arc_swap::ArcSwap;
 use jiff::{SignedDuration, Timestamp};
 use kinds::certificates::attribute_text;
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{CREDENTIAL_ID, UserInfo, authenticated, x509_direct};
-use crate::{metrics::Tally, server::tls::provider};
+use super::{CREDENTIAL_ID, UserInfo, authenticated};
+use crate::metrics::Tally;
 
 /// Why a CA bundle cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -108,19 +106,11 @@ impl Verifier {
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
         let end_of = |der: &[u8]| end(&X509Certificate::from_der(der).ok()?.1, now);
-        // To webpki a root is a name and a key, without an end.
-        let (valid, ends): (Vec<_>, Vec<_>) =
-            trust.authorities.iter().filter_map(|der| Some((der.clone(), end_of(der.as_ref())?))).unzip();
-        let verifier = match valid.len() {
-            0 => return Err("every authority of clients has expired or is not yet valid".into()),
-            all if all == trust.authorities.len() => trust.verifier.clone(),
-            _ => verifier(&valid).map_err(|e| e.to_string())?,
-        };
-        let direct = x509_direct::Certificate::of_version_1(leaf);
-        let verified = match direct.or_else(|| x509_direct::Certificate::of_an_authority(leaf)) {
-            Some(direct) => direct.verify(&valid, &provider().signature_verification_algorithms, now),
-            None => verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time).map(drop),
-        };
+        let ends: Vec<_> = trust.authorities.iter().filter_map(|der| end_of(der.as_ref())).collect();
+        if ends.is_empty() {
+            return Err("every authority of clients has expired or is not yet valid".into());
+        }
+        let verified = trust.verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time);
         verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
         let (_, cert) =
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
@@ -159,20 +149,9 @@ fn end(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Timestamp> {
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
     let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(ca_pem).collect();
     let authorities = authorities.map_err(|e| Error(e.to_string()))?;
-    let (pem, verifier) = (String::from_utf8_lossy(ca_pem).into_owned(), verifier(&authorities)?);
+    let verifier = client::handshake::admitting(authorities.clone(), Vec::new()).map_err(Error)?;
+    let pem = String::from_utf8_lossy(ca_pem).into_owned();
     Ok(Trust { pem, authorities, verifier, known: RwLock::default() })
-}
-
-fn verifier(authorities: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in authorities {
-        roots.add(certificate.clone()).map_err(|e| Error(e.to_string()))?;
-    }
-    if roots.is_empty() {
-        return Err(Error("no certificate in it".into()));
-    }
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-    verifier.build().map(client::handshake::bounded).map_err(|e| Error(e.to_string()))
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.

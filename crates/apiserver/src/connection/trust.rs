@@ -4,12 +4,11 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::{
-    CertificateError, ClientConfig, RootCertStore,
+    CertificateError, ClientConfig,
     client::{ResolvesClientCert, danger::ServerCertVerifier},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::server::tls;
 
@@ -55,10 +54,7 @@ impl Trust<'_> {
         if own.is_empty() && !self.authorities.is_empty() {
             return Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned());
         }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(if own.is_empty() { SYSTEM.clone() } else { own.clone() });
-        let verifier = client::handshake::believing(roots, own);
-        verifier.ok_or_else(|| "x509: certificate signed by unknown authority".to_owned())
+        Ok(client::handshake::believing(if own.is_empty() { SYSTEM.clone() } else { own }))
     }
 }
 
@@ -77,17 +73,9 @@ pub fn identity(certificate: &str, key: &str) -> Result<Arc<SingleCertAndKey>, S
 pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
     let chain = chain.map_err(|e| format!("reading a certificate: {e}"))?;
-    let broken = |e: &dyn std::fmt::Display| format!("reading a private key: {e}");
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| broken(&e))?;
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|e| broken(&e))?;
-    // Not by `keys_match`, which reads no certificate of version 1.
-    let first = chain.first().ok_or("reading a certificate: there is none")?;
-    let named = X509Certificate::from_der(first).map(|(_, it)| it.public_key().raw.to_vec());
-    let named = named.map_err(|e| format!("reading a certificate: {e}"))?;
-    if key.public_key().is_some_and(|public| *public != *named) {
-        return Err("the private key is not the certificate's".to_owned());
-    }
-    Ok(CertifiedKey::new(chain, key))
+    let key =
+        PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| format!("reading a private key: {e}"))?;
+    client::handshake::pair(chain, &key)
 }
 
 /// A failed handshake in Go's words.

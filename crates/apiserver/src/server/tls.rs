@@ -4,19 +4,14 @@
 use std::sync::Arc;
 
 pub use client::handshake::Agreement;
-use client::handshake::{self, AnyClient, AnyServer, Proof};
+use client::handshake::{AnyClient, AnyServer};
 use rustls::{
     CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
-    client::{
-        WantsClientCert,
-        danger::{HandshakeSignatureValid, ServerCertVerifier},
-    },
+    client::{WantsClientCert, danger::ServerCertVerifier},
     crypto::CryptoProvider,
     server::ResolvesServerCert,
 };
 use tokio_rustls::TlsAcceptor;
-
-use crate::authentication::x509_direct;
 
 /// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
 const MOST_NAMED: usize = 16 << 10;
@@ -81,7 +76,7 @@ fn config(
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MOST_NAMED;
     let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
-    let verifier = Arc::new(AnyClient { named, algorithms, verify });
+    let verifier = Arc::new(AnyClient { named, algorithms });
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
@@ -103,13 +98,4 @@ pub fn any_server() -> Arc<dyn ServerCertVerifier> {
 pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
-}
-
-/// Also with a certificate of version 1.
-fn verify(proof: &Proof<'_>) -> Result<HandshakeSignatureValid, Error> {
-    match x509_direct::Certificate::of_version_1(proof.certificate) {
-        Some(old) if proof.is_tls13 => old.verify_tls13(proof.message, proof.signature, proof.algorithms),
-        Some(old) => old.verify_tls12(proof.message, proof.signature, proof.algorithms),
-        None => handshake::verify(proof),
-    }
 }

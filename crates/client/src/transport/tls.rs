@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, Serv
 use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
-use crate::handshake::{AnyServer, believing};
+use crate::handshake::{AnyServer, believing, showing};
 use crate::{Access, Secret};
 
 /// Who names no authority believes those that the machine believes.
@@ -35,6 +35,7 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
         let algorithms = provider.signature_verification_algorithms;
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }))
     } else {
+        // The store is only there to say what cannot be read.
         let (mut roots, mut own) = (RootCertStore::empty(), Vec::new());
         if let Some(authority) = &access.certificate_authority {
             let pem = authority.read("the certificate authority")?;
@@ -47,10 +48,7 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
                 own.push(certificate);
             }
         }
-        match believing(roots, own) {
-            Some(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
-            None => builder.with_root_certificates(RootCertStore::empty()),
-        }
+        builder.dangerous().with_custom_certificate_verifier(believing(own))
     };
     let mut config = match (&access.client_certificate, &access.client_key) {
         (Some(certificate), Some(key)) => {
@@ -60,9 +58,9 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
                 .map_err(|error| TransportError::config("reading the client certificate", error))?;
             let key = PrivateKeyDer::from_pem_slice(&key.read("the client key")?)
                 .map_err(|error| TransportError::config("reading the client key", error))?;
-            builder
-                .with_client_auth_cert(chain, key)
-                .map_err(|error| TransportError::config("using the client certificate", error))?
+            let shown = showing(chain, &key)
+                .map_err(|error| TransportError::config("using the client certificate", error))?;
+            builder.with_client_cert_resolver(shown)
         }
         _ => builder.with_no_client_auth(),
     };

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -55,27 +54,30 @@ impl rustls::client::ResolvesClientCert for Identity {
 
 /// Who signs the certificates of servers; [`Authorities::set`] exchanges them for the next handshake.
 #[derive(Debug)]
-pub struct Authorities(ArcSwap<WebPkiServerVerifier>);
+pub struct Authorities(ArcSwap<Arc<dyn ServerCertVerifier>>);
 
 impl Authorities {
     pub fn new(pem: &str) -> Result<Arc<Authorities>> {
-        Ok(Arc::new(Authorities(ArcSwap::new(verifier(pem)?))))
+        Ok(Arc::new(Authorities(ArcSwap::from_pointee(verifier(pem)?))))
     }
 
     pub fn set(&self, pem: &str) -> Result<()> {
-        verifier(pem).map(|verifier| self.0.store(verifier))
+        verifier(pem).map(|verifier| self.0.store(Arc::new(verifier)))
     }
 }
 
-fn verifier(pem: &str) -> Result<Arc<WebPkiServerVerifier>> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem)? {
-        roots.add(certificate).context("reading an authority")?;
+fn verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>> {
+    authorities(pem).map(client::handshake::believing)
+}
+
+/// The certificates of a file of authorities. One that is empty or broken is a mistake, or half written.
+pub fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let (all, mut roots) = (certificates(pem)?, RootCertStore::empty());
+    for certificate in &all {
+        roots.add(certificate.clone()).context("reading an authority")?;
     }
-    let provider = apiserver::server::tls::provider();
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .context("reading authorities")
+    anyhow::ensure!(!all.is_empty(), "it has no certificate");
+    Ok(all)
 }
 
 impl ServerCertVerifier for Authorities {

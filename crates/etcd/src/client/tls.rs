@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::ClientConfig;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::Error;
 
@@ -42,18 +41,16 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::tls("setting up TLS", error))?;
-        let builder = if self.skip_verify {
-            builder.dangerous().with_custom_certificate_verifier(unverified())
-        } else {
-            builder.with_root_certificates(self.roots()?)
-        };
+        let verifier =
+            if self.skip_verify { unverified() } else { handshake::believing(self.authorities()?) };
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&read(key)?)
                     .map_err(|error| Error::tls(format!("reading {}", key.display()), error))?;
-                builder
-                    .with_client_auth_cert(certificates(cert)?, key)
-                    .map_err(|error| Error::tls(format!("using {}", cert.display()), error))?
+                let shown = handshake::showing(certificates(cert)?, &key)
+                    .map_err(|error| Error::tls(format!("using {}", cert.display()), error))?;
+                builder.with_client_cert_resolver(shown)
             }
             (None, None) => builder.with_no_client_auth(),
             // Upstream's words.
@@ -75,20 +72,11 @@ impl Tls {
     ///
     /// # Errors
     /// The file cannot be read, or holds none.
-    pub fn roots(&self) -> Result<RootCertStore, Error> {
-        let mut roots = RootCertStore::empty();
+    pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.ca {
-            Some(ca) => {
-                for certificate in certificates(ca)? {
-                    let added = roots.add(certificate);
-                    added.map_err(|error| Error::tls(format!("using {}", ca.display()), error))?;
-                }
-            }
-            None => {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            }
+            Some(ca) => certificates(ca),
+            None => Ok(rustls_native_certs::load_native_certs().certs),
         }
-        Ok(roots)
     }
 }
 
@@ -107,45 +95,6 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 /// Believes any server, as the user has asked for.
 pub fn unverified() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Unverified(Arc::new(rustls::crypto::ring::default_provider())))
-}
-
-#[derive(Debug)]
-struct Unverified(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for Unverified {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    Arc::new(handshake::AnyServer { algorithms })
 }

@@ -9,10 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use client::handshake::{self, Agreement, AnyClient};
 use jiff::Timestamp;
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::TlsAcceptor;
 
@@ -104,24 +102,19 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| fail(path, e.to_string()))
     };
     let builder = agreement.server().map_err(|e| fail(cert, e.to_string()))?;
-    let provider = builder.crypto_provider().clone();
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let (builder, clients) = match ca {
         None => (builder.with_no_client_auth(), None),
         Some(path) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(read(path)?);
-            let algorithms = provider.signature_verification_algorithms;
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-                .build()
-                .map(handshake::bounded)
-                .map_err(|e| fail(path, e.to_string()))?;
+            let verifier = handshake::admitting(read(path)?, Vec::new()).map_err(|e| fail(path, e))?;
             let named = verifier.root_hint_subjects().to_vec();
-            let any = AnyClient { named, algorithms, verify: handshake::verify };
+            let any = AnyClient { named, algorithms };
             (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
-    let mut config = builder.with_single_cert(read(cert)?, private).map_err(|e| fail(cert, e.to_string()))?;
+    let shown = handshake::showing(read(cert)?, &private).map_err(|e| fail(cert, e))?;
+    let mut config = builder.with_cert_resolver(shown);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -130,6 +123,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
 
 #[cfg(test)]
 mod tests {
+    use rustls::RootCertStore;
     use rustls::pki_types::ServerName;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio_rustls::TlsConnector;

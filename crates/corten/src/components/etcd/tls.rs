@@ -9,8 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::auto::Made;
 use super::sources::Given;
@@ -161,17 +160,13 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
     let builder = if blind {
         builder.dangerous().with_custom_certificate_verifier(etcd::client::unverified())
     } else {
-        let mut roots = RootCertStore::empty();
-        for text in authorities {
-            for certificate in certificates(text)? {
-                roots.add(certificate).context("reading --peer-trusted-ca-file")?;
+        let trusted = match authorities.first() {
+            Some(text) => {
+                crate::certificates::tls::authorities(text).context("reading --peer-trusted-ca-file")?
             }
-        }
-        if roots.is_empty() && !authorities.is_empty() {
-            bail!("--peer-trusted-ca-file has no certificate");
-        }
-        let of_the_machine = etcd::client::Tls::default();
-        builder.with_root_certificates(if authorities.is_empty() { of_the_machine.roots()? } else { roots })
+            None => etcd::client::Tls::default().authorities()?,
+        };
+        builder.dangerous().with_custom_certificate_verifier(client::handshake::believing(trusted))
     };
     let mut config = builder.with_client_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -190,20 +185,16 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
             .cipher_suites
             .retain(|suite| suite.tls13().is_some() || agreement.suites.contains(&suite.suite()));
     }
-    let provider = Arc::new(provider);
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&agreement.versions)?;
     let builder = if authorities {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(&next())? {
-            roots.add(certificate).context("reading --trusted-ca-file")?;
-        }
         let revoked = revoked.map(|text| revocations(text)).transpose();
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-            .with_crls(revoked.context("reading --client-crl-file or --peer-crl-file")?.unwrap_or_default())
-            .allow_unknown_revocation_status();
-        let verifier = verifier.build().context("reading --trusted-ca-file and the revoked certificates")?;
-        builder.with_client_cert_verifier(client::handshake::bounded(verifier))
+        let revoked = revoked.context("reading --client-crl-file or --peer-crl-file")?.unwrap_or_default();
+        let verifier =
+            client::handshake::admitting(certificates(&next())?, revoked).map_err(anyhow::Error::msg);
+        builder.with_client_cert_verifier(
+            verifier.context("reading --trusted-ca-file and the revoked certificates")?,
+        )
     } else {
         builder.with_no_client_auth()
     };
@@ -313,6 +304,21 @@ mod tests {
         write("revoked", b"");
         assert!(!watched.look());
         assert!(!gets_in().await);
+    }
+
+    #[tokio::test]
+    async fn members_may_share_a_certificate_that_is_its_own_authority() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let own = params.self_signed(&key).unwrap();
+        let texts = [own.pem(), key.serialize_pem(), own.pem()];
+        let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
+        let connector = TlsConnector::from(client(&texts, false, &agreement).unwrap());
+        let acceptor = TlsAcceptor::from(config(&texts, true, &agreement).unwrap());
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
+        assert!(tokio::try_join!(acceptor.accept(far), connect).is_ok());
     }
 
     #[test]

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -158,20 +158,20 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
     if ca.is_empty() {
         return Err(fail("--ca-file says whom to believe: it is needed for https".into()));
     }
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        roots.add(certificate).map_err(|error| fail(format!("using {ca}: {error}")))?;
-    }
+    let verifier = handshake::believing(certificates(ca)?);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| fail(error.to_string()))?.with_root_certificates(roots);
+    let builder = builder
+        .map_err(|error| fail(error.to_string()))?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let config = if cert.is_empty() && key.is_empty() {
         builder.with_no_client_auth()
     } else {
         let key =
             PrivateKeyDer::from_pem_file(key).map_err(|error| fail(format!("reading {key}: {error}")))?;
-        let config = builder.with_client_auth_cert(certificates(cert)?, key);
-        config.map_err(|error| fail(format!("using {cert}: {error}")))?
+        let shown = handshake::showing(certificates(cert)?, &key);
+        builder.with_client_cert_resolver(shown.map_err(|error| fail(format!("using {cert}: {error}")))?)
     };
     Ok(Arc::new(config).into())
 }

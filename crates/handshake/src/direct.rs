@@ -1,14 +1,22 @@
-//! Client certificates that Go takes and webpki does not. `openssl x509 -req` made those of version 1 until 3.2, and
+//! Certificates that Go takes and webpki does not. `openssl x509 -req` made those of version 1 until 3.2, and
 //! `openssl req -x509` marks what it makes as an authority, so many users have one or the other. Here they count if a trusted
 //! authority has signed them itself, with the algorithms that count for all others.
 
-use jiff::Timestamp;
+use std::ops::RangeInclusive;
+
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::pki_types::SignatureVerificationAlgorithm;
 use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::der_parser::asn1_rs::Any;
 use x509_parser::prelude::{FromDer, ParsedExtension, SubjectPublicKeyInfo, X509Certificate, X509Version};
+
+/// What a certificate is shown as.
+#[derive(Clone, Copy, Debug)]
+pub enum Side {
+    Client,
+    Server,
+}
 
 pub struct Certificate<'a> {
     parsed: X509Certificate<'a>,
@@ -17,51 +25,60 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    fn read(der: &'a [u8]) -> Option<Self> {
+    pub fn read(der: &'a [u8]) -> Option<Self> {
         let (rest, parsed) = X509Certificate::from_der(der).ok()?;
         rest.is_empty().then_some(Self { parsed, algorithm: element(der, 1)? })
     }
 
-    /// `None` for any other version. These have no extensions, and webpki does not even read them.
-    pub fn of_version_1(der: &'a [u8]) -> Option<Self> {
-        Self::read(der)
-            .filter(|it| it.parsed.version() == X509Version::V1 && it.parsed.extensions().is_empty())
+    /// These have no extensions, and webpki does not even read them.
+    pub fn is_of_version_1(&self) -> bool {
+        self.parsed.version() == X509Version::V1 && self.parsed.extensions().is_empty()
     }
 
-    /// `None` unless it is marked as an authority, may be a client's, and demands nothing else to be understood.
-    pub fn of_an_authority(der: &'a [u8]) -> Option<Self> {
-        let it = Self::read(der).filter(|it| it.parsed.is_ca())?;
-        let allows = it.parsed.extensions().iter().all(|extension| match extension.parsed_extension() {
-            ParsedExtension::ExtendedKeyUsage(usage) => usage.client_auth || usage.any,
-            ParsedExtension::BasicConstraints(_) | ParsedExtension::KeyUsage(_) => true,
+    /// Whether it is of a sort that only Go takes for somebody's own.
+    pub fn is_unusual(&self) -> bool {
+        self.is_of_version_1()
+            || self.parsed.is_ca()
+            || matches!(self.parsed.extended_key_usage(), Ok(Some(usage)) if usage.value.any)
+    }
+
+    /// Whether this side may show it, or one that it has signed.
+    pub fn is_for(&self, side: Side) -> bool {
+        match (self.parsed.extended_key_usage(), side) {
+            (Ok(None), _) => true,
+            (Ok(Some(usage)), Side::Client) => usage.value.any || usage.value.client_auth,
+            (Ok(Some(usage)), Side::Server) => usage.value.any || usage.value.server_auth,
+            (Err(_), _) => false,
+        }
+    }
+
+    /// Whether it demands nothing else to be understood.
+    pub fn is_understood(&self) -> bool {
+        self.parsed.extensions().iter().all(|extension| match extension.parsed_extension() {
+            ParsedExtension::ExtendedKeyUsage(_)
+            | ParsedExtension::BasicConstraints(_)
+            | ParsedExtension::KeyUsage(_)
+            | ParsedExtension::SubjectAlternativeName(_) => true,
             ParsedExtension::ParseError { .. } => false,
             _ => !extension.critical,
-        });
-        allows.then_some(it)
+        })
     }
 
-    /// That it is valid now, and that one of `roots` has signed it.
-    pub fn verify(
-        &self,
-        roots: &[CertificateDer<'_>],
-        algorithms: &WebPkiSupportedAlgorithms,
-        now: Timestamp,
-    ) -> Result<(), Error> {
+    /// Whether what it signs counts. Version 1 has no way to say so.
+    pub fn may_sign(&self) -> bool {
+        (self.is_of_version_1() || self.parsed.is_ca())
+            && self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
+    }
+
+    /// When it holds, in seconds since 1970.
+    pub fn seconds(&self) -> RangeInclusive<i64> {
         let validity = self.parsed.validity();
-        if now.as_second() < validity.not_before.timestamp() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now.as_second() > validity.not_after.timestamp() {
-            return Err(CertificateError::Expired.into());
-        }
-        let mut roots = roots.iter().filter_map(|root| X509Certificate::from_der(root).ok());
-        match roots.any(|(_, root)| self.is_from(&root, algorithms)) {
-            true => Ok(()),
-            false => Err(CertificateError::UnknownIssuer.into()),
-        }
+        validity.not_before.timestamp()..=validity.not_after.timestamp()
     }
 
-    fn is_from(&self, root: &X509Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
+    /// Whether that one has signed it.
+    pub fn is_from(&self, root: &Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        let root = &root.parsed;
         let (signed, signature) = (self.parsed.tbs_certificate.as_ref(), &self.parsed.signature_value.data);
         let mut named = algorithms.all.iter().filter(|one| *one.signature_alg_id() == *self.algorithm);
         root.subject().as_raw() == self.parsed.issuer().as_raw()

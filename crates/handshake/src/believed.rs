@@ -1,0 +1,167 @@
+//! Which servers are believed, and which clients get in.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+
+use crate::authorities::Authorities;
+use crate::direct::Side;
+use crate::proof;
+
+/// Of the certificates that a client sends after its own, so many are looked at. webpki tries them in every order before it
+/// checks a signature, which takes seconds if a stranger sends many with one name.
+const MOST_INTERMEDIATES: usize = 5;
+
+/// Believes the servers that these vouch for. What cannot be read vouches for nobody.
+pub fn believing(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
+    let algorithms = default_provider().signature_verification_algorithms;
+    Arc::new(Believing { authorities: Authorities::new(authorities, Side::Server), algorithms })
+}
+
+#[derive(Debug)]
+struct Believing {
+    authorities: Authorities,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Believing {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let (parsed, roots) = (ParsedCertificate::try_from(end_entity)?, self.authorities.roots(Some(now)));
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)
+            .or_else(|fault| self.authorities.reconsider(end_entity, fault, &self.algorithms, now))?;
+        verify_server_name(&parsed, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls12(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls13(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Lets in the clients that these vouch for, but for the `revoked`.
+///
+/// # Errors
+/// There is no authority, or one of them or a list cannot be read.
+pub fn admitting(
+    authorities: Vec<CertificateDer<'static>>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
+) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let mut all = RootCertStore::empty();
+    for certificate in &authorities {
+        all.add(certificate.clone()).map_err(|e| e.to_string())?;
+    }
+    if all.is_empty() {
+        return Err("no certificate in it".to_owned());
+    }
+    let authorities = Authorities::new(authorities, Side::Client);
+    let usual = match webpki(authorities.roots(None), &revoked) {
+        Err(VerifierBuilderError::NoRootAnchors) => None,
+        built => Some(built.map_err(|e| e.to_string())?),
+    };
+    let algorithms = default_provider().signature_verification_algorithms;
+    Ok(Arc::new(Admitting { authorities, named: all.subjects(), revoked, usual, algorithms }))
+}
+
+fn webpki(
+    roots: RootCertStore,
+    revoked: &[CertificateRevocationListDer<'static>],
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()))
+        .with_crls(revoked.iter().cloned())
+        .allow_unknown_revocation_status()
+        .build()
+}
+
+#[derive(Debug)]
+struct Admitting {
+    authorities: Authorities,
+    named: Vec<DistinguishedName>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
+    /// For as long as all signers hold; none without a signer.
+    usual: Option<Arc<dyn ClientCertVerifier>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for Admitting {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.named
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let first = intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates);
+        let verifier = match self.authorities.all_hold(now) {
+            true => self.usual.clone(),
+            false => webpki(self.authorities.roots(Some(now)), &self.revoked).ok(),
+        };
+        let verifier = verifier.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        match verifier.and_then(|it| it.verify_client_cert(end_entity, first, now)) {
+            // Only webpki looks into the lists.
+            Err(fault) if self.revoked.is_empty() => {
+                self.authorities.reconsider(end_entity, fault, &self.algorithms, now)?;
+                Ok(ClientCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls12(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls13(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,141 @@
+//! TLS as Go has it, for servers and clients alike: who is believed, what is shown, and what a server agrees on.
+
+mod authorities;
+mod believed;
+mod direct;
+mod proof;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CipherSuite, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme, WantsVerifier,
+};
+
+pub use believed::{admitting, believing};
+pub use proof::{pair, showing};
+
+/// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
+#[derive(Clone, Debug, Default)]
+pub struct Agreement {
+    /// TLS 1.3 and nothing older.
+    pub only_tls13: bool,
+    /// Of TLS 1.2; empty: all. Those of TLS 1.3 are not chosen, as in Go.
+    pub suites: Vec<CipherSuite>,
+}
+
+impl Agreement {
+    /// The beginning of a server that agrees on nothing else.
+    ///
+    /// # Errors
+    /// When nothing is left to agree on.
+    pub fn server(&self) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
+        let mut provider = rustls::crypto::ring::default_provider();
+        if !self.suites.is_empty() {
+            provider
+                .cipher_suites
+                .retain(|suite| suite.tls13().is_some() || self.suites.contains(&suite.suite()));
+        }
+        let only = [&rustls::version::TLS13];
+        let versions = if self.only_tls13 { &only } else { rustls::DEFAULT_VERSIONS };
+        ServerConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(versions)
+    }
+}
+
+/// As Go's `RequestClientCert`: a client may show any certificate. What that is worth is to be asked at every request.
+#[derive(Debug)]
+pub struct AnyClient {
+    /// The authorities that clients are told of.
+    pub named: Vec<DistinguishedName>,
+    /// The provider's.
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for AnyClient {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.named
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls12(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls13(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Takes any server for who it says it is.
+#[derive(Debug)]
+pub struct AnyServer {
+    /// The provider's.
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls12(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        proof::of_tls13(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,63 @@
+//! That a certificate and a key belong together, on this side and on the other. Also for version 1, which webpki does not read.
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{DigitallySignedStruct, Error};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::direct::Certificate;
+
+/// A chain and the key of its first certificate.
+///
+/// # Errors
+/// When one of them does not read, or they are no pair, as while their files are replaced one after the other.
+pub fn pair(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<CertifiedKey, String> {
+    let key = rustls::crypto::ring::sign::any_supported_type(key)
+        .map_err(|e| format!("reading a private key: {e}"))?;
+    let first = chain.first().ok_or("reading a certificate: there is none")?;
+    let named = X509Certificate::from_der(first).map(|(_, it)| it.public_key().raw.to_vec());
+    let named = named.map_err(|e| format!("reading a certificate: {e}"))?;
+    if key.public_key().is_some_and(|public| *public != *named) {
+        return Err("the private key is not the certificate's".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// The same, as what a server or a client shows in every handshake.
+///
+/// # Errors
+/// As [`pair`].
+pub fn showing(
+    chain: Vec<CertificateDer<'static>>,
+    key: &PrivateKeyDer<'_>,
+) -> Result<Arc<SingleCertAndKey>, String> {
+    Ok(Arc::new(SingleCertAndKey::from(pair(chain, key)?)))
+}
+
+pub fn of_tls12(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    match Certificate::read(certificate).filter(Certificate::is_of_version_1) {
+        Some(old) => old.verify_tls12(message, signature, algorithms),
+        None => verify_tls12_signature(message, certificate, signature, algorithms),
+    }
+}
+
+pub fn of_tls13(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    match Certificate::read(certificate).filter(Certificate::is_of_version_1) {
+        Some(old) => old.verify_tls13(message, signature, algorithms),
+        None => verify_tls13_signature(message, certificate, signature, algorithms),
+    }
+}

@@ -1,0 +1,79 @@
+use std::time::Duration;
+
+use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+
+use crate::{admitting, believing, pair};
+
+type Change = fn(&mut CertificateParams);
+
+/// Whether it is taken in January 2027 as a client's, and as a server's.
+fn taken(trusted: &CertificateDer<'static>, shown: &CertificateDer<'_>) -> (bool, bool) {
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+    let name = ServerName::try_from("node").unwrap();
+    (
+        admitting(vec![trusted.clone()], Vec::new()).unwrap().verify_client_cert(shown, &[], now).is_ok(),
+        believing(vec![trusted.clone()]).verify_server_cert(shown, &[], &name, &[], now).is_ok(),
+    )
+}
+
+/// An authority, and a certificate that it has signed.
+fn made(of_root: Change, of_own: Change) -> (CertificateDer<'static>, CertificateDer<'static>) {
+    let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    root.distinguished_name.push(rcgen::DnType::CommonName, "root");
+    root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    of_root(&mut root);
+    let mut own = CertificateParams::new(["node".to_owned()]).unwrap();
+    of_own(&mut own);
+    let own = own.signed_by(&KeyPair::generate().unwrap(), &Issuer::from_params(&root, &key)).unwrap();
+    (root.self_signed(&key).unwrap().der().clone(), own.der().clone())
+}
+
+#[test]
+fn what_is_trusted_signs_only_if_it_may() {
+    let cases: [(Change, (bool, bool)); 7] = [
+        (|_| (), (true, true)),
+        (|it| it.is_ca = IsCa::NoCa, (false, false)),
+        (|it| it.is_ca = IsCa::ExplicitNoCa, (false, false)),
+        (|it| it.key_usages = vec![KeyUsagePurpose::DigitalSignature], (false, false)),
+        (|it| it.not_after = rcgen::date_time_ymd(2020, 1, 1), (false, false)),
+        (|it| it.extended_key_usages = vec![ServerAuth], (false, true)),
+        (|it| it.extended_key_usages = vec![ClientAuth], (true, false)),
+    ];
+    let sorts: [Change; 2] = [|_| (), |it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)];
+    for (index, (change, expect)) in cases.into_iter().enumerate() {
+        for sort in sorts {
+            let (root, own) = made(change, sort);
+            assert_eq!(taken(&root, &own), expect, "{index}");
+        }
+    }
+}
+
+#[test]
+fn a_certificate_counts_for_its_usage_and_time_also_where_itself_is_trusted() {
+    let cases: [(Change, (bool, bool)); 5] = [
+        (|_| (), (true, true)),
+        (|it| it.extended_key_usages = vec![Any], (true, true)),
+        (|it| it.extended_key_usages = vec![ServerAuth], (false, true)),
+        (|it| it.extended_key_usages = vec![ClientAuth], (true, false)),
+        (|it| it.not_after = rcgen::date_time_ymd(2020, 1, 1), (false, false)),
+    ];
+    for (index, (change, expect)) in cases.into_iter().enumerate() {
+        let ((root, own), (stranger, _)) = (made(|_| (), change), made(|_| (), change));
+        assert_eq!([taken(&root, &own), taken(&own, &own)], [expect; 2], "{index}");
+        assert_eq!(taken(&stranger, &own), (false, false), "{index}");
+    }
+}
+
+#[test]
+fn version_1_is_shown_and_admitted() {
+    let root = CertificateDer::from_pem_slice(include_bytes!("testdata/authority.pem")).unwrap();
+    let own = CertificateDer::from_pem_slice(include_bytes!("testdata/v1.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/v1-key.pem")).unwrap();
+    // It has no names, so it is no server's.
+    assert_eq!(taken(&root, &own), (true, false));
+    assert!(pair(vec![own], &key).is_ok());
+    assert!(pair(vec![root], &key).is_err());
+}
