@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use apimachinery::percent;
 use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _};
 use futures::future::BoxFuture;
-use http::{Method, Request, Uri, header};
+use http::{Method, Request, Response, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use tree::Value;
 
@@ -17,6 +18,9 @@ const LARGEST: usize = 4 << 20;
 /// each further one (upstream `apiserver/pkg/util/webhook`).
 const TRIES: u32 = 5;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
+/// How many requests a chain of redirects may have, as in Go.
+const LONGEST_CHAIN: usize = 10;
+const LATE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
 /// Why there is no answer.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -36,6 +40,8 @@ pub struct Endpoint {
     transport: HttpTransport,
     url: String,
     path: Uri,
+    /// Those that [`Self::of`] was given, for where a redirect leads.
+    authorities: Option<String>,
     first_wait: Duration,
 }
 
@@ -55,8 +61,11 @@ impl Endpoint {
     /// # Errors
     /// When either does not read.
     pub fn of(url: &str, authorities: Option<&str>) -> Result<Self, Error> {
-        let authorities = authorities.map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
-        Self::new(Access { server: url.into(), certificate_authority: authorities, ..Access::default() })
+        let certificate_authority = authorities.map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
+        // The name of a realm may have spaces, and letters beyond ASCII.
+        let server = percent::encode(url.as_bytes(), b"-._~:/?#[]@!$&'()*+,;=%");
+        let endpoint = Self::new(Access { server, certificate_authority, ..Access::default() })?;
+        Ok(Self { authorities: authorities.map(str::to_owned), ..endpoint })
     }
 
     fn new(mut access: Access) -> Result<Self, Error> {
@@ -69,7 +78,7 @@ impl Endpoint {
         let path = path.parse().map_err(|e| wrong(&e))?;
         let transport = HttpTransport::new(access.or_proxy_of_environment())
             .map_err(|e| Error::Configuration(with_causes(&e)))?;
-        Ok(Self { transport, url, path, first_wait: FIRST_WAIT })
+        Ok(Self { transport, url, path, authorities: None, first_wait: FIRST_WAIT })
     }
 
     /// Waits so long before it tries a second time.
@@ -81,16 +90,39 @@ impl Endpoint {
         &self.url
     }
 
-    /// Asks once, with a bearer token if there is one.
+    /// Asks once and follows redirects. The bearer token, if there is one, goes to no other server.
     ///
     /// # Errors
-    /// No answer, or one that is no success.
+    /// No answer, or one that is not 200.
     pub async fn get(&self, token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
-        let mut request = Request::get(self.path.clone());
-        if let Some(token) = token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        let followed = tokio::time::timeout(patience, self.follow(token, patience));
+        followed.await.map_err(|_| self.failed("Get", LATE))?
+    }
+
+    async fn follow(&self, mut token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
+        let mut moved: Option<Self> = None;
+        for _ in 0..LONGEST_CHAIN {
+            let at = moved.as_ref().unwrap_or(self);
+            let mut request = Request::get(at.path.clone());
+            if let Some(token) = token {
+                request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let answer = at.send(Method::GET, request, Bytes::new(), patience).await?;
+            if answer.status() == StatusCode::OK {
+                return Ok(answer.into_body());
+            }
+            let location = answer.headers().get(header::LOCATION).and_then(|to| to.to_str().ok());
+            let Some(location) =
+                location.filter(|_| matches!(answer.status().as_u16(), 301..=303 | 307 | 308))
+            else {
+                return Err(at.refused("Get", &answer));
+            };
+            let url = redirected(&at.url, location)
+                .ok_or_else(|| at.failed("Get", &format!("a redirect to {location:?} is not followed")))?;
+            token = token.filter(|_| split_origin(&url).0 == split_origin(&self.url).0);
+            moved = Some(Self::of(&url, self.authorities.as_deref())?);
         }
-        self.send(Method::GET, request, Bytes::new(), patience).await
+        Err(self.failed("Get", "too many redirects"))
     }
 
     /// Posts JSON and reads JSON; tries again after failures that may pass. One try takes no longer than `patience`.
@@ -130,7 +162,8 @@ impl Endpoint {
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json");
             let failure = match self.send(Method::POST, request, bytes.clone(), patience).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) if answer.status().is_success() => return Ok(answer.into_body()),
+                Ok(answer) => self.refused("Post", &answer),
                 Err(failure) => failure,
             };
             if left == 0 || !may_pass(&failure) {
@@ -148,36 +181,29 @@ impl Endpoint {
         request: http::request::Builder,
         body: Bytes,
         patience: Duration,
-    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
         Box::pin(async move {
             let verb = if method == Method::GET { "Get" } else { "Post" };
             let request =
                 request.header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT).body(body);
             let request = request.map_err(|e| self.failed(verb, &e.to_string()))?;
-            let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-            let (code, bytes) = tokio::time::timeout(patience, self.exchange(verb, request))
+            tokio::time::timeout(patience, self.exchange(verb, request))
                 .await
-                .map_err(|_| self.failed(verb, late))??;
-            if code.is_success() {
-                return Ok(bytes);
-            }
-            let text = String::from_utf8_lossy(&bytes);
-            let text: String = text.trim().chars().take(500).collect();
-            let why = format!("{verb} {:?}: an answer of {code}: {text}", self.url);
-            Err(Error::Code(code.as_u16(), why))
+                .map_err(|_| self.failed(verb, LATE))?
         })
     }
 
-    async fn exchange(
-        &self,
-        verb: &str,
-        request: Request<Bytes>,
-    ) -> Result<(http::StatusCode, Bytes), Error> {
+    async fn exchange(&self, verb: &str, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let answer = self.transport.send(request).await;
-        let answer = answer.map_err(|e| self.failed(verb, &with_causes(&e)))?;
+        let (head, body) = answer.map_err(|e| self.failed(verb, &with_causes(&e)))?.into_parts();
+        let body = crate::response::read(body, LARGEST).await;
+        Ok(Response::from_parts(head, body.map_err(|e| self.failed(verb, &e.message))?))
+    }
+
+    fn refused(&self, verb: &str, answer: &Response<Bytes>) -> Error {
+        let text: String = String::from_utf8_lossy(answer.body()).trim().chars().take(500).collect();
         let code = answer.status();
-        let body = crate::response::read(answer.into_body(), LARGEST).await;
-        Ok((code, body.map_err(|e| self.failed(verb, &e.message))?))
+        Error::Code(code.as_u16(), format!("{verb} {:?}: an answer of {code}: {text}", self.url))
     }
 
     fn failed(&self, verb: &str, why: &str) -> Error {
@@ -191,6 +217,33 @@ fn with_clean_path(url: &str) -> String {
     let Some((scheme, rest)) = before.split_once("://") else { return url.to_owned() };
     let Some((host, path)) = rest.split_once('/') else { return url.to_owned() };
     format!("{scheme}://{host}/{}{query}", crate::proxy::target::cleaned(path).trim_matches('/'))
+}
+
+/// The scheme with the host, and what follows.
+fn split_origin(url: &str) -> (&str, &str) {
+    let host = url.find("://").map_or(0, |at| at + 3);
+    url.split_at(url[host..].find(['/', '?', '#']).map_or(url.len(), |at| host + at))
+}
+
+/// Where a `Location` leads. Never from TLS to plain text: whoever is on that way could put in keys of their own.
+fn redirected(from: &str, location: &str) -> Option<String> {
+    let (origin, rest) = split_origin(from);
+    let scheme = origin.split_once("://")?.0.to_ascii_lowercase();
+    let (path, query) = location.split_at(location.find(['?', '#']).unwrap_or(location.len()));
+    if let Some((other, _)) = path.split_once(':').filter(|(other, _)| !other.contains('/')) {
+        let is_safe = other.eq_ignore_ascii_case("https") || other.eq_ignore_ascii_case(&scheme);
+        return is_safe.then(|| location.to_owned());
+    }
+    if path.starts_with("//") {
+        return Some(format!("{scheme}:{location}"));
+    }
+    let own = rest.split(['?', '#']).next().unwrap_or_default();
+    let base = match path.chars().next() {
+        None => own,
+        Some('/') => "",
+        Some(_) => own.trim_end_matches(|letter| letter != '/'),
+    };
+    Some(format!("{origin}{}{query}", crate::proxy::target::cleaned(&format!("/{base}{path}"))))
 }
 
 /// Whether another try may do better.
@@ -218,6 +271,27 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn where_redirects_lead() {
+        for (location, expect) in [
+            ("/keys/?a=http://b", Some("https://h:1/keys/?a=http://b")),
+            ("keys", Some("https://h:1/a/keys")),
+            ("../keys", Some("https://h:1/keys")),
+            ("?e", Some("https://h:1/a/b?e")),
+            ("//other/keys", Some("https://other/keys")),
+            ("https://other/keys", Some("https://other/keys")),
+            ("http://h:1/keys", None),
+        ] {
+            assert_eq!(redirected("https://h:1/a/b?c=/d", location).as_deref(), expect, "{location}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_path_is_escaped_once() {
+        let endpoint = Endpoint::of("http://h/a b%20ü?c=d", None).unwrap();
+        assert_eq!(endpoint.path.to_string(), "/a%20b%20%C3%BC?c=d");
+    }
 
     #[tokio::test]
     async fn the_path_of_a_kubeconfig_is_cleaned() {

@@ -87,6 +87,11 @@ async fn answer(
         let claims = Bytes::from(state.lock().unwrap().claims.clone());
         return Ok(Response::builder().status(if good { 200 } else { 401 }).body(Full::new(claims)).unwrap());
     }
+    if path == "/moved" {
+        let answer =
+            Response::builder().status(302).header("location", request.uri().query().unwrap_or("moved"));
+        return Ok(answer.body(Full::default()).unwrap());
+    }
     if path == "/silent" {
         state.lock().unwrap().asked.push((path, Value::Null));
         return std::future::pending().await;
@@ -281,6 +286,20 @@ async fn issuers() {
         let request = Request::get(path).body(body("")).unwrap();
         assert_eq!(world.server.handle(Peer::Plain, request).await.status(), code, "{path}");
     }
+}
+
+#[tokio::test]
+async fn redirects_are_followed_and_a_token_stays_with_its_server() {
+    let (outside, mut other) = (Outside::new().await, Outside::new().await);
+    other.pem.push_str(&outside.pem);
+    let get = async |path: &str| {
+        let endpoint = Endpoint::of(&format!("{}/{path}", outside.url), Some(&other.pem)).unwrap();
+        endpoint.get(Some("t"), Duration::from_secs(60)).await.map_err(|e| e.to_string())
+    };
+    get("moved?/claims").await.unwrap();
+    assert!(get("moved").await.unwrap_err().contains("too many redirects"));
+    let elsewhere = get(&format!("moved?{}/claims", other.url)).await.unwrap_err();
+    assert!(elsewhere.contains("an answer of 401"), "{elsewhere}");
 }
 
 #[tokio::test]
