@@ -47,45 +47,47 @@ struct JsonKeySet {
     keys: Vec<JsonKey>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// Some issuers write `null` for what a key has not.
+#[derive(Deserialize)]
 struct JsonKey {
-    kty: String,
-    kid: String,
-    crv: String,
-    n: String,
-    e: String,
-    x: String,
-    y: String,
+    kty: Option<String>,
+    kid: Option<String>,
+    crv: Option<String>,
+    n: Option<String>,
+    e: Option<String>,
+    x: Option<String>,
+    y: Option<String>,
 }
 
 impl Key {
     fn new(json: JsonKey) -> Option<Self> {
-        let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
-        let kind = match json.kty.as_str() {
+        let decode =
+            |text: &str| URL_SAFE_NO_PAD.decode(text.replace(['\r', '\n'], "").trim_end_matches('=')).ok();
+        let kind = match json.kty?.as_str() {
             "RSA" => {
                 let plain =
                     |text: &str| Some(decode(text)?.into_iter().skip_while(|b| *b == 0).collect::<Vec<u8>>());
-                Kind::Rsa { n: plain(&json.n)?, e: plain(&json.e)? }
+                Kind::Rsa { n: plain(&json.n?)?, e: plain(&json.e?)? }
             }
             "EC" => {
-                let length: usize = match json.crv.as_str() {
+                let curve = json.crv?;
+                let length: usize = match curve.as_str() {
                     "P-256" => 32,
                     "P-384" => 48,
                     "P-521" => 66,
                     _ => return None,
                 };
                 let mut point = vec![4];
-                for text in [&json.x, &json.y] {
-                    let part = decode(text)?;
+                for text in [json.x?, json.y?] {
+                    let part = decode(&text)?;
                     point.extend(std::iter::repeat_n(0, length.checked_sub(part.len())?));
                     point.extend(part);
                 }
-                Kind::Ec(json.crv, point)
+                Kind::Ec(curve, point)
             }
             _ => return None,
         };
-        Some(Self { id: json.kid, kind })
+        Some(Self { id: json.kid.unwrap_or_default(), kind })
     }
 
     fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
@@ -141,8 +143,7 @@ impl<'a> Token<'a> {
         #[derive(Deserialize)]
         struct Header {
             alg: String,
-            #[serde(default)]
-            kid: String,
+            kid: Option<String>,
             #[serde(default)]
             crit: Option<tree::Value>,
         }
@@ -157,7 +158,13 @@ impl<'a> Token<'a> {
             return Err("token has extensions that are not understood".into());
         }
         let claims = serde_json::from_slice(&decode(payload)?).map_err(read)?;
-        Ok(Self { algorithm: header.alg, key: header.kid, signed, signature: decode(signature)?, claims })
+        Ok(Self {
+            algorithm: header.alg,
+            key: header.kid.unwrap_or_default(),
+            signed,
+            signature: decode(signature)?,
+            claims,
+        })
     }
 
     fn is_signed_by(&self, keys: &[Key]) -> bool {
@@ -299,6 +306,15 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nulls_and_line_ends_spoil_no_key() {
+        let keys =
+            parse(br#"{"keys":[{"kty":"RSA","kid":null,"n":"AQ\nAB","e":"AQAB","crv":null,"x":null}]}"#);
+        assert_eq!(keys.unwrap().len(), 1);
+        let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"RS256","kid":null}"#);
+        assert!(Token::parse(&format!("{header}.e30.AAAA")).is_ok());
+    }
 
     /// The token is OpenSSL's.
     #[test]
