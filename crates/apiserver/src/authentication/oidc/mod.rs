@@ -115,6 +115,7 @@ impl Rules {
         keys: &Arc<keys::Keys>,
         now: Timestamp,
     ) -> Result<Timestamp, String> {
+        check_types(&token.claims)?;
         self.check_audience(&token.claims)?;
         let expires = check_times(&token.claims, now)?;
         if !self.algorithms.contains(&token.algorithm) {
@@ -141,6 +142,27 @@ impl Rules {
     }
 }
 
+/// Standard claims must have their types, also those that nothing here reads.
+fn check_types(claims: &Map) -> Result<(), String> {
+    let is_text = |value: &Value| value.is_null() || value.as_str().is_some();
+    let sources = claims.get("_claim_sources").and_then(Value::as_object);
+    let is_source = |name: &str| !name.is_empty() && sources.is_some_and(|all| all.contains_key(name));
+    for name in ["sub", "nonce", "at_hash", "aud", "_claim_names"] {
+        let fits = match (name, claims.get(name)) {
+            (_, None | Some(Value::Null)) => true,
+            ("aud", Some(Value::Array(many))) => many.iter().all(is_text),
+            ("_claim_names", Some(names)) => names.as_object().is_some_and(|names| {
+                names.into_iter().all(|(_, source)| source.as_str().is_some_and(is_source))
+            }),
+            (_, Some(value)) => is_text(value),
+        };
+        if !fits {
+            return Err(format!("oidc: the claim {name} is malformed"));
+        }
+    }
+    Ok(())
+}
+
 fn check_times(claims: &Map, now: Timestamp) -> Result<Timestamp, String> {
     let time = |name: &str| -> Result<Option<Timestamp>, String> {
         match claims.get(name) {
@@ -155,6 +177,7 @@ fn check_times(claims: &Map, now: Timestamp) -> Result<Timestamp, String> {
             }
         }
     };
+    time("iat")?;
     let expires = time("exp")?.unwrap_or(Timestamp::UNIX_EPOCH);
     if expires <= now {
         return Err(format!("oidc: token is expired (Token Expiry: {expires})"));
