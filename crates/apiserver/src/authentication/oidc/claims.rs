@@ -151,7 +151,7 @@ impl Mapper {
     /// # Errors
     /// Why these claims are no user's.
     pub fn user(&self, claims: &Map) -> Result<UserInfo, String> {
-        let seen = as_expressions_see(claims);
+        let seen = as_expressions_see(claims, &|name| self.spells(name));
         let mut user = UserInfo { name: self.name(claims, &seen)?, ..UserInfo::default() };
         user.groups = self.groups(claims, &seen)?;
         user.uid = match &self.uid {
@@ -176,6 +176,19 @@ impl Mapper {
         }
         self.check(claims, &seen, &user)?;
         Ok(user)
+    }
+
+    /// Whether an expression over the claims has this text.
+    fn spells(&self, name: &str) -> bool {
+        let mapped =
+            [&self.username, &self.groups, &self.uid].into_iter().filter_map(|source| match source {
+                Source::Expression(expression) => Some(expression),
+                _ => None,
+            });
+        mapped
+            .chain(self.extra.iter().map(|(_, expression)| expression))
+            .chain(self.claim_rules.iter().map(|rule| &rule.expression))
+            .any(|expression| expression.source.contains(name))
     }
 
     fn check(&self, claims: &Map, seen: &Value, user: &UserInfo) -> Result<(), String> {
@@ -289,22 +302,24 @@ fn items(list: &List<'_>) -> Option<Vec<String>> {
     list.iter().map(|item| item.ok()?.as_str().map(str::to_owned)).collect()
 }
 
-/// Numbers are doubles, as Go reads them; a name that is no identifier has its escaped one beside it.
-fn as_expressions_see(claims: &Map) -> Value {
-    fn seen(value: &Value) -> Value {
+/// Numbers are doubles, as Go reads them; a name that is no identifier has its escaped one beside it, if that is
+/// `spelled`. Others would turn up as further keys where an expression walks a map.
+fn as_expressions_see(claims: &Map, spelled: &dyn Fn(&str) -> bool) -> Value {
+    fn seen(value: &Value, spelled: &dyn Fn(&str) -> bool) -> Value {
         match value {
             Value::Number(number) => number.as_f64().map_or(Value::Null, |number| json!(number)),
-            Value::Array(items) => items.iter().map(seen).collect(),
-            Value::Object(fields) => object(fields),
+            Value::Array(items) => items.iter().map(|item| seen(item, spelled)).collect(),
+            Value::Object(fields) => object(fields, spelled),
             other => other.clone(),
         }
     }
-    fn object(fields: &Map) -> Value {
+    fn object(fields: &Map, spelled: &dyn Fn(&str) -> bool) -> Value {
         let mut out = Map::new();
         for (name, value) in fields {
-            let value = seen(value);
+            let value = seen(value, spelled);
             if let Some(escaped) = cel::escaping::escape(name)
                 && *escaped != **name
+                && spelled(&escaped)
             {
                 out.insert(escaped.into_owned().into(), value.clone());
             }
@@ -315,7 +330,7 @@ fn as_expressions_see(claims: &Map) -> Value {
         }
         Value::Object(out)
     }
-    object(claims)
+    object(claims, spelled)
 }
 
 /// A key of `extra` that the rule names in its escaped form is there in that form, too.
@@ -330,4 +345,21 @@ fn shown(user: &UserInfo, rule: &Rule) -> Value {
         extra.insert(key.clone().into(), json!(values));
     }
     json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": extra})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Keycloak has its roles by the names of clients.
+    #[test]
+    fn a_map_has_no_more_keys_than_in_the_token() {
+        let of = |source: &str| Source::expression(source, &Path::new("expression"), &mut Vec::new());
+        let (username, groups) = (of("claims.a__dot__b"), of("dyn(claims.resource_access).map(c, c)"));
+        let claims = json!({"a.b": "jane", "resource_access": {"my-app": {}}});
+        let user =
+            Mapper { username, groups, ..Mapper::default() }.user(claims.as_object().unwrap()).unwrap();
+        assert_eq!(user.name, "jane");
+        assert_eq!(user.groups, ["my-app"]);
+    }
 }
