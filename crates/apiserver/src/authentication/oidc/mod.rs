@@ -151,9 +151,9 @@ fn check_types(claims: &Map) -> Result<(), String> {
         let fits = match (name, claims.get(name)) {
             (_, None | Some(Value::Null)) => true,
             ("aud", Some(Value::Array(many))) => many.iter().all(is_text),
-            ("_claim_names", Some(names)) => names.as_object().is_some_and(|names| {
-                names.into_iter().all(|(_, source)| source.as_str().is_some_and(is_source))
-            }),
+            ("_claim_names", Some(names)) => names
+                .as_object()
+                .is_some_and(|names| names.values().all(|source| source.as_str().is_some_and(is_source))),
             (_, Some(value)) => is_text(value),
         };
         if !fits {
