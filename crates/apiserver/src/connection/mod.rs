@@ -379,6 +379,9 @@ impl http_body::Body for Kept {
     }
 }
 
+/// What [`why`] says of a connection that was closed without a word.
+pub(crate) const CUT_OFF: &str = "unexpected EOF";
+
 /// In Go's words, as far as there are any.
 pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
@@ -395,7 +398,7 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     }
     // The text of rustls for a server that has died sends people to its manual.
     match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
-        Some(std::io::ErrorKind::UnexpectedEof) => "unexpected EOF".to_owned(),
+        Some(std::io::ErrorKind::UnexpectedEof) => CUT_OFF.to_owned(),
         _ => cause.to_string(),
     }
 }

@@ -8,6 +8,7 @@
 //! not followed, and an answer has a largest size: a webhook may be anybody's. Proxies from the environment are not
 //! used.
 
+mod answer;
 pub mod credentials;
 
 use std::{
@@ -19,10 +20,9 @@ use std::{
 
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
-use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 use tree::Value;
 
@@ -295,17 +295,7 @@ impl Client {
                 peer.server.send(&to, &locate, request).await.map_err(Fault::Before)?
             }
         };
-        let (parts, mut incoming) = answer.into_parts();
-        let mut whole = BytesMut::new();
-        while let Some(frame) = incoming.frame().await {
-            let frame = frame.map_err(|error| Fault::Within(connection::why(&*error)))?;
-            let Ok(data) = frame.into_data() else { continue };
-            if whole.len() + data.len() > largest {
-                return Err(Fault::Within(format!("the body is larger than {largest} bytes")));
-            }
-            whole.extend_from_slice(&data);
-        }
-        Ok(Response::from_parts(parts, whole.freeze()))
+        answer::whole(answer, largest).await.map_err(Fault::Within)
     }
 
     fn locate(&self, at: &At) -> Result<Address, String> {

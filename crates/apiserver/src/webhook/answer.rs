@@ -1,0 +1,59 @@
+//! What a webhook's server answers, as HTTP.
+
+use bytes::{Bytes, BytesMut};
+use http::{Response, Version, header};
+use http_body_util::BodyExt as _;
+
+use crate::{connection, server::Body};
+
+/// Reads all of it, if it is no larger than `largest`.
+pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Response<Bytes>, String> {
+    let (parts, mut incoming) = answer.into_parts();
+    let ends_with_connection = parts.version <= Version::HTTP_11
+        && !parts.headers.contains_key(header::CONTENT_LENGTH)
+        && !parts.headers.contains_key(header::TRANSFER_ENCODING);
+    let mut all = BytesMut::new();
+    while let Some(frame) = incoming.frame().await {
+        let frame = match frame.map_err(|error| connection::why(&*error)) {
+            Ok(frame) => frame,
+            // Python's servers close without saying so in TLS. JSON that was cut short is refused when it is read.
+            Err(why) if ends_with_connection && why == connection::CUT_OFF => break,
+            Err(why) => return Err(why),
+        };
+        let Ok(data) = frame.into_data() else { continue };
+        if all.len() + data.len() > largest {
+            return Err(format!("the body is larger than {largest} bytes"));
+        }
+        all.extend_from_slice(&data);
+    }
+    Ok(Response::from_parts(parts, all.freeze()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use http_body::Frame;
+    use http_body_util::{BodyExt, StreamBody};
+
+    use super::{Bytes, Response, Version, whole};
+    use crate::server::BoxError;
+
+    #[tokio::test]
+    async fn an_answer_without_a_length_ends_with_its_connection() {
+        for (version, (name, value), end, is_whole) in [
+            (Version::HTTP_10, ("server", "a"), ErrorKind::UnexpectedEof, true),
+            (Version::HTTP_11, ("connection", "close"), ErrorKind::UnexpectedEof, true),
+            (Version::HTTP_10, ("server", "a"), ErrorKind::ConnectionReset, false),
+            (Version::HTTP_10, ("content-length", "3"), ErrorKind::UnexpectedEof, false),
+            (Version::HTTP_11, ("transfer-encoding", "chunked"), ErrorKind::UnexpectedEof, false),
+            (Version::HTTP_2, ("server", "a"), ErrorKind::UnexpectedEof, false),
+        ] {
+            let frames = [Ok(Frame::data(Bytes::from_static(b"{}"))), Err(BoxError::from(Error::from(end)))];
+            let body = BodyExt::boxed_unsync(StreamBody::new(futures::stream::iter(frames)));
+            let answer = Response::builder().version(version).header(name, value).body(body).unwrap();
+            let got = whole(answer, 10).await.ok().map(Response::into_body);
+            assert_eq!(got, is_whole.then_some(Bytes::from_static(b"{}")), "{version:?} {name} {end}");
+        }
+    }
+}
