@@ -1,7 +1,7 @@
 //! What a webhook's server answers, as HTTP.
 
 use bytes::{Bytes, BytesMut};
-use http::{Response, Version, header};
+use http::{Response, StatusCode, Uri, Version, header};
 use http_body_util::BodyExt as _;
 
 use crate::{connection, server::Body};
@@ -29,6 +29,27 @@ pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Resp
     Ok(Response::from_parts(parts, all.freeze()))
 }
 
+/// The path and query at which the server `authority` wants the same request again, as Flask and FastAPI do where a route ends
+/// in a slash. Nobody is sent to another server.
+pub(super) fn moved_to(answer: &Response<Bytes>, authority: &str) -> Option<String> {
+    if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
+        return None;
+    }
+    let location = answer.headers().get(header::LOCATION)?.to_str().ok()?;
+    let uri: Uri = location.parse().ok()?;
+    let is_same = match uri.authority() {
+        Some(named) => {
+            uri.scheme_str() == Some("https")
+                && named
+                    .as_str()
+                    .trim_end_matches(":443")
+                    .eq_ignore_ascii_case(authority.trim_end_matches(":443"))
+        }
+        None => location.starts_with('/') && !location.starts_with("//"),
+    };
+    uri.path_and_query().filter(|_| is_same).map(ToString::to_string)
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Error, ErrorKind};
@@ -36,8 +57,26 @@ mod tests {
     use http_body::Frame;
     use http_body_util::{BodyExt, StreamBody};
 
-    use super::{Bytes, Response, Version, whole};
+    use super::{Bytes, Response, Version, moved_to, whole};
     use crate::server::BoxError;
+
+    #[test]
+    fn redirects_stay_at_their_server() {
+        for (code, location, expect) in [
+            (308_u16, "https://a.b.svc/m/?timeout=1s", Some("/m/?timeout=1s")),
+            (307, "https://a.b.svc:443/m/", Some("/m/")),
+            (307, "/m/", Some("/m/")),
+            (302, "/m/", None),
+            (307, "https://a.b.svc:8443/m/", None),
+            (307, "https://other/m/", None),
+            (307, "http://a.b.svc/m/", None),
+            (307, "//other/m/", None),
+            (307, "m", None),
+        ] {
+            let answer = Response::builder().status(code).header("location", location).body(Bytes::new());
+            assert_eq!(moved_to(&answer.unwrap(), "a.b.svc:443").as_deref(), expect, "{code} {location}");
+        }
+    }
 
     #[tokio::test]
     async fn an_answer_without_a_length_ends_with_its_connection() {

@@ -5,7 +5,7 @@
 //!
 //! As upstream: HTTP/1.1, so that the endpoints of a service share the load (kubernetes issue 75791), and HTTP/2 only
 //! with a server on this machine; an answer must come within the timeout, all of it. Unlike upstream a redirect is
-//! not followed, and an answer has a largest size: a webhook may be anybody's. Proxies from the environment are not
+//! followed only within its server, and an answer has a largest size: a webhook may be anybody's. Proxies from the environment are not
 //! used.
 
 mod answer;
@@ -239,7 +239,8 @@ impl Client {
         }
     }
 
-    /// [`Client::ask`], and again where the server has turned the request away, or is busy and says when to come back.
+    /// [`Client::ask`], and again where the server has turned the request away, is busy and says when to come back, or names
+    /// another path.
     async fn ask_until_heard(
         &self,
         target: &Target,
@@ -248,13 +249,23 @@ impl Client {
         largest: usize,
     ) -> Result<Response<Bytes>, Fault> {
         let mut retries = 0..RETRIES;
+        let mut moved: Option<String> = None;
         loop {
+            let path_and_query = moved.as_deref().unwrap_or(path_and_query);
             let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
                 Err(Fault::Before(why)) if connection::is_turned_away(&why) && retries.next().is_some() => {
                     continue;
                 }
                 answer => answer?,
             };
+            // Here we ask in our own name, and it may be an extension server that answers.
+            if let Some(place) = answer::moved_to(&answer, &target.peer.authority)
+                && !matches!(target.peer.at, At::Here)
+                && retries.next().is_some()
+            {
+                moved = Some(place);
+                continue;
+            }
             match client::retry_after(&answer) {
                 Some(pause) if retries.next().is_some() => tokio::time::sleep(pause).await,
                 _ => return Ok(answer),
