@@ -354,6 +354,8 @@ fn read(answer: http::Response<Bytes>) -> Result<Bytes, Error> {
                 "0-length response with status code: {} and content type: {kind}",
                 status.as_u16()
             ))),
+            // .NET's writers can begin with a byte order mark.
+            false if body.starts_with(b"\xef\xbb\xbf") => Ok(body.slice(3..)),
             false => Ok(body),
         };
     }
@@ -399,6 +401,7 @@ mod tests {
         check(200, "", "{}", Ok("{}"));
         check(200, "application/json; charset=utf-8", "{}", Ok("{}"));
         check(200, "text/plain", "{}", Ok("{}"));
+        check(200, "application/json", "\u{feff}{}", Ok("{}"));
         check(
             200,
             "application/json",

@@ -237,6 +237,12 @@ fn drop_nulls(value: &mut serde_json::Value) {
     }
 }
 
+/// An answer that only Go's rules let pass: with a key twice, half a surrogate pair, or bytes that are no UTF-8.
+fn lenient(body: &[u8]) -> Option<Answered> {
+    let (value, _) = apimachinery::codec::json::parse(String::from_utf8_lossy(body).as_bytes()).ok()?;
+    serde_json::from_str(&value.to_string()).ok()
+}
+
 /// Reads an answer to the question `uid`.
 ///
 /// # Errors
@@ -250,7 +256,8 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(syntax(&"json: cannot unmarshal array into Go value of type struct"));
     }
-    let answered: Answered = serde_json::from_slice(body).map_err(|e| syntax(&e))?;
+    let answered: Answered =
+        serde_json::from_slice(body).or_else(|e| lenient(body).ok_or_else(|| syntax(&e)))?;
     let kind = answered.kind.unwrap_or_default();
     let api_version = answered.api_version.unwrap_or_default();
     let other_version = match version {
@@ -275,7 +282,11 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
     let response = answered.response.ok_or_else(|| content("webhook response was absent".to_owned()))?;
     let status = response.status.map(status).transpose().map_err(|e| syntax(&e))?;
     let annotations = response.audit_annotations.into_iter().flatten();
-    let patch = response.patch.unwrap_or_default();
+    let mut patch = response.patch.unwrap_or_default();
+    // Ruby's encoder and the `base64` command write lines.
+    if memchr::memchr2(b'\r', b'\n', patch.as_bytes()).is_some() {
+        patch.retain(|c| !matches!(c, '\r' | '\n'));
+    }
     let patch = STANDARD.decode(patch.as_bytes()).map_err(|e| Error::Syntax(e.to_string()))?;
     let mut patch_type = response.patch_type;
     if version == Version::V1 {
@@ -509,6 +520,18 @@ mod tests {
             let refused = refusal("w", answer.status);
             assert_eq!((refused.code, refused.retry_after_seconds()), (code, None), "{more}");
         }
+    }
+
+    #[test]
+    fn what_other_languages_write() {
+        let answer = |fields: &[u8]| {
+            let body = [br#"{"response":{"#.as_slice(), fields, b"}}".as_slice()].concat();
+            read(Version::V1beta1, true, "u", &body).unwrap()
+        };
+        assert_eq!(answer(br#""patch":"W1\r\n0=\n""#).patch, b"[]");
+        assert!(!answer(br#""allowed":true,"allowed":false"#).allowed);
+        assert_eq!(answer(br#""status":{"message":"a\ud83d"}"#).status.unwrap().message, "a\u{fffd}");
+        assert_eq!(answer(b"\"status\":{\"message\":\"\xe9\"}").status.unwrap().message, "\u{fffd}");
     }
 
     #[test]
