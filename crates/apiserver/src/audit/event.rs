@@ -209,9 +209,10 @@ pub(super) fn unanswered() -> Value {
 /// `utilnet.SourceIPs`).
 fn source_addresses(headers: &HeaderMap, connection: Option<std::net::IpAddr>) -> Vec<String> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let mut all: Vec<std::net::IpAddr> =
-        text("x-forwarded-for").split(',').filter_map(|address| address.trim().parse().ok()).collect();
-    let real = text("x-real-ip").trim().parse().ok();
+    // A proxy that listens on both families writes `::ffff:1.2.3.4`.
+    let parse = |address: &str| address.trim().parse::<std::net::IpAddr>().ok().map(|ip| ip.to_canonical());
+    let mut all: Vec<std::net::IpAddr> = text("x-forwarded-for").split(',').filter_map(parse).collect();
+    let real = parse(text("x-real-ip"));
     all.extend(real.filter(|address| !all.contains(address)));
     all.extend(connection.filter(|address| all.last() != Some(address)));
     all.iter().map(ToString::to_string).collect()
@@ -300,6 +301,7 @@ mod tests {
         check(&[("x-forwarded-for", "1.1.1.1, nonsense, 2.2.2.2")], "2.2.2.2", &["1.1.1.1", "2.2.2.2"]);
         check(&[("x-forwarded-for", "1.1.1.1"), ("x-real-ip", "1.1.1.1")], "::1", &["1.1.1.1", "::1"]);
         check(&[("x-real-ip", "3.3.3.3")], "", &["3.3.3.3"]);
+        check(&[("x-forwarded-for", "::ffff:1.1.1.1"), ("x-real-ip", "::ffff:1.1.1.1")], "", &["1.1.1.1"]);
     }
 
     #[test]
