@@ -3,6 +3,7 @@
 mod authorities;
 mod believed;
 mod direct;
+mod machine;
 mod proof;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use rustls::{
 };
 
 pub use believed::{admitting, believing};
+pub use machine::machines_authorities;
 pub use proof::{pair, showing};
 
 /// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.

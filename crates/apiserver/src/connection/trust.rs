@@ -1,8 +1,9 @@
 //! Whom a connection believes: the authorities that it is given, else what this machine trusts. What is wrong with a
 //! certificate is told in the words that users know.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
+use client::handshake::{self, believing, machines_authorities};
 use rustls::{
     CertificateError, ClientConfig,
     client::{ResolvesClientCert, danger::ServerCertVerifier},
@@ -11,10 +12,6 @@ use rustls::{
 };
 
 use crate::server::tls;
-
-/// What this machine trusts. Read once: it hardly ever changes, and hardly any server needs it.
-static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> =
-    LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 /// Who a server must be, and who we are to it.
 #[derive(Clone, Default)]
@@ -54,7 +51,7 @@ impl Trust<'_> {
         if own.is_empty() && !self.authorities.is_empty() {
             return Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned());
         }
-        Ok(client::handshake::believing(if own.is_empty() { SYSTEM.clone() } else { own }))
+        Ok(believing(if own.is_empty() { machines_authorities() } else { own }))
     }
 }
 
@@ -75,7 +72,7 @@ pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, Strin
     let chain = chain.map_err(|e| format!("reading a certificate: {e}"))?;
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| format!("reading a private key: {e}"))?;
-    client::handshake::pair(chain, &key)
+    handshake::pair(chain, &key)
 }
 
 /// A failed handshake in Go's words.

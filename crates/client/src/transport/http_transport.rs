@@ -68,7 +68,6 @@ enum Connection {
 impl HttpTransport {
     /// Reads certificates and token; connects at the first request. Must be called within a tokio runtime.
     pub fn new(access: Access) -> Result<HttpTransport, TransportError> {
-        let access = tls::or_authorities(access);
         let server: Uri = access
             .server
             .parse()

@@ -2,7 +2,6 @@
 
 mod http_transport;
 pub(crate) mod proxy;
-mod system_roots;
 mod tls;
 
 use bytes::Bytes;

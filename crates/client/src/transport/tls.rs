@@ -7,16 +7,23 @@ use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, Serv
 use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
-use crate::handshake::{AnyServer, believing, showing};
-use crate::{Access, Secret};
+use crate::Access;
+use crate::handshake::{AnyServer, believing, machines_authorities, showing};
 
 /// Who names no authority believes those that the machine believes.
-pub(super) fn or_authorities(mut access: Access) -> Access {
-    if access.certificate_authority.is_none() && !access.insecure_skip_tls_verify {
-        access.certificate_authority =
-            Some(Secret::Inline(super::system_roots::SYSTEM_ROOTS.as_bytes().to_vec()));
-    }
-    access
+fn authorities(access: &Access) -> Result<Vec<CertificateDer<'static>>, TransportError> {
+    const DOING: &str = "reading the certificate authority";
+    let Some(authority) = &access.certificate_authority else { return Ok(machines_authorities()) };
+    let pem = authority.read("the certificate authority")?;
+    let read = CertificateDer::pem_slice_iter(&pem).map(|certificate| {
+        let certificate = certificate.map_err(|error| TransportError::config(DOING, error))?;
+        // Only to say what cannot be read.
+        RootCertStore::empty()
+            .add(certificate.clone())
+            .map_err(|error| TransportError::config(DOING, error))?;
+        Ok(certificate)
+    });
+    read.collect()
 }
 
 /// Whom the certificate of this host must name.
@@ -35,20 +42,7 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
         let algorithms = provider.signature_verification_algorithms;
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }))
     } else {
-        // The store is only there to say what cannot be read.
-        let (mut roots, mut own) = (RootCertStore::empty(), Vec::new());
-        if let Some(authority) = &access.certificate_authority {
-            let pem = authority.read("the certificate authority")?;
-            for certificate in CertificateDer::pem_slice_iter(&pem) {
-                let certificate = certificate
-                    .map_err(|error| TransportError::config("reading the certificate authority", error))?;
-                roots
-                    .add(certificate.clone())
-                    .map_err(|error| TransportError::config("reading the certificate authority", error))?;
-                own.push(certificate);
-            }
-        }
-        builder.dangerous().with_custom_certificate_verifier(believing(own))
+        builder.dangerous().with_custom_certificate_verifier(believing(authorities(access)?))
     };
     let mut config = match (&access.client_certificate, &access.client_key) {
         (Some(certificate), Some(key)) => {
@@ -71,14 +65,15 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Secret;
 
     #[test]
     fn the_machines_authorities_count_only_where_none_is_named() {
-        let believed = |access: Access| or_authorities(access).certificate_authority;
-        assert!(believed(Access::default()).is_some());
-        let own = Some(Secret::Inline(Vec::new()));
-        assert_eq!(believed(Access { certificate_authority: own.clone(), ..Access::default() }), own);
-        assert_eq!(believed(Access { insecure_skip_tls_verify: true, ..Access::default() }), None);
+        assert_eq!(authorities(&Access::default()).unwrap(), machines_authorities());
+        let (own, _) = own_authority("hook", 2000, 4000);
+        let certificate_authority = Some(Secret::Inline(own.pem().into_bytes()));
+        let believed = authorities(&Access { certificate_authority, ..Access::default() }).unwrap();
+        assert_eq!(believed, [own.der().clone()]);
     }
 
     /// A certificate that vouches for itself, as `openssl req -x509` makes it, and its key.

@@ -75,7 +75,7 @@ impl Tls {
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.ca {
             Some(ca) => certificates(ca),
-            None => Ok(rustls_native_certs::load_native_certs().certs),
+            None => Ok(handshake::machines_authorities()),
         }
     }
 }
