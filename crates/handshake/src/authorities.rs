@@ -27,19 +27,18 @@ impl Authorities {
         Self { side, all, signers }
     }
 
-    /// Those that sign at that time; without one, at any.
-    fn signing(&self, now: Option<UnixTime>) -> impl Iterator<Item = &CertificateDer<'static>> {
-        let holds = move |seconds: &RangeInclusive<i64>| now.is_none_or(|now| seconds.contains(&second(now)));
-        self.signers.iter().filter(move |(_, seconds)| holds(seconds)).map(|(der, _)| der)
+    /// Those that sign at that time.
+    fn signing(&self, now: UnixTime) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.signers.iter().filter(move |(_, seconds)| seconds.contains(&second(now))).map(|(der, _)| der)
     }
 
-    /// Whether no signer is out of its time.
-    pub fn all_hold(&self, now: UnixTime) -> bool {
-        self.signing(Some(now)).count() == self.signers.len()
+    /// For each signer, whether it is within its time.
+    pub fn holding(&self, now: UnixTime) -> Vec<bool> {
+        self.signers.iter().map(|(_, seconds)| seconds.contains(&second(now))).collect()
     }
 
-    /// For webpki: those that sign at that time; without one, at any.
-    pub fn roots(&self, now: Option<UnixTime>) -> RootCertStore {
+    /// For webpki: those that sign at that time.
+    pub fn roots(&self, now: UnixTime) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.signing(now).map(|der| CertificateDer::from(der.as_ref())));
         roots
@@ -64,7 +63,7 @@ impl Authorities {
         if second(now) > *it.seconds().end() {
             return Err(CertificateError::Expired.into());
         }
-        let mut signers = self.signing(Some(now)).filter_map(|signer| Certificate::read(signer));
+        let mut signers = self.signing(now).filter_map(|signer| Certificate::read(signer));
         match is_listed || signers.any(|signer| it.is_from(&signer, algorithms)) {
             true => Ok(()),
             false => Err(CertificateError::UnknownIssuer.into()),

@@ -1,6 +1,6 @@
 //! Which servers are believed, and which clients get in.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -42,7 +42,7 @@ impl ServerCertVerifier for Believing {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let (parsed, roots) = (ParsedCertificate::try_from(end_entity)?, self.authorities.roots(Some(now)));
+        let (parsed, roots) = (ParsedCertificate::try_from(end_entity)?, self.authorities.roots(now));
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)
             .or_else(|fault| self.authorities.reconsider(end_entity, fault, &self.algorithms, now))?;
         verify_server_name(&parsed, name)?;
@@ -88,12 +88,16 @@ pub fn admitting(
         return Err("no certificate in it".to_owned());
     }
     let authorities = Authorities::new(authorities, Side::Client);
-    let usual = match webpki(authorities.roots(None), &revoked) {
-        Err(VerifierBuilderError::NoRootAnchors) => None,
-        built => Some(built.map_err(|e| e.to_string())?),
-    };
+    // Only to say what cannot be read.
+    webpki(all.clone(), &revoked).map_err(|e| e.to_string())?;
     let algorithms = default_provider().signature_verification_algorithms;
-    Ok(Arc::new(Admitting { authorities, named: all.subjects(), revoked, usual, algorithms }))
+    Ok(Arc::new(Admitting {
+        authorities,
+        named: all.subjects(),
+        revoked,
+        built: Mutex::default(),
+        algorithms,
+    }))
 }
 
 fn webpki(
@@ -111,9 +115,27 @@ struct Admitting {
     authorities: Authorities,
     named: Vec<DistinguishedName>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
-    /// For as long as all signers hold; none without a signer.
-    usual: Option<Arc<dyn ClientCertVerifier>>,
+    built: Mutex<Built>,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Building reads all lists, so it is done only when a signer's time begins or ends, not for every stranger.
+#[derive(Debug, Default)]
+struct Built {
+    holding: Vec<bool>,
+    /// None without a signer.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+}
+
+impl Admitting {
+    fn verifier(&self, now: UnixTime) -> Option<Arc<dyn ClientCertVerifier>> {
+        let holding = self.authorities.holding(now);
+        let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
+        if built.holding != holding {
+            *built = Built { holding, verifier: webpki(self.authorities.roots(now), &self.revoked).ok() };
+        }
+        built.verifier.clone()
+    }
 }
 
 impl ClientCertVerifier for Admitting {
@@ -128,11 +150,7 @@ impl ClientCertVerifier for Admitting {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let first = intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates);
-        let verifier = match self.authorities.all_hold(now) {
-            true => self.usual.clone(),
-            false => webpki(self.authorities.roots(Some(now)), &self.revoked).ok(),
-        };
-        let verifier = verifier.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        let verifier = self.verifier(now).ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         match verifier.and_then(|it| it.verify_client_cert(end_entity, first, now)) {
             // Only webpki looks into the lists.
             Err(fault) if self.revoked.is_empty() => {

@@ -77,3 +77,13 @@ fn version_1_is_shown_and_admitted() {
     assert!(pair(vec![own], &key).is_ok());
     assert!(pair(vec![root], &key).is_err());
 }
+
+#[test]
+fn one_verifier_follows_the_time_of_its_authority() {
+    let (root, own) = made(|it| it.not_after = rcgen::date_time_ymd(2020, 1, 1), |_| ());
+    let verifier = admitting(vec![root], Vec::new()).unwrap();
+    for (second, expect) in [(1_500_000_000, true), (1_800_000_000, false), (1_500_000_000, true)] {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(second));
+        assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{second}");
+    }
+}
