@@ -1,5 +1,6 @@
 //! Which servers are believed, and which clients get in.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,9 +13,10 @@ use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifi
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::authorities::Authorities;
-use crate::direct::Side;
+use crate::direct::{Certificate, Side};
 use crate::proof;
 
 /// Of the certificates that a client sends after its own, so many are looked at. webpki tries them in every order before it
@@ -91,13 +93,25 @@ pub fn admitting(
     // Only to say what cannot be read.
     webpki(all.clone(), &revoked).map_err(|e| e.to_string())?;
     let algorithms = default_provider().signature_verification_algorithms;
+    let serials = serials(&revoked);
     Ok(Arc::new(Admitting {
         authorities,
         named: all.subjects(),
         revoked,
+        serials,
         built: Mutex::default(),
         algorithms,
     }))
+}
+
+/// The serial numbers in these lists, if all can be read.
+fn serials(revoked: &[CertificateRevocationListDer<'static>]) -> Option<BTreeSet<Vec<u8>>> {
+    let mut all = BTreeSet::new();
+    for der in revoked {
+        let (_, list) = CertificateRevocationList::from_der(der.as_ref()).ok()?;
+        all.extend(list.iter_revoked_certificates().map(|it| it.serial().to_bytes_be()));
+    }
+    Some(all)
 }
 
 fn webpki(
@@ -115,6 +129,7 @@ struct Admitting {
     authorities: Authorities,
     named: Vec<DistinguishedName>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
+    serials: Option<BTreeSet<Vec<u8>>>,
     built: Mutex<Built>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -128,6 +143,13 @@ struct Built {
 }
 
 impl Admitting {
+    /// By the serial number alone, as etcd has it: for what webpki does not judge.
+    fn is_unrevoked(&self, der: &CertificateDer<'_>) -> bool {
+        self.serials.as_ref().is_some_and(|all| {
+            all.is_empty() || Certificate::read(der).is_some_and(|it| !all.contains(&it.serial()))
+        })
+    }
+
     fn verifier(&self, now: UnixTime) -> Option<Arc<dyn ClientCertVerifier>> {
         let holding = self.authorities.holding(now);
         let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
@@ -152,8 +174,7 @@ impl ClientCertVerifier for Admitting {
         let first = intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates);
         let verifier = self.verifier(now).ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         match verifier.and_then(|it| it.verify_client_cert(end_entity, first, now)) {
-            // Only webpki looks into the lists.
-            Err(fault) if self.revoked.is_empty() => {
+            Err(fault) if self.is_unrevoked(end_entity) => {
                 self.authorities.reconsider(end_entity, fault, &self.algorithms, now)?;
                 Ok(ClientCertVerified::assertion())
             }

@@ -70,6 +70,11 @@ impl<'a> Certificate<'a> {
             && self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
     }
 
+    /// Without leading zeros.
+    pub fn serial(&self) -> Vec<u8> {
+        self.parsed.tbs_certificate.serial.to_bytes_be()
+    }
+
     /// When it holds, in seconds since 1970.
     pub fn seconds(&self) -> RangeInclusive<i64> {
         let validity = self.parsed.validity();

@@ -87,3 +87,30 @@ fn one_verifier_follows_the_time_of_its_authority() {
         assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{second}");
     }
 }
+
+#[test]
+fn who_is_trusted_itself_gets_in_unless_revoked() {
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    params.serial_number = Some(200_u64.into());
+    let own = params.self_signed(&key).unwrap().der().clone();
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+    for (serial, expect) in [(200_u64, false), (201, true)] {
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2021, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let list = list.signed_by(&Issuer::from_params(&params, &key)).unwrap();
+        let verifier = admitting(vec![own.clone()], vec![list.der().clone()]).unwrap();
+        assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{serial}");
+    }
+}
