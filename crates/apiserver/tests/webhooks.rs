@@ -491,7 +491,7 @@ async fn credentials() {
     let text = format!(
         "{{apiVersion: apiserver.config.k8s.io/v1, kind: AdmissionConfiguration, plugins: [{plugin}]}}"
     );
-    let users = "{users: [{name: '127.0.0.1:1', user: {token: no}}, {name: '*', user: {token: secret}}]}";
+    let users = "{users: [{name: '127.0.0.1:1', user: {token: other}}, {name: '*', user: {token: secret}}]}";
     admission
         .read(&text, |name| if name == "/k" { Ok(users.to_owned()) } else { Err(name.to_owned()) })
         .unwrap();
