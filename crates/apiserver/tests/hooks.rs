@@ -114,7 +114,7 @@ impl Hooks {
         Self { port, bundle: STANDARD.encode(pem), asked, connections, frames }
     }
 
-    /// Paths and reviews' requests, since the last time, with the Authorization header if there was one.
+    /// Paths and reviews' requests, since the last time, with the headers that say who asks.
     pub fn asked(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut self.asked.lock().unwrap())
     }
@@ -174,13 +174,15 @@ async fn respond(
     assert!(request.uri().query().unwrap_or_default().starts_with("timeout="));
     assert_eq!(request.headers()[header::CONTENT_TYPE], "application/json");
     let is_older = request.version() == http::Version::HTTP_11;
-    let authorization = request.headers().get(header::AUTHORIZATION).cloned();
+    let headers = request.headers().clone();
     let bytes = request.into_body().collect().await.map_err(std::io::Error::other)?.to_bytes();
     let mut review: Value = serde_json::from_slice(&bytes).unwrap();
     let asked = review["request"].take();
     let mut recorded = asked.clone();
-    if let Some(authorization) = authorization {
-        recorded["authorization"] = authorization.to_str().unwrap().into();
+    for name in ["authorization", "impersonate-user"] {
+        if let Some(value) = headers.get(name) {
+            recorded[name] = value.to_str().unwrap().into();
+        }
     }
     record.lock().unwrap().push((path.clone(), recorded));
     let whole = |bytes: Vec<u8>| {

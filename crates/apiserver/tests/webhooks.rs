@@ -481,23 +481,29 @@ async fn who_is_asked() {
     older["admissionReviewVersions"] = json!(["v1"]);
 }
 
-/// Who the server is to webhooks: a user of a kubeconfig file, for each sort its own; to itself it is itself.
-#[tokio::test]
-async fn credentials() {
-    let hooks = Hooks::new(|_, _| allow()).await;
+/// A server that has this kubeconfig for mutating webhooks.
+fn with_users(users: &str) -> World {
     let mut admission = Configuration::default();
     let plugin = "{name: MutatingAdmissionWebhook, configuration: {apiVersion: apiserver.config.k8s.io/v1, \
                   kind: WebhookAdmissionConfiguration, kubeConfigFile: /k}}";
     let text = format!(
         "{{apiVersion: apiserver.config.k8s.io/v1, kind: AdmissionConfiguration, plugins: [{plugin}]}}"
     );
-    let users = "{users: [{name: '127.0.0.1:1', user: {token: other}}, {name: '*', user: {token: secret}}]}";
     admission
         .read(&text, |name| if name == "/k" { Ok(users.to_owned()) } else { Err(name.to_owned()) })
         .unwrap();
     let mut config = Config::new(authentication::Config::default());
     config.admission = Chain::new(&[], &[], admission);
-    let w = World::with(config);
+    World::with(config)
+}
+
+/// Who the server is to webhooks: a user of a kubeconfig file, for each sort its own; to itself it is itself.
+#[tokio::test]
+async fn credentials() {
+    let hooks = Hooks::new(|_, _| allow()).await;
+    let w = with_users(
+        "{users: [{name: '127.0.0.1:1', user: {token: other}}, {name: '*', user: {token: secret, as: bob}}]}",
+    );
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
     configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({}))].into()).await;
     configure(&w, "validating", "v", vec![hook(hooks.url("v"), json!({}))].into()).await;
@@ -505,10 +511,12 @@ async fn credentials() {
     let asked = hooks.asked();
     let shown = |path: &str| &asked.iter().find(|(asked, _)| asked == path).unwrap().1["authorization"];
     assert_eq!((shown("m"), shown("v")), (&json!("Bearer secret"), &Value::Null));
+    assert_eq!(asked[0].1["impersonate-user"], "bob");
     forget(&w, "validating", "v").await;
+    forget(&w, "mutating", "m").await;
     let own =
         json!({"service": {"name": "kubernetes", "namespace": "default", "path": "/apis/none/v1/reviews"}});
-    configure(&w, "validating", "v", vec![hook(own, json!({}))].into()).await;
+    configure(&w, "mutating", "m", vec![hook(own, json!({}))].into()).await;
     let why = w.post(MAPS, config_map("b", &[])).await.fault().2;
     assert!(
         why.ends_with("failed to call webhook: the server could not find the requested resource"),

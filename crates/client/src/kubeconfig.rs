@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use apimachinery::codec::yaml;
 use apimachinery::percent;
 use base64::Engine;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 
 use crate::TransportError;
@@ -28,6 +28,8 @@ pub struct Access {
     pub token: Option<Secret>,
     /// Basic authentication, as old kubeconfig files have it.
     pub basic: Option<(String, String)>,
+    /// The headers that say as whom to act.
+    pub impersonation: Vec<(HeaderName, HeaderValue)>,
     /// The name that the server's certificate must have, if it is not the host's.
     pub tls_server_name: String,
     /// Believe any server.
@@ -178,6 +180,25 @@ impl Access {
         self
     }
 
+    /// The same server, for nobody.
+    pub fn anonymous(self) -> Access {
+        Access {
+            client_certificate: None,
+            client_key: None,
+            token: None,
+            basic: None,
+            impersonation: Vec::new(),
+            ..self
+        }
+    }
+
+    /// Says in a request's headers as whom it is made, if that is somebody else.
+    pub fn impersonate(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.impersonation {
+            headers.append(name.clone(), value.clone());
+        }
+    }
+
     /// The Authorization header, from the token as it is now.
     pub fn bearer(&self) -> Result<Option<HeaderValue>, TransportError> {
         let value = if let Some(token) = &self.token {
@@ -243,12 +264,22 @@ pub enum KubeconfigError {
         /// What is wrong with it.
         what: String,
     },
+    /// What it says cannot be followed.
+    #[error("the kubeconfig is invalid: {what}")]
+    Invalid {
+        /// Why.
+        what: String,
+    },
     /// It asks for something that is not built.
     #[error("the kubeconfig asks for {what}, which this client does not have")]
     Unsupported {
         /// What.
         what: &'static str,
     },
+}
+
+fn invalid(what: impl std::fmt::Display) -> KubeconfigError {
+    KubeconfigError::Invalid { what: what.to_string() }
 }
 
 #[derive(Default, Deserialize)]
@@ -323,7 +354,10 @@ struct User {
     username: String,
     password: String,
     #[serde(rename = "as")]
-    impersonate: String,
+    as_user: String,
+    as_uid: String,
+    as_groups: Vec<String>,
+    as_user_extra: BTreeMap<String, Vec<String>>,
     exec: Option<tree::Value>,
     auth_provider: Option<tree::Value>,
 }
@@ -333,10 +367,6 @@ impl User {
     fn access(&self, directory: &Path) -> Result<Access, KubeconfigError> {
         if self.exec.is_some() || self.auth_provider.is_some() {
             return Err(KubeconfigError::Unsupported { what: "credential plugins" });
-        }
-        // To pass over it would be to act with other rights than the file says.
-        if !self.impersonate.is_empty() {
-            return Err(KubeconfigError::Unsupported { what: "impersonation" });
         }
         let token = match (self.token_file.as_str(), self.token.as_str()) {
             ("", "") => None,
@@ -349,8 +379,33 @@ impl User {
             client_key: secret("client-key-data", &self.client_key_data, &self.client_key, directory)?,
             token,
             basic: (!self.username.is_empty()).then(|| (self.username.clone(), self.password.clone())),
+            impersonation: self.impersonation()?,
             ..Access::default()
         })
+    }
+
+    fn impersonation(&self) -> Result<Vec<(HeaderName, HeaderValue)>, KubeconfigError> {
+        let single = [("user", &self.as_user), ("uid", &self.as_uid)];
+        let mut said: Vec<(String, &String)> = single
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
+        said.extend(self.as_groups.iter().map(|group| ("group".to_owned(), group)));
+        for (key, values) in &self.as_user_extra {
+            // What a header's name can hold stays, but for `%`.
+            let key = percent::encode(key.as_bytes(), b"!#$&'*+-.^_`|~");
+            said.extend(values.iter().map(|value| (format!("extra-{key}"), value)));
+        }
+        if self.as_user.is_empty() && !said.is_empty() {
+            return Err(invalid("as-uid, as-groups and as-user-extra need as"));
+        }
+        let mut headers = Vec::new();
+        for (name, value) in said {
+            let name = HeaderName::from_bytes(format!("impersonate-{name}").as_bytes()).map_err(invalid)?;
+            headers.push((name, HeaderValue::from_bytes(value.as_bytes()).map_err(invalid)?));
+        }
+        Ok(headers)
     }
 }
 
@@ -436,9 +491,15 @@ contexts:
 
     #[test]
     fn who_is_to_act_as_another_does_not_act_as_themselves() {
-        let text = TEXT.replace("token: abc", "as: nobody");
-        let refused = Access::from_kubeconfig_text(&text, Path::new(""), Some("b"));
-        assert!(matches!(refused, Err(KubeconfigError::Unsupported { what: "impersonation" })));
+        let read = |user: &str| {
+            Access::from_kubeconfig_text(&TEXT.replace("token: abc", user), Path::new(""), Some("b"))
+        };
+        let access = read("as: nobody").unwrap();
+        assert_eq!(access.impersonation.len(), 1);
+        assert!(access.anonymous().impersonation.is_empty());
+        for user in ["as-uid: u", "as-groups: [g]", "as-user-extra: {k: [v]}", r#"as: "a\nb""#] {
+            assert!(matches!(read(user), Err(KubeconfigError::Invalid { .. })), "{user}");
+        }
     }
 
     #[test]

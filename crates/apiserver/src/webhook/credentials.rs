@@ -15,7 +15,7 @@ use crate::connection::trust;
 #[derive(Debug)]
 pub struct Credential {
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
-    /// Says what the Authorization header is now.
+    /// Says what the Authorization header is now, and as whom to act.
     pub access: Access,
 }
 

@@ -159,7 +159,8 @@ impl Client {
                 ("default", "kubernetes", 443) => At::Here,
                 _ => At::Service { namespace, name, port },
             };
-            let credential = credentials.of(&host, port);
+            // To itself this server is itself, whatever a user `*` says.
+            let credential = credentials.of(&host, port).filter(|_| !matches!(at, At::Here));
             let authority = format!("{host}:{port}");
             return Ok(Target {
                 peer: self.peer(authority, host, at, bundle, credential)?,
@@ -293,10 +294,11 @@ impl Client {
             headers.insert(name, HeaderValue::from_static(value));
         }
         headers.insert(header::HOST, peer.authority.parse().map_err(|e| before(&e))?);
-        if let Some(credential) = &peer.credential
-            && let Some(authorization) = credential.access.bearer().map_err(|e| before(&e))?
-        {
-            headers.insert(header::AUTHORIZATION, authorization);
+        if let Some(credential) = &peer.credential {
+            credential.access.impersonate(headers);
+            if let Some(authorization) = credential.access.bearer().map_err(|e| before(&e))? {
+                headers.insert(header::AUTHORIZATION, authorization);
+            }
         }
         let answer = match (&peer.at, self.here.get()) {
             (At::Here, Some(here)) => here(request).await,

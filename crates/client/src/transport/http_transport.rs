@@ -273,7 +273,7 @@ impl Inner {
         }
     }
 
-    /// The request as it goes on the wire: with server, prefix and token.
+    /// The request as it goes on the wire: with server, prefix, token, and as whom it is made.
     fn address(&self, request: &Request<Bytes>, absolute: bool) -> Request<Full<Bytes>> {
         let mut parts = request.clone().into_parts();
         let path = parts.0.uri.path_and_query().map_or("/", PathAndQuery::as_str);
@@ -302,6 +302,7 @@ impl Inner {
         {
             parts.0.headers.insert(header::AUTHORIZATION, bearer);
         }
+        self.access.impersonate(&mut parts.0.headers);
         Request::from_parts(parts.0, Full::new(parts.1))
     }
 }

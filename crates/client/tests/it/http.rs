@@ -51,9 +51,16 @@ async fn echo(
     let header =
         |name: &str| request.headers().get(name).map(|v| v.to_str().unwrap().to_owned()).unwrap_or_default();
     let (token, agent) = (header("authorization"), header("user-agent"));
+    let mut others = Vec::new();
+    for (name, value) in request.headers() {
+        if let Some(name) = name.as_str().strip_prefix("impersonate-") {
+            others.push(format!("{name}={}", value.to_str().unwrap()));
+        }
+    }
+    others.sort();
     let size = request.into_body().collect().await.unwrap().to_bytes().len();
     let body = json!({"version": version, "uri": uri, "token": token, "agent": agent, "size": size,
-        "client": client, "connections": connections});
+        "client": client, "connections": connections, "as": others.join(" ")});
     Ok(Response::new(Full::new(Bytes::from(body.to_string()))))
 }
 
@@ -139,6 +146,16 @@ async fn http2_over_tls_with_a_client_certificate_shares_one_connection() {
         assert_eq!(answer["agent"], "corten-test/1");
         assert!(answer["client"].as_str().unwrap().ends_with("bytes"), "no client certificate came");
     }
+}
+
+#[tokio::test]
+async fn a_kubeconfig_says_as_whom_to_act() {
+    let address = serve(None).await;
+    let user = json!({"as": "bob", "as-uid": "1", "as-groups": ["a", "b"], "as-user-extra": {"x.org/k%": ["v", "w"]}});
+    let text = json!({"clusters": [{"cluster": {"server": format!("http://{address}")}}], "users": [{"user": user}]});
+    let access = Access::from_kubeconfig_text(&text.to_string(), "".as_ref(), None).unwrap();
+    let answer: Value = client(access).get_path("/x").await.unwrap();
+    assert_eq!(answer["as"], "extra-x.org%2fk%25=v extra-x.org%2fk%25=w group=a group=b uid=1 user=bob");
 }
 
 #[tokio::test]

@@ -37,9 +37,7 @@ impl ServiceAccounts {
     /// `root` may make service accounts and their tokens; `access` says where the server is, its credentials
     /// are not used.
     pub fn new(root: Client, access: Access, world: World) -> Result<ServiceAccounts> {
-        let access =
-            Access { client_certificate: None, client_key: None, token: None, basic: None, ..access };
-        let plain = HttpTransport::new(access).context("preparing the way to the API server")?;
+        let plain = HttpTransport::new(access.anonymous()).context("preparing the way to the API server")?;
         Ok(ServiceAccounts { root, plain: Arc::new(plain), world })
     }
 
