@@ -525,6 +525,36 @@ async fn credentials() {
 }
 
 #[tokio::test]
+async fn a_plugins_token_is_kept_until_the_webhook_refuses_it() {
+    let hooks = Hooks::new(|_, request| match request["name"].as_str() {
+        Some("refused") => Reply::Raw(401, "text/plain", b"who?".to_vec()),
+        _ => allow(),
+    })
+    .await;
+    let told = tempfile::NamedTempFile::new().unwrap();
+    let script = r#"echo "$KUBERNETES_EXEC_INFO" >> "$0"; printf '{"apiVersion":"%s","status":{"token":"t%d"}}' "$1" $(wc -l < "$0")"#;
+    let version = "client.authentication.k8s.io/v1beta1";
+    let exec = json!({"apiVersion": version, "command": "sh", "provideClusterInfo": true,
+        "args": ["-c", script, told.path().to_str().unwrap(), version]});
+    let w = with_users(&json!({"users": [{"name": "*", "user": {"exec": exec}}]}).to_string());
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({"timeoutSeconds": 30}))].into()).await;
+    for (name, code, expect) in
+        [("a", 201, "Bearer t1"), ("refused", 500, "Bearer t1"), ("b", 201, "Bearer t2")]
+    {
+        assert_eq!(w.post(MAPS, config_map(name, &[])).await.code, code, "{name}");
+        assert_eq!(hooks.asked()[0].1["authorization"], expect, "{name}");
+    }
+    let told = std::fs::read_to_string(told.path()).unwrap();
+    let info: Value = serde_json::from_str(told.lines().next().unwrap()).unwrap();
+    let server = format!("https://127.0.0.1:{}", hooks.port);
+    assert_eq!(
+        info["spec"]["cluster"],
+        json!({"server": server, "certificate-authority-data": hooks.bundle})
+    );
+}
+
+#[tokio::test]
 async fn reached_through_a_service() {
     let hooks = Hooks::new(|_, _| allow()).await;
     let w = World::new().await;

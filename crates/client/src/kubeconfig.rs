@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 
 use crate::TransportError;
+use crate::plugin::{Exec, Plugin};
 use crate::transport::proxy;
 
 /// Everything that a connection needs.
@@ -28,6 +29,8 @@ pub struct Access {
     pub token: Option<Secret>,
     /// Basic authentication, as old kubeconfig files have it.
     pub basic: Option<(String, String)>,
+    /// A program that gives a token or a certificate, where there is none of the above.
+    pub plugin: Option<Plugin>,
     /// The headers that say as whom to act.
     pub impersonation: Vec<(HeaderName, HeaderValue)>,
     /// The name that the server's certificate must have, if it is not the host's.
@@ -105,7 +108,7 @@ impl Access {
             // Files of webhooks that want no credentials name a user all the same.
             None => Access::default(),
         };
-        let access = Access {
+        let mut access = Access {
             server: cluster.server.clone(),
             certificate_authority: secret(
                 "certificate-authority-data",
@@ -123,6 +126,9 @@ impl Access {
             },
             ..user
         };
+        if let Some(plugin) = access.plugin.take() {
+            access.plugin = Some(plugin.towards(cluster.described(access.certificate_authority.as_ref())?));
+        }
         Ok(access.by_url())
     }
 
@@ -131,12 +137,12 @@ impl Access {
     fn by_url(mut self) -> Access {
         let Some((scheme, rest)) = self.server.split_once("://") else { return self };
         if !scheme.eq_ignore_ascii_case("https") {
-            (self.token, self.basic) = (None, None);
+            (self.token, self.basic, self.plugin) = (None, None, None);
         }
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         if let Some((login, host)) = authority.rsplit_once('@') {
             let (name, password) = login.split_once(':').unwrap_or((login, ""));
-            self.token = None;
+            (self.token, self.plugin) = (None, None);
             self.basic = Some((percent::decode(name, false), percent::decode(password, false)));
             self.server = format!("{scheme}://{host}{path}");
         }
@@ -187,6 +193,7 @@ impl Access {
             client_key: None,
             token: None,
             basic: None,
+            plugin: None,
             impersonation: Vec::new(),
             ..self
         }
@@ -317,6 +324,27 @@ struct Cluster {
     insecure_skip_tls_verify: bool,
     tls_server_name: String,
     proxy_url: String,
+    disable_compression: bool,
+    extensions: Vec<tree::Value>,
+}
+
+impl Cluster {
+    /// As a credential plugin is told of it.
+    fn described(&self, authority: Option<&Secret>) -> Result<tree::Value, KubeconfigError> {
+        let authority =
+            authority.map(|pem| pem.read("the certificate authority")).transpose().map_err(invalid)?;
+        let config = self.extensions.iter().find(|one| one["name"] == "client.authentication.k8s.io/exec");
+        let config: tree::Value = config.map(|one| one["extension"].clone()).unwrap_or_default();
+        Ok(tree::json!({
+            "server": self.server,
+            "tls-server-name": self.tls_server_name,
+            "insecure-skip-tls-verify": self.insecure_skip_tls_verify,
+            "certificate-authority-data": base64::engine::general_purpose::STANDARD.encode(authority.unwrap_or_default()),
+            "proxy-url": self.proxy_url,
+            "disable-compression": self.disable_compression,
+            "config": config,
+        }))
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -358,15 +386,15 @@ struct User {
     as_uid: String,
     as_groups: Vec<String>,
     as_user_extra: BTreeMap<String, Vec<String>>,
-    exec: Option<tree::Value>,
+    exec: Option<Exec>,
     auth_provider: Option<tree::Value>,
 }
 
 impl User {
     /// The user's part of what a connection needs.
     fn access(&self, directory: &Path) -> Result<Access, KubeconfigError> {
-        if self.exec.is_some() || self.auth_provider.is_some() {
-            return Err(KubeconfigError::Unsupported { what: "credential plugins" });
+        if self.auth_provider.is_some() {
+            return Err(KubeconfigError::Unsupported { what: "an auth-provider" });
         }
         let token = match (self.token_file.as_str(), self.token.as_str()) {
             ("", "") => None,
@@ -374,14 +402,19 @@ impl User {
             (file, _) => Some(Secret::File(directory.join(file))),
         };
         let (data, file) = (&self.client_certificate_data, &self.client_certificate);
-        Ok(Access {
+        let access = Access {
             client_certificate: secret("client-certificate-data", data, file, directory)?,
             client_key: secret("client-key-data", &self.client_key_data, &self.client_key, directory)?,
             token,
             basic: (!self.username.is_empty()).then(|| (self.username.clone(), self.password.clone())),
             impersonation: self.impersonation()?,
             ..Access::default()
-        })
+        };
+        let plugin =
+            self.exec.as_ref().map(|exec| Plugin::new(exec, directory)).transpose().map_err(invalid)?;
+        // As upstream, what stands in the file comes first.
+        let has_own = access.token.is_some() || access.basic.is_some() || access.client_certificate.is_some();
+        Ok(Access { plugin: plugin.filter(|_| !has_own), ..access })
     }
 
     fn impersonation(&self) -> Result<Vec<(HeaderName, HeaderValue)>, KubeconfigError> {
@@ -500,6 +533,13 @@ contexts:
         for user in ["as-uid: u", "as-groups: [g]", "as-user-extra: {k: [v]}", r#"as: "a\nb""#] {
             assert!(matches!(read(user), Err(KubeconfigError::Invalid { .. })), "{user}");
         }
+    }
+
+    #[test]
+    fn an_auth_provider_is_refused() {
+        let text = TEXT.replace("token: abc", "auth-provider: {name: oidc}");
+        let refused = Access::from_kubeconfig_text(&text, Path::new(""), Some("b"));
+        assert!(matches!(refused, Err(KubeconfigError::Unsupported { .. })));
     }
 
     #[test]

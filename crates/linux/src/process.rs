@@ -41,6 +41,12 @@ pub fn own_process_group(command: &mut std::process::Command) {
     command.process_group(0);
 }
 
+/// Kills the group that a child leads. The child must not have been waited for yet: then the number may be another's.
+pub fn kill_group(leader: u32) {
+    // It fails only where nothing is left that we may kill.
+    let _ = nix::sys::signal::killpg(nix::unistd::Pid::from_raw(leader as i32), Signal::SIGKILL);
+}
+
 /// A process, by a handle that stays its own even when the number is used again (pidfd_open(2)).
 #[derive(Debug)]
 pub struct Pidfd {

@@ -11,7 +11,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::connection::trust;
 
-/// A user: a certificate, a token, or both.
+/// A user: a certificate, a token, or both; or a plugin that gives tokens.
 #[derive(Debug)]
 pub struct Credential {
     pub identity: Option<Arc<dyn ResolvesClientCert>>,

@@ -21,10 +21,11 @@ use std::{
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use client::{Issued, Plugin};
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use tokio::time::Instant;
-use tree::Value;
+use tree::{Value, json};
 
 use self::credentials::{Credential, Credentials};
 use crate::{
@@ -83,6 +84,22 @@ struct Peer {
     at: At,
     server: Arc<Server>,
     credential: Option<Arc<Credential>>,
+    /// The credential's, for this server.
+    plugin: Option<Plugin>,
+}
+
+impl Peer {
+    /// What its plugin has issued, if it has one.
+    async fn issued(&self) -> Result<Option<Arc<Issued>>, String> {
+        let Some(plugin) = &self.plugin else { return Ok(None) };
+        let issued = plugin.issued().await.map_err(|e| crate::remote::with_causes(&e))?;
+        match issued.identity() {
+            Some(_) => {
+                Err("a credential plugin of admission may give a token, but no certificate".to_owned())
+            }
+            None => Ok(Some(issued)),
+        }
+    }
 }
 
 enum At {
@@ -209,6 +226,14 @@ impl Client {
             At::Service { .. } => self.egress.cluster.clone(),
             _ => self.egress.control_plane.clone(),
         };
+        let name = if is_url { "" } else { host.as_str() };
+        let plugin = credential.and_then(|one| one.access.plugin.as_ref()).map(|plugin| {
+            plugin.towards(json!({
+                "server": format!("https://{}", key.0),
+                "tls-server-name": name,
+                "certificate-authority-data": STANDARD.encode(&key.1),
+            }))
+        });
         let identity = credential.and_then(|one| one.identity.clone());
         let trust = Trust { authorities: &key.1, anybody: false, identity };
         let server = Server::new(way, host, &trust, is_near);
@@ -216,7 +241,8 @@ impl Client {
             return Err(Error::Configuration(fault.to_owned()));
         }
         let credential = credential.cloned();
-        let peer = Arc::new(Peer { authority: key.0.clone(), at, server: Arc::new(server), credential });
+        let peer =
+            Arc::new(Peer { authority: key.0.clone(), at, server: Arc::new(server), credential, plugin });
         peers.insert(key, (peer.clone(), now));
         Ok(peer)
     }
@@ -283,6 +309,7 @@ impl Client {
         largest: usize,
     ) -> Result<Response<Bytes>, Fault> {
         let peer = &target.peer;
+        let issued = peer.issued().await.map_err(Fault::Before)?;
         let before = |why: &dyn std::fmt::Display| Fault::Before(why.to_string());
         let mut request = Request::post(path_and_query).body(body(content)).map_err(|e| before(&e))?;
         let headers = request.headers_mut();
@@ -300,6 +327,9 @@ impl Client {
                 headers.insert(header::AUTHORIZATION, authorization);
             }
         }
+        if let Some(issued) = &issued {
+            issued.authorize(headers);
+        }
         let answer = match (&peer.at, self.here.get()) {
             (At::Here, Some(here)) => here(request).await,
             _ => {
@@ -308,6 +338,9 @@ impl Client {
                 peer.server.send(&to, &locate, request).await.map_err(Fault::Before)?
             }
         };
+        if let Some(issued) = &issued {
+            issued.answered(answer.status());
+        }
         answer::whole(answer, largest).await.map_err(Fault::Within)
     }
 

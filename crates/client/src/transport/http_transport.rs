@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use outbound::{Dials, Failure, Http1, Pool, Seat, Sender};
+use rustls::client::ResolvesClientCert;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
@@ -32,7 +33,7 @@ const LOOK: Duration = Duration::from_secs(10);
 const IDLE: usize = 16;
 
 /// A transport to one server. Connections are made on demand, shared, and made again when they break or when
-/// the files with certificates change.
+/// certificates change, in their files or from a plugin.
 pub struct HttpTransport {
     inner: Arc<Inner>,
 }
@@ -53,11 +54,24 @@ struct Inner {
 
 struct State {
     tls: Option<TlsConnector>,
+    /// The certificate in `tls`, if it is a plugin's.
+    shown: Option<Arc<dyn ResolvesClientCert>>,
     bearer: Option<HeaderValue>,
     stamps: Vec<Stamp>,
     looked: Instant,
     shared: Pool<Full<Bytes>>,
     idle: Vec<Http1<Full<Bytes>>>,
+}
+
+impl State {
+    /// New requests go over new connections; streams on the old ones run to their end.
+    fn connect_anew(&mut self, tls: TlsConnector) {
+        if self.tls.is_some() {
+            self.tls = Some(tls);
+            self.shared = Pool::default();
+            self.idle.clear();
+        }
+    }
 }
 
 enum Connection {
@@ -84,7 +98,8 @@ impl HttpTransport {
             authority: server.authority().map(ToString::to_string).unwrap_or_default(),
             prefix: server.path().trim_end_matches('/').to_owned(),
             state: Mutex::new(State {
-                tls: if scheme == Scheme::HTTPS { Some(connector(&access)?) } else { None },
+                tls: if scheme == Scheme::HTTPS { Some(connector(&access, None)?) } else { None },
+                shown: None,
                 bearer: access.bearer()?,
                 stamps: access.stamps(),
                 looked: Instant::now(),
@@ -107,8 +122,15 @@ impl Transport for HttpTransport {
     }
 }
 
-fn connector(access: &Access) -> Result<TlsConnector, TransportError> {
-    Ok(TlsConnector::from(Arc::new(tls::client_config(access)?)))
+fn connector(
+    access: &Access,
+    shown: Option<&Arc<dyn ResolvesClientCert>>,
+) -> Result<TlsConnector, TransportError> {
+    let mut config = tls::client_config(access)?;
+    if let Some(shown) = shown {
+        config.client_auth_cert_resolver = Arc::clone(shown);
+    }
+    Ok(TlsConnector::from(Arc::new(config)))
 }
 
 impl Inner {
@@ -116,8 +138,18 @@ impl Inner {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    async fn send(self: Arc<Self>, request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
+    async fn send(self: Arc<Self>, mut request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
         self.look();
+        let issued = match &self.access.plugin {
+            Some(plugin) if !request.headers().contains_key(header::AUTHORIZATION) => {
+                Some(plugin.issued().await?)
+            }
+            _ => None,
+        };
+        if let Some(issued) = &issued {
+            issued.authorize(request.headers_mut());
+            self.show(issued.identity())?;
+        }
         let mut retried = false;
         loop {
             let ready = self.ready();
@@ -132,9 +164,25 @@ impl Inner {
                 // A server that ends leaves many such connections, and each is found so once.
                 Err(failure) if failure.unsent.is_some() && (was_open || !retried) => retried |= !was_open,
                 Err(failure) => return Err(TransportError::exchange(failure.error)),
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    if let Some(issued) = &issued {
+                        issued.answered(response.status());
+                    }
+                    return Ok(response);
+                }
             }
         }
+    }
+
+    /// From now on connections show this certificate of a plugin's, or none.
+    fn show(&self, identity: Option<&Arc<dyn ResolvesClientCert>>) -> Result<(), TransportError> {
+        let address = |one: &Arc<dyn ResolvesClientCert>| Arc::as_ptr(one).cast::<()>();
+        let mut state = self.state();
+        if state.shown.as_ref().map(address) != identity.map(address) {
+            state.connect_anew(connector(&self.access, identity)?);
+            state.shown = identity.cloned();
+        }
+        Ok(())
     }
 
     /// Reads files again if they have changed. What cannot be read leaves things as they were: a file that
@@ -149,16 +197,11 @@ impl Inner {
         if stamps == state.stamps {
             return;
         }
-        match (self.access.bearer(), connector(&self.access)) {
+        match (self.access.bearer(), connector(&self.access, state.shown.as_ref())) {
             (Ok(bearer), Ok(tls)) => {
                 state.bearer = bearer;
                 state.stamps = stamps;
-                if state.tls.is_some() {
-                    state.tls = Some(tls);
-                    // New requests go over new connections; streams on the old ones run to their end.
-                    state.shared = Pool::default();
-                    state.idle.clear();
-                }
+                state.connect_anew(tls);
             }
             (Err(error), _) | (_, Err(error)) => {
                 tracing::warn!(%error, "cannot read credentials again; going on with the old ones");

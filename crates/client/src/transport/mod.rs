@@ -2,7 +2,7 @@
 
 mod http_transport;
 pub(crate) mod proxy;
-mod tls;
+pub(crate) mod tls;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -32,6 +33,18 @@ pub(super) fn server_name(access: &Access, host: &str) -> Result<ServerName<'sta
     ServerName::try_from(name.to_owned())
 }
 
+/// What a client shows, of a chain and its key in PEM.
+pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClientCert>, TransportError> {
+    let chain = CertificateDer::pem_slice_iter(chain)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| TransportError::config("reading the client certificate", error))?;
+    let key = PrivateKeyDer::from_pem_slice(key)
+        .map_err(|error| TransportError::config("reading the client key", error))?;
+    let shown = showing(chain, &key)
+        .map_err(|error| TransportError::config("using the client certificate", error))?;
+    Ok(shown)
+}
+
 /// Builds the TLS configuration from certificates as they are now in their files.
 pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -47,14 +60,7 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
     let mut config = match (&access.client_certificate, &access.client_key) {
         (Some(certificate), Some(key)) => {
             let pem = certificate.read("the client certificate")?;
-            let chain = CertificateDer::pem_slice_iter(&pem)
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| TransportError::config("reading the client certificate", error))?;
-            let key = PrivateKeyDer::from_pem_slice(&key.read("the client key")?)
-                .map_err(|error| TransportError::config("reading the client key", error))?;
-            let shown = showing(chain, &key)
-                .map_err(|error| TransportError::config("using the client certificate", error))?;
-            builder.with_client_cert_resolver(shown)
+            builder.with_client_cert_resolver(identity(&pem, &key.read("the client key")?)?)
         }
         _ => builder.with_no_client_auth(),
     };

@@ -18,13 +18,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tree::{Value, json};
 
-struct Authority {
+pub struct Authority {
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
-    pem: String,
+    pub pem: String,
 }
 
 impl Authority {
-    fn new() -> Authority {
+    pub fn new() -> Authority {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -32,7 +32,7 @@ impl Authority {
         Authority { issuer: rcgen::Issuer::new(params, key), pem }
     }
 
-    fn issue(&self, name: &str) -> (String, String) {
+    pub fn issue(&self, name: &str) -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
@@ -40,7 +40,7 @@ impl Authority {
     }
 }
 
-/// Answers every request with what it was, and how many connections there have been.
+/// Answers every request with what it was, and how many connections there have been. `/refused` is a 401.
 async fn echo(
     request: Request<Incoming>,
     client: String,
@@ -61,10 +61,11 @@ async fn echo(
     let size = request.into_body().collect().await.unwrap().to_bytes().len();
     let body = json!({"version": version, "uri": uri, "token": token, "agent": agent, "size": size,
         "client": client, "connections": connections, "as": others.join(" ")});
-    Ok(Response::new(Full::new(Bytes::from(body.to_string()))))
+    let code: u16 = if uri == "/refused" { 401 } else { 200 };
+    Ok(Response::builder().status(code).body(Full::new(Bytes::from(body.to_string()))).unwrap())
 }
 
-async fn serve(tls: Option<Arc<rustls::ServerConfig>>) -> SocketAddr {
+pub async fn serve(tls: Option<Arc<rustls::ServerConfig>>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let count = Arc::new(AtomicUsize::new(0));
@@ -91,7 +92,7 @@ async fn serve(tls: Option<Arc<rustls::ServerConfig>>) -> SocketAddr {
     address
 }
 
-fn server_config(authority: &Authority, alpn: &[&str]) -> Arc<rustls::ServerConfig> {
+pub fn server_config(authority: &Authority, alpn: &[&str]) -> Arc<rustls::ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let (certificate, key) = authority.issue("localhost");
     let mut roots = rustls::RootCertStore::empty();
@@ -113,7 +114,7 @@ fn server_config(authority: &Authority, alpn: &[&str]) -> Arc<rustls::ServerConf
     Arc::new(config)
 }
 
-fn client(access: Access) -> Client {
+pub fn client(access: Access) -> Client {
     Client::new(Arc::new(HttpTransport::new(access).unwrap()), "corten-test/1")
 }
 

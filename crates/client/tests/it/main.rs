@@ -4,4 +4,5 @@
 mod elections;
 mod http;
 mod informers;
+mod plugins;
 mod script;

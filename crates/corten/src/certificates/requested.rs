@@ -132,6 +132,8 @@ impl Requested {
         }
         let current = Some(Secret::File(self.current()));
         (access.client_certificate, access.client_key) = (current.clone(), current);
+        // A certificate comes before it.
+        access.plugin = None;
         Ok(access)
     }
 

@@ -81,7 +81,7 @@ pub async fn bootstrap(
     write_file(kubeconfig, render(&access, &own.current()).as_bytes(), 0o600)
 }
 
-/// Whether an access needs no bootstrapping: its certificate has not run out, or it has another way.
+/// Whether an access needs no bootstrapping: its certificate has not run out, or it has a token or a password.
 fn usable(access: &Access, now: Timestamp) -> bool {
     match bytes(access.client_certificate.as_ref()) {
         Ok(Some(pem)) => {

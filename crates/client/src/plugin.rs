@@ -1,0 +1,314 @@
+//! Credential plugins: programs that a kubeconfig names under `exec`, and that print a token or a certificate
+//! (`client.authentication.k8s.io`). Neither what they print nor what they are given gets into an error.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use apimachinery::clock::Clock as _;
+use apimachinery::time;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use jiff::Timestamp;
+use linux::time::SystemClock;
+use rustls::client::ResolvesClientCert;
+use serde::Deserialize;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tree::{Value, json};
+
+use crate::transport::tls;
+use crate::{Access, Secret, TransportError};
+
+const V1: &str = "client.authentication.k8s.io/v1";
+const V1BETA1: &str = "client.authentication.k8s.io/v1beta1";
+const KIND: &str = "ExecCredential";
+/// A run that takes longer is ended: all requests wait for it, and no other begins.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Bytes that a plugin may print.
+const LARGEST: u64 = 1 << 20;
+
+/// A user's `exec`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Exec {
+    api_version: String,
+    command: String,
+    args: Vec<String>,
+    env: Vec<Variable>,
+    install_hint: String,
+    provide_cluster_info: bool,
+    interactive_mode: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Variable {
+    name: String,
+    value: String,
+}
+
+impl Exec {
+    fn check(&self) -> Result<(), String> {
+        let (version, mode) = (self.api_version.as_str(), self.interactive_mode.as_str());
+        if self.command.is_empty() {
+            return Err("exec needs a command".to_owned());
+        }
+        if self.env.iter().any(|variable| variable.name.is_empty()) {
+            return Err("a variable of exec has no name".to_owned());
+        }
+        match (version, mode) {
+            (V1 | V1BETA1, "Never" | "IfAvailable") | (V1BETA1, "") => Ok(()),
+            (V1 | V1BETA1, _) => {
+                Err(format!("interactiveMode of exec must be Never or IfAvailable, not {mode:?}"))
+            }
+            _ => Err(format!("apiVersion of exec must be {V1} or {V1BETA1}, not {version:?}")),
+        }
+    }
+}
+
+/// A plugin, and what it has issued last. Clones share both.
+#[derive(Clone)]
+pub struct Plugin {
+    program: Arc<Program>,
+    last: Arc<Mutex<Option<Run>>>,
+}
+
+/// Says nothing until the program has ended.
+type Run = watch::Receiver<Option<Result<Arc<Issued>, String>>>;
+
+impl std::fmt::Debug for Plugin {
+    /// Arguments and variables may be secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.program.path.display())
+    }
+}
+
+impl Plugin {
+    /// A command with a slash is relative to `directory`; others are looked for in `PATH`.
+    pub(crate) fn new(exec: &Exec, directory: &Path) -> Result<Plugin, String> {
+        exec.check()?;
+        let path = if exec.command.contains('/') {
+            directory.join(&exec.command)
+        } else {
+            PathBuf::from(&exec.command)
+        };
+        Ok(Plugin {
+            program: Arc::new(Program { exec: exec.clone(), path, cluster: None }),
+            last: Arc::default(),
+        })
+    }
+
+    /// The plugin for one server, which `cluster` describes as `spec.cluster` does. One that wants to know
+    /// (`provideClusterInfo`) may issue for that server alone, and so shares nothing with this one.
+    pub fn towards(&self, mut cluster: Value) -> Plugin {
+        if !self.program.exec.provide_cluster_info {
+            return self.clone();
+        }
+        if let Some(fields) = cluster.as_object_mut() {
+            fields.retain(|_, field| field.as_str() != Some("") && field.as_bool() != Some(false));
+        }
+        let program = Program { cluster: Some(cluster), ..Program::clone(&self.program) };
+        Plugin { program: Arc::new(program), last: Arc::default() }
+    }
+
+    /// Credentials for a request: the last ones while they are good, else those of a run that all who wait share.
+    pub async fn issued(&self) -> Result<Arc<Issued>, TransportError> {
+        let mut run = self.run();
+        let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| (*outcome).clone());
+        let outcome = outcome.unwrap_or_else(|| Err("was not waited for".to_owned()));
+        outcome.map_err(|why| {
+            TransportError::config("getting credentials", format!("exec: executable {self:?} {why}"))
+        })
+    }
+
+    fn run(&self) -> Run {
+        let counts = |run: &&Run| match &*run.borrow() {
+            None => run.has_changed().is_ok(),
+            // A program outside goes by the machine's clock, whatever ours is.
+            Some(outcome) => outcome.as_ref().is_ok_and(|issued| issued.is_good(SystemClock.now())),
+        };
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(run) = last.as_ref().filter(counts) {
+            return run.clone();
+        }
+        let (tell, run) = watch::channel(None);
+        let program = self.program.clone();
+        // It outlasts the request, or a plugin that takes longer than requests wait would never be heard.
+        tokio::spawn(async move {
+            let printed = tokio::time::timeout(PATIENCE, program.output()).await;
+            let printed =
+                printed.unwrap_or_else(|_| Err(format!("did not end within {} s", PATIENCE.as_secs())));
+            let issued = printed.and_then(|printed| Issued::read(&printed, &program.exec.api_version));
+            tell.send_replace(Some(issued.map(Arc::new)));
+        });
+        last.insert(run).clone()
+    }
+}
+
+#[derive(Clone)]
+struct Program {
+    exec: Exec,
+    path: PathBuf,
+    cluster: Option<Value>,
+}
+
+impl Program {
+    /// What it prints. Its complaints go where ours do.
+    async fn output(&self) -> Result<Vec<u8>, String> {
+        let mut info =
+            json!({"kind": KIND, "apiVersion": self.exec.api_version, "spec": {"interactive": false}});
+        if let Some(cluster) = &self.cluster {
+            info["spec"]["cluster"] = cluster.clone();
+        }
+        let mut command = Command::new(&self.path);
+        command.args(&self.exec.args).stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
+        command.envs(self.exec.env.iter().map(|variable| (&variable.name, &variable.value)));
+        command.env("KUBERNETES_EXEC_INFO", info.to_string());
+        let failed = |error: std::io::Error| match (error.kind(), self.exec.install_hint.trim()) {
+            (ErrorKind::NotFound, "") => "not found".to_owned(),
+            (ErrorKind::NotFound, hint) => format!("not found: {hint}"),
+            _ => format!("failed: {error}"),
+        };
+        let mut running = Running(command.spawn().map_err(failed)?);
+        let mut printed = Vec::new();
+        if let Some(stdout) = running.0.stdout.take() {
+            stdout.take(LARGEST + 1).read_to_end(&mut printed).await.map_err(failed)?;
+        }
+        if printed.len() as u64 > LARGEST {
+            return Err(format!("printed more than {LARGEST} bytes"));
+        }
+        match running.0.wait().await.map_err(failed)?.code() {
+            Some(0) => Ok(printed),
+            Some(code) => Err(format!("failed with exit code {code}")),
+            None => Err("was ended by a signal".to_owned()),
+        }
+    }
+}
+
+/// A child that is ended when it is given up, with all that it has started: many plugins are scripts.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It has an id only until it has been waited for, and so long nobody else gets that.
+        if let Some(leader) = self.0.id() {
+            linux::process::kill_group(leader);
+        }
+    }
+}
+
+/// What one run of a plugin has given.
+pub struct Issued {
+    bearer: Option<HeaderValue>,
+    identity: Option<Arc<dyn ResolvesClientCert>>,
+    expires: Option<Timestamp>,
+    refused: AtomicBool,
+}
+
+impl Issued {
+    fn read(printed: &[u8], version: &str) -> Result<Issued, String> {
+        let answer = serde_json::from_slice::<Value>(printed).map_err(|_| "printed no JSON")?;
+        if answer["apiVersion"].as_str() != Some(version)
+            || answer["kind"].as_str().is_some_and(|kind| kind != KIND)
+        {
+            return Err(format!("printed no {KIND} of {version}"));
+        }
+        let status = &answer["status"];
+        let said = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
+        let identity = match (said("clientCertificateData"), said("clientKeyData")) {
+            (Some(certificate), Some(key)) => {
+                let identity = tls::identity(certificate.as_bytes(), key.as_bytes());
+                Some(identity.map_err(|_| "printed a certificate and a key that cannot be used")?)
+            }
+            (None, None) if said("token").is_some() => None,
+            _ => return Err("printed neither a token nor a certificate with its key".to_owned()),
+        };
+        let token = said("token").map(|token| Secret::Inline(token.as_bytes().to_vec()));
+        let bearer = Access { token, ..Access::default() }.bearer();
+        let bearer = bearer.map_err(|_| "printed a token that no header can hold")?;
+        let expires = match &status["expirationTimestamp"] {
+            Value::Null => None,
+            at => Some(
+                at.as_str()
+                    .and_then(time::timestamp)
+                    .ok_or("printed an expirationTimestamp that is no time")?,
+            ),
+        };
+        Ok(Issued { bearer, identity, expires, refused: AtomicBool::new(false) })
+    }
+
+    fn is_good(&self, now: Timestamp) -> bool {
+        !self.refused.load(Ordering::Relaxed) && self.expires.is_none_or(|at| now <= at)
+    }
+
+    /// Puts the token, if there is one, into a request's headers.
+    pub fn authorize(&self, headers: &mut HeaderMap) {
+        if let Some(bearer) = &self.bearer {
+            headers.insert(header::AUTHORIZATION, bearer.clone());
+        }
+    }
+
+    /// The client certificate, if there is one.
+    pub fn identity(&self) -> Option<&Arc<dyn ResolvesClientCert>> {
+        self.identity.as_ref()
+    }
+
+    /// Notes what a server has said to them: after a 401 they are not used again.
+    pub fn answered(&self, status: StatusCode) {
+        if status == StatusCode::UNAUTHORIZED {
+            self.refused.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_kubeconfig_may_say() {
+        for (exec, expect) in [
+            (json!({"apiVersion": V1, "command": "a", "interactiveMode": "Never"}), Some("a")),
+            (json!({"apiVersion": V1, "command": "/a", "interactiveMode": "IfAvailable"}), Some("/a")),
+            (json!({"apiVersion": V1BETA1, "command": "bin/a", "args": ["secret"]}), Some("/dir/bin/a")),
+            (json!({"apiVersion": V1, "command": "a"}), None),
+            (json!({"apiVersion": V1BETA1, "command": "a", "interactiveMode": "Always"}), None),
+            (json!({"apiVersion": V1BETA1, "command": "a", "env": [{"value": "v"}]}), None),
+            (json!({"apiVersion": V1BETA1}), None),
+            (json!({"apiVersion": "client.authentication.k8s.io/v1alpha1", "command": "a"}), None),
+        ] {
+            let read: Exec = tree::from_value(&exec).unwrap();
+            let shown = Plugin::new(&read, Path::new("/dir")).ok().map(|plugin| format!("{plugin:?}"));
+            assert_eq!(shown.as_deref(), expect, "{exec}");
+        }
+    }
+
+    #[test]
+    fn what_a_plugin_may_print() {
+        let now = time::timestamp("2030-01-01T00:00:00Z").unwrap();
+        let check = |answer: Value, is_good: Option<bool>| {
+            let read = Issued::read(answer.to_string().as_bytes(), V1);
+            assert_eq!(read.as_ref().ok().map(|issued| issued.is_good(now)), is_good, "{answer}");
+            assert!(!read.err().unwrap_or_default().contains("secret"), "{answer}");
+        };
+        for (status, is_good) in [
+            (json!({"token": "secret", "expirationTimestamp": null}), Some(true)),
+            (json!({"token": "secret", "expirationTimestamp": "2030-01-01T00:00:00Z"}), Some(true)),
+            (json!({"token": "secret", "expirationTimestamp": "2030-01-01T00:59:59+01:00"}), Some(false)),
+            (json!({"token": "secret", "expirationTimestamp": "secret"}), None),
+            (json!({"token": "secret\nsecret"}), None),
+            (json!({"token": "secret", "clientKeyData": "secret"}), None),
+            (json!({"clientCertificateData": "secret", "clientKeyData": "secret"}), None),
+            (json!({"token": ""}), None),
+            (json!("secret"), None),
+        ] {
+            check(json!({"apiVersion": V1, "kind": KIND, "status": status}), is_good);
+        }
+        check(json!({"apiVersion": V1BETA1, "kind": KIND, "status": {"token": "secret"}}), None);
+        check(json!({"apiVersion": V1, "kind": "Pod", "status": {"token": "secret"}}), None);
+    }
+}
