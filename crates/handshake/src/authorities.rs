@@ -1,6 +1,7 @@
 //! What a file of authorities vouches for. To webpki a root is a name and a key: whoever has the key of any certificate in
 //! the file could sign for anybody, for ever. Go asks of it what it asks of any issuer, and takes the very certificate too.
 
+use std::iter::once;
 use std::ops::RangeInclusive;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -9,22 +10,33 @@ use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::direct::{Certificate, Side};
 
+/// Of the certificates that a client sends after its own, so many are looked at. webpki tries them in every order before it
+/// checks a signature, which takes seconds if a stranger sends many with one name.
+pub const MOST_INTERMEDIATES: usize = 5;
+
 #[derive(Debug)]
 pub struct Authorities {
     side: Side,
     all: Vec<CertificateDer<'static>>,
     /// Those that may sign for this side, and when.
     signers: Vec<(CertificateDer<'static>, RangeInclusive<i64>)>,
+    /// The names of those that have a `pathlen`, and that.
+    limits: Vec<(Vec<u8>, usize)>,
 }
 
 impl Authorities {
     pub fn new(all: Vec<CertificateDer<'static>>, side: Side) -> Self {
-        let signers = all.iter().filter_map(|der| {
-            let it = Certificate::read(der).filter(|it| it.may_sign() && it.is_for(side))?;
-            Some((der.clone(), it.seconds()))
-        });
-        let signers = signers.collect();
-        Self { side, all, signers }
+        let (mut signers, mut limits) = (Vec::new(), Vec::new());
+        for der in &all {
+            let Some(it) = Certificate::read(der).filter(|it| it.may_sign() && it.is_for(side)) else {
+                continue;
+            };
+            signers.push((der.clone(), it.seconds()));
+            if it.most_below() < usize::MAX {
+                limits.push((it.subject().to_vec(), it.most_below()));
+            }
+        }
+        Self { side, all, signers, limits }
     }
 
     /// Those that sign at that time.
@@ -42,6 +54,40 @@ impl Authorities {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.signing(now).map(|der| CertificateDer::from(der.as_ref())));
         roots
+    }
+
+    /// Holds a chain that webpki has taken to the `pathlen` of its root. webpki does not say which way it has gone, so the
+    /// shortest is looked for, if a limit could matter.
+    pub fn check_length(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        algorithms: &WebPkiSupportedAlgorithms,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let is_named = |name: &[u8]| {
+            let chain = once(&own[..]).chain(intermediates.iter().map(|der| &der[..]));
+            chain.filter_map(Certificate::read).any(|it| it.issuer() == name)
+        };
+        if !self.limits.iter().any(|(name, most)| *most < intermediates.len() && is_named(name.as_slice())) {
+            return Ok(());
+        }
+        let roots: Vec<Certificate<'_>> =
+            self.signing(now).filter_map(|der| Certificate::read(der)).collect();
+        let first = intermediates.iter().take(MOST_INTERMEDIATES).filter_map(|der| Certificate::read(der));
+        let mut left: Vec<Certificate<'_>> = first.filter(|it| it.seconds().contains(&second(now))).collect();
+        // Those that are reached over so many intermediates.
+        let mut reached: Vec<Certificate<'_>> = Certificate::read(own).into_iter().collect();
+        for below in 0..=MOST_INTERMEDIATES {
+            let has_signed =
+                |issuer: &Certificate<'_>| reached.iter().any(|it| it.is_signed_by(issuer, algorithms));
+            if roots.iter().any(|root| below <= root.most_below() && has_signed(root)) {
+                return Ok(());
+            }
+            let (next, rest): (Vec<_>, Vec<_>) = left.into_iter().partition(has_signed);
+            (reached, left) = (next, rest);
+        }
+        Err(CertificateError::UnknownIssuer.into())
     }
 
     /// A second look at a certificate in which webpki has found this `fault`.
@@ -69,6 +115,11 @@ impl Authorities {
             false => Err(CertificateError::UnknownIssuer.into()),
         }
     }
+}
+
+/// Those of a chain that may sign. webpki does not look at the usages of their keys.
+pub fn issuers<'a>(sent: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+    sent.iter().filter(|der| Certificate::read(der).is_some_and(|it| it.may_sign())).cloned().collect()
 }
 
 fn second(time: UnixTime) -> i64 {

@@ -15,13 +15,9 @@ use rustls::{
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::authorities::Authorities;
+use crate::authorities::{Authorities, MOST_INTERMEDIATES, issuers};
 use crate::direct::{Certificate, Side};
 use crate::proof;
-
-/// Of the certificates that a client sends after its own, so many are looked at. webpki tries them in every order before it
-/// checks a signature, which takes seconds if a stranger sends many with one name.
-const MOST_INTERMEDIATES: usize = 5;
 
 /// Believes the servers that these vouch for. What cannot be read vouches for nobody.
 pub fn believing(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
@@ -45,7 +41,9 @@ impl ServerCertVerifier for Believing {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let (parsed, roots) = (ParsedCertificate::try_from(end_entity)?, self.authorities.roots(now));
-        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)
+        let chain = issuers(intermediates);
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &chain, now, self.algorithms.all)
+            .and_then(|()| self.authorities.check_length(end_entity, &chain, &self.algorithms, now))
             .or_else(|fault| self.authorities.reconsider(end_entity, fault, &self.algorithms, now))?;
         verify_server_name(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
@@ -171,9 +169,13 @@ impl ClientCertVerifier for Admitting {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let first = intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates);
+        let chain = issuers(intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates));
         let verifier = self.verifier(now).ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        match verifier.and_then(|it| it.verify_client_cert(end_entity, first, now)) {
+        let verified = verifier.and_then(|it| {
+            let verified = it.verify_client_cert(end_entity, &chain, now)?;
+            self.authorities.check_length(end_entity, &chain, &self.algorithms, now).map(|()| verified)
+        });
+        match verified {
             Err(fault) if self.is_unrevoked(end_entity) => {
                 self.authorities.reconsider(end_entity, fault, &self.algorithms, now)?;
                 Ok(ClientCertVerified::assertion())

@@ -70,6 +70,20 @@ impl<'a> Certificate<'a> {
             && self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
     }
 
+    /// How many authorities may stand between it and somebody's own certificate.
+    pub fn most_below(&self) -> usize {
+        let most = self.parsed.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
+        most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX)
+    }
+
+    pub fn subject(&self) -> &[u8] {
+        self.parsed.subject().as_raw()
+    }
+
+    pub fn issuer(&self) -> &[u8] {
+        self.parsed.issuer().as_raw()
+    }
+
     /// Without leading zeros.
     pub fn serial(&self) -> Vec<u8> {
         self.parsed.tbs_certificate.serial.to_bytes_be()
@@ -81,15 +95,16 @@ impl<'a> Certificate<'a> {
         validity.not_before.timestamp()..=validity.not_after.timestamp()
     }
 
-    /// Whether that one has signed it.
+    /// Whether that one has signed it, and has no constraints on names: nothing here would hold it to them.
     pub fn is_from(&self, root: &Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        let root = &root.parsed;
+        matches!(root.parsed.name_constraints(), Ok(None)) && self.is_signed_by(root, algorithms)
+    }
+
+    pub fn is_signed_by(&self, issuer: &Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
         let (signed, signature) = (self.parsed.tbs_certificate.as_ref(), &self.parsed.signature_value.data);
         let mut named = algorithms.all.iter().filter(|one| *one.signature_alg_id() == *self.algorithm);
-        root.subject().as_raw() == self.parsed.issuer().as_raw()
-            // Nothing here would hold an authority to its constraints.
-            && matches!(root.name_constraints(), Ok(None))
-            && named.any(|one| has_signed(root.public_key(), *one, signed, signature))
+        issuer.subject() == self.issuer()
+            && named.any(|one| has_signed(issuer.parsed.public_key(), *one, signed, signature))
     }
 
     /// That the other side of a TLS 1.2 handshake has the key.

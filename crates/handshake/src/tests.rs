@@ -11,11 +11,19 @@ type Change = fn(&mut CertificateParams);
 
 /// Whether it is taken in January 2027 as a client's, and as a server's.
 fn taken(trusted: &CertificateDer<'static>, shown: &CertificateDer<'_>) -> (bool, bool) {
+    taken_with(trusted, shown, &[])
+}
+
+fn taken_with(
+    trusted: &CertificateDer<'static>,
+    shown: &CertificateDer<'_>,
+    chain: &[CertificateDer<'_>],
+) -> (bool, bool) {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
     let name = ServerName::try_from("node").unwrap();
     (
-        admitting(vec![trusted.clone()], Vec::new()).unwrap().verify_client_cert(shown, &[], now).is_ok(),
-        believing(vec![trusted.clone()]).verify_server_cert(shown, &[], &name, &[], now).is_ok(),
+        admitting(vec![trusted.clone()], Vec::new()).unwrap().verify_client_cert(shown, chain, now).is_ok(),
+        believing(vec![trusted.clone()]).verify_server_cert(shown, chain, &name, &[], now).is_ok(),
     )
 }
 
@@ -47,6 +55,52 @@ fn what_is_trusted_signs_only_if_it_may() {
         for sort in sorts {
             let (root, own) = made(change, sort);
             assert_eq!(taken(&root, &own), expect, "{index}");
+        }
+    }
+}
+
+/// The certificate of a node, and those of the authorities above it, the root first.
+fn chain(above: &[Change]) -> (CertificateDer<'static>, Vec<CertificateDer<'static>>) {
+    let mut issuer: Option<Issuer<'static, KeyPair>> = None;
+    let mut all = Vec::new();
+    for (index, change) in above.iter().enumerate() {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(rcgen::DnType::CommonName, format!("authority {index}"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        let made = match &issuer {
+            Some(issuer) => params.signed_by(&key, issuer),
+            None => params.self_signed(&key),
+        };
+        all.push(made.unwrap().der().clone());
+        issuer = Some(Issuer::new(params, key));
+    }
+    let own = CertificateParams::new(["node".to_owned()]).unwrap();
+    let own = own.signed_by(&KeyPair::generate().unwrap(), &issuer.unwrap()).unwrap();
+    (own.der().clone(), all)
+}
+
+#[test]
+fn a_chain_is_held_to_what_its_authorities_may() {
+    let plain: Change = |_| ();
+    let none_below: Change = |it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    let one_below: Change = |it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+    let signs: Change = |it| it.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    let signs_no_certificate: Change = |it| it.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    let cases = [
+        (vec![plain, plain, plain], true),
+        (vec![none_below], true),
+        (vec![none_below, plain], false),
+        (vec![one_below, plain], true),
+        (vec![one_below, plain, plain], false),
+        (vec![plain, signs], true),
+        (vec![plain, signs_no_certificate], false),
+    ];
+    for (index, (above, expect)) in cases.into_iter().enumerate() {
+        let (own, all) = chain(&above);
+        // Many send the root, too, which makes the chain no longer.
+        for sent in [&all[1..], &all[..]] {
+            assert_eq!(taken_with(&all[0], &own, sent), (expect, expect), "{index}");
         }
     }
 }
