@@ -170,12 +170,24 @@ async fn stages_and_people() {
     assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "forbid");
     assert_eq!(event["authenticationMetadata"], json!({"impersonationConstraint": "impersonate:user-info"}));
     assert_eq!(event["sourceIPs"], json!(["1.2.3.4"]));
+}
 
-    // Whoever could not say who they are is recorded, too.
-    assert_eq!(ask(Peer::Plain, &[("authorization", "Bearer nonsense")]).await.status(), 401);
-    next(&mut entries);
-    let event = next(&mut entries);
-    assert_eq!((&event["user"], &event["responseStatus"]["code"]), (&json!({}), &json!(401)));
+#[tokio::test]
+async fn who_cannot_say_who_they_are_has_one_event() {
+    for (omitted, is_recorded) in [("", true), ("ResponseComplete", true), ("ResponseStarted", false)] {
+        let (w, mut entries) =
+            world(&format!("omitStages: [{omitted}]\nrules: [{{level: Metadata}}]"), Mode::Batch);
+        for query in ["", "?watch=true"] {
+            assert_eq!(crate::access::get(&w, &format!("{MAPS}{query}"), "nonsense").await.code, 401);
+            if is_recorded {
+                let event = next(&mut entries);
+                assert_eq!((&event["stage"], &event["user"]), (&json!("ResponseStarted"), &json!({})));
+                assert_eq!(event["responseStatus"]["code"], 401);
+                assert_eq!(event["responseStatus"]["reason"], "Unauthorized");
+            }
+            assert!(entries.try_recv().is_err(), "{omitted} {query}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -368,7 +380,10 @@ async fn who_is_unknown_makes_no_series_by_hanging_up() {
             _ = crate::access::get(&w, MAPS, token) => panic!("it did not wait"),
             entry = stuck.recv() => entry.unwrap(),
         };
-        assert_eq!(next(&mut stuck)["stage"], "ResponseComplete");
+        // A refusal has no further event.
+        if counted > 0 {
+            assert_eq!(next(&mut stuck)["stage"], "ResponseComplete");
+        }
         let sum = crate::metrics::sum(&w, "apiserver_request_total", "code=504").await;
         assert_eq!(sum as u64, counted, "{token}");
     }

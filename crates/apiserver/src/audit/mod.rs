@@ -73,6 +73,8 @@ struct Inner {
     clock: Arc<dyn Clock>,
     wanted: Wanted,
     is_opaque: bool,
+    /// It is refused before anybody is known. As upstream, it has one event, whose stage is `ResponseStarted`.
+    is_unknown: bool,
     event: Mutex<Event>,
     /// Its end has been recorded. If not, it is when nobody holds this any more: the client has hung up before the answer,
     /// or before the change of protocols.
@@ -127,6 +129,7 @@ impl Auditor {
             clock,
             wanted,
             is_opaque: arrival.is_opaque,
+            is_unknown: arrival.user.is_none(),
             event,
             ended: AtomicBool::new(false),
         })))
@@ -153,6 +156,10 @@ impl Inner {
         self.event.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn last_stage(&self) -> Stage {
+        if self.is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete }
+    }
+
     /// The event as it stands, if this stage is wanted.
     fn at(&self, stage: Stage) -> Option<Bytes> {
         if !self.wanted.has(stage) {
@@ -172,7 +179,7 @@ impl Inner {
     /// `tell` has one for each blocking backend, or none.
     fn complete(&self, mut tell: Vec<oneshot::Sender<bool>>) {
         self.ended.store(true, Ordering::Release);
-        if let Some(event) = self.at(Stage::ResponseComplete) {
+        if let Some(event) = self.at(self.last_stage()) {
             for sink in &self.auditor.sinks {
                 sink.send(event.clone(), tell.pop_if(|_| sink.blocks()));
             }
@@ -217,7 +224,7 @@ impl Trail {
         request: Request<Body>,
         reads_object: bool,
     ) -> Result<Request<Body>, Status> {
-        if !self.keep(Stage::RequestReceived).await {
+        if !self.0.is_unknown && !self.keep(Stage::RequestReceived).await {
             self.0.auditor.refused.fetch_add(1, Ordering::Relaxed);
             self.0.ended.store(true, Ordering::Release);
             return Err(Status::internal("failed to store audit event"));
@@ -245,7 +252,7 @@ impl Trail {
     /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that
     /// follows a change of protocols.
     pub(crate) async fn answered(&self, response: Response<Body>, info: &RequestInfo) -> Response<Body> {
-        let (code, stays_open) = (response.status().as_u16(), info.is_long_running());
+        let (code, stays_open) = (response.status().as_u16(), info.is_long_running() && !self.0.is_unknown);
         let (parts, body) = response.into_parts();
         // An extension server may change the protocol of any request.
         if stays_open || code == 101 {
@@ -268,7 +275,7 @@ impl Trail {
         let is_whole = !stays_open || (code >= 400 && is_short && !is_proxied);
         let reads = is_told && is_whole;
         // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
-        let waits = !stays_open && is_short && self.0.wanted.has(Stage::ResponseComplete);
+        let waits = !stays_open && is_short && self.0.wanted.has(self.0.last_stage());
         let awaited = self.0.auditor.sinks.iter().filter(|sink| waits && sink.blocks());
         let (tell, told): (Vec<_>, Vec<_>) = awaited.map(|_| oneshot::channel::<bool>()).unzip();
         let (trail, headers) = (self.clone(), parts.headers.clone());
