@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use apimachinery::percent;
+use apimachinery::{percent, time::format_duration};
 use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _};
 use futures::future::BoxFuture;
@@ -156,9 +156,10 @@ impl Endpoint {
     /// # Errors
     /// The last failure.
     pub async fn deliver(&self, bytes: Bytes, patience: Duration) -> Result<Bytes, Error> {
+        let target = with_timeout(self.path.path(), patience);
         let mut wait = self.first_wait;
         for left in (0..TRIES).rev() {
-            let request = Request::post(self.path.clone())
+            let request = Request::post(target.as_str())
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json");
             let failure = match self.send(Method::POST, request, bytes.clone(), patience).await {
@@ -211,12 +212,18 @@ impl Endpoint {
     }
 }
 
-/// The URL that client-go calls: no slash is doubled, and none ends the path. Routers tell `/audit/` from `/audit`.
+/// The URL that client-go calls: no slash is doubled, none ends the path, and there is no query. Routers tell `/audit/` from `/audit`.
 fn with_clean_path(url: &str) -> String {
-    let (before, query) = url.split_at(url.find('?').unwrap_or(url.len()));
-    let Some((scheme, rest)) = before.split_once("://") else { return url.to_owned() };
+    let url = url.split('?').next().unwrap_or_default();
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let Some((host, path)) = rest.split_once('/') else { return url.to_owned() };
-    format!("{scheme}://{host}/{}{query}", crate::proxy::target::cleaned(path).trim_matches('/'))
+    format!("{scheme}://{host}/{}", crate::proxy::target::cleaned(path).trim_matches('/'))
+}
+
+/// A webhook is told how long its answer is waited for.
+fn with_timeout(path: &str, patience: Duration) -> String {
+    let patience = format_duration(i64::try_from(patience.as_nanos()).unwrap_or(i64::MAX));
+    format!("{path}?timeout={}", percent::encode(patience.as_bytes(), b"."))
 }
 
 /// The scheme with the host, and what follows.
@@ -296,7 +303,7 @@ mod tests {
     #[tokio::test]
     async fn the_path_of_a_kubeconfig_is_cleaned() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        for (given, expect) in [("", "/"), ("/", "/"), ("/audit/", "/audit"), ("//a//b/?c=/", "/a/b?c=/")] {
+        for (given, expect) in [("", "/"), ("/", "/"), ("/audit/", "/audit"), ("//a//b/?c=/", "/a/b")] {
             std::fs::write(&file, format!("clusters:\n- cluster: {{server: 'http://h{given}'}}\n")).unwrap();
             assert_eq!(Endpoint::from_kubeconfig(file.path()).unwrap().path.to_string(), expect);
         }

@@ -92,6 +92,11 @@ async fn answer(
             Response::builder().status(302).header("location", request.uri().query().unwrap_or("moved"));
         return Ok(answer.body(Full::default()).unwrap());
     }
+    if path == "/query" {
+        return Ok(Response::new(Full::new(Bytes::from(
+            request.uri().query().unwrap_or_default().to_owned(),
+        ))));
+    }
     if path == "/silent" {
         state.lock().unwrap().asked.push((path, Value::Null));
         return std::future::pending().await;
@@ -578,5 +583,15 @@ async fn rights_that_a_webhook_knows() {
     ] {
         let found = webhook::Condition::compile(source).err().unwrap();
         assert!(found.contains(why), "{found}");
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_is_told_its_timeout() {
+    let outside = Outside::new().await;
+    for (milliseconds, expect) in [(30_000, "timeout=30s"), (29_500, "timeout=29.5s")] {
+        let endpoint = outside.endpoint("query?own=1");
+        let told = endpoint.deliver(Bytes::new(), Duration::from_millis(milliseconds)).await;
+        assert_eq!(told.unwrap(), expect);
     }
 }
