@@ -242,7 +242,7 @@ pub(crate) fn ranked(accept: &str) -> impl Iterator<Item = &str> {
     const MOST: usize = 64;
     // Higher quality first; among equals the more exact type, then the client's order.
     let rank = |clause: &str| match media_type(clause).as_str() {
-        "*/*" => 2,
+        "*/*" | "*" => 2,
         t if t.ends_with("/*") => 1,
         _ => 0,
     };
@@ -266,7 +266,7 @@ pub(crate) fn parameters(clause: &str) -> impl Iterator<Item = (String, String)>
 
 fn clause_output(clause: &str) -> Option<(Format, Transform, bool)> {
     let format = match media_type(clause).as_str() {
-        "application/json" | "application/*" | "*/*" => Format::Json,
+        "application/json" | "application/*" | "*/*" | "*" => Format::Json,
         "application/yaml" => Format::Yaml,
         PROTOBUF => Format::Protobuf,
         _ => return None,
@@ -328,6 +328,9 @@ mod tests {
         let table = [
             ("", Some((Json, None))),
             ("*/*", Some((Json, None))),
+            ("*", Some((Json, None))),
+            ("*, application/yaml", Some((Yaml, None))),
+            ("application/yaml;q=.1, *; q=.2", Some((Json, None))),
             ("application/*", Some((Json, None))),
             ("application/json", Some((Json, None))),
             ("application/json; charset=utf-8", Some((Json, None))),

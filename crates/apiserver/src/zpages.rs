@@ -92,8 +92,10 @@ fn form(clause: &str, kind: &str) -> Option<Form> {
     let bare = named.is_empty() && group.is_empty() && version.is_empty();
     let known = named == kind && group == GROUP && matches!(&*version, "v1alpha1" | "v1beta1");
     match &*negotiation::media_type(clause) {
-        "text/plain" | "text/*" | "*/*" if bare => Some(Form::Text),
-        "application/json" | "application/*" | "*/*" if known => Some(Form::Object(Format::Json, version)),
+        "text/plain" | "text/*" | "*/*" | "*" if bare => Some(Form::Text),
+        "application/json" | "application/*" | "*/*" | "*" if known => {
+            Some(Form::Object(Format::Json, version))
+        }
         "application/yaml" if known => Some(Form::Object(Format::Yaml, version)),
         _ => None,
     }

@@ -322,3 +322,14 @@ async fn documents_are_made_one_after_the_other() {
     drop(turn);
     document.await.ok();
 }
+
+/// A route of built-in resources compares media types letter by letter. The codes are upstream's.
+#[tokio::test]
+async fn a_bare_star_accepts_anything_where_there_is_no_route() {
+    let world = World::new().await;
+    for (path, code) in
+        [("/apis", 200), ("/apis/apps", 200), ("/apis/apps/v1", 406), ("/api/v1/namespaces", 406)]
+    {
+        assert_eq!(world.send("GET", path, &[("accept", "*")], Vec::new()).await.code, code, "{path}");
+    }
+}

@@ -206,7 +206,7 @@ fn wanted(headers: &HeaderMap) -> Form {
     for clause in accept.flat_map(|v| v.split(',')) {
         let mut parts = clause.split(';').map(str::trim);
         let format = match parts.next() {
-            Some("application/json" | "application/*" | "*/*") => Format::Json,
+            Some("application/json" | "application/*" | "*/*" | "*") => Format::Json,
             Some("application/yaml") => Format::Yaml,
             Some(other) if other == Format::Protobuf.media_type() => Format::Protobuf,
             _ => continue,

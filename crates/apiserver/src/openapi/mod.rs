@@ -352,7 +352,7 @@ fn accepted(headers: &http::HeaderMap) -> Option<&'static str> {
     for clause in clauses {
         any = true;
         match clause.split(';').next().unwrap_or_default().trim() {
-            "application/json" | "application/*" | "*/*" | "" => return Some("application/json"),
+            "application/json" | "application/*" | "*/*" | "*" | "" => return Some("application/json"),
             // The second is the valid spelling; clients ask for the first.
             "application/com.github.proto-openapi.spec.v3@v1.0+protobuf" | PROTOBUF => return Some(PROTOBUF),
             _ => {}
