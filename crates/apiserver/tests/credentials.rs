@@ -169,3 +169,14 @@ async fn a_bound_token_dies_with_its_account_though_lookup_is_off() {
     w.delete(&format!("{accounts}/a")).await.ok();
     assert_eq!(get(&w, "/version", made["status"]["token"].as_str().unwrap()).await.code, 401);
 }
+
+#[tokio::test]
+async fn who_asks_for_a_token_owns_what_they_have_said() {
+    let (w, _entries, _) = audited().await;
+    let path = format!("{DEFAULT}/serviceaccounts/default/token?fieldManager=m");
+    let made = w.post(&path, json!({"spec": {"audiences": ["a"]}})).await.ok();
+    let expect = json!([{"manager": "m", "operation": "Update", "apiVersion": "authentication.k8s.io/v1",
+        "time": made["metadata"]["creationTimestamp"].clone(), "fieldsType": "FieldsV1", "subresource": "token",
+        "fieldsV1": {"f:spec": {"f:audiences": {}, "f:expirationSeconds": {}}}}]);
+    assert_eq!(made["metadata"]["managedFields"], expect);
+}

@@ -17,6 +17,8 @@ use tree::Value;
 use super::{conversion, generic::Scope, meta, scale};
 use crate::{custom, handlers::options::WriteOptions, server::Served};
 
+const SCALE_VERSION: &str = "autoscaling/v1";
+
 macro_rules! fields {
     ($name:ident, $($path:expr),*) => {
         static $name: LazyLock<Reset> = LazyLock::new(|| Reset::of_fields(&[$(&$path),*]));
@@ -181,7 +183,7 @@ impl Scope<'_> {
         options: &WriteOptions,
     ) -> Result<Value, Status> {
         let live = self.owned_scale(workload)?;
-        let applied = self.with_scale_writer(ty, options, |writer| {
+        let applied = self.with_writer_of(ty, SCALE_VERSION, options, |writer| {
             writer.apply(Some(&live), config, "Scale", options.force)
         });
         let Applied { object, managed, .. } = applied.map_err(|e| e.to_status())?;
@@ -205,7 +207,7 @@ impl Scope<'_> {
     ) -> Result<Value, Status> {
         let live = self.owned_scale(workload)?;
         meta::set(&mut wanted, "managedFields", live["metadata"].get("managedFields").cloned());
-        self.with_scale_writer(ty, options, |writer| writer.update(Some(&live), &mut wanted));
+        self.with_writer_of(ty, SCALE_VERSION, options, |writer| writer.update(Some(&live), &mut wanted));
         self.scaled(workload, &wanted, wanted["metadata"].get("managedFields"))
     }
 
@@ -221,16 +223,18 @@ impl Scope<'_> {
         Ok(live)
     }
 
-    fn with_scale_writer<T>(
+    /// The write of a subresource that has a kind of its own.
+    pub(super) fn with_writer_of<T>(
         &self,
         ty: TypeId,
+        api_version: &str,
         options: &WriteOptions,
         work: impl FnOnce(&Writer<'_>) -> T,
     ) -> T {
         self.with_writer(options, |writer| {
             let convert = |_: &Value, _: &str, _: &str| None;
             let schema = api::schema();
-            work(&Writer { schema, ty, api_version: "autoscaling/v1", convert: &convert, ..*writer })
+            work(&Writer { schema, ty, api_version, convert: &convert, ..*writer })
         })
     }
 

@@ -31,6 +31,9 @@ pub async fn token_request(
     let Some(issuer) = &server.issuer else {
         return Err(Status::method_not_supported("", "serviceaccounts", "create"));
     };
+    let api_version = format!("{GROUP}/v1");
+    let ty = api::object_type(GROUP, "v1", KIND).ok_or_else(|| Status::internal("no such kind"))?;
+    scope.with_writer_of(ty, &api_version, options, |writer| writer.update(None, &mut object));
     scope.admit(Operation::Create, &mut object, None, options.into()).await?;
     for (key, own, word) in [("name", scope.name, "name"), ("namespace", scope.namespace, "namespace")] {
         let given = meta::text(&object, key);
@@ -103,7 +106,7 @@ pub async fn token_request(
     let expires = now.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(now);
     object["status"] = json!({"token": token, "expirationTimestamp": meta::time(expires)});
     object["kind"] = KIND.into();
-    object["apiVersion"] = format!("{GROUP}/v1").into();
+    object["apiVersion"] = api_version.into();
     Ok(object)
 }
 
