@@ -313,3 +313,16 @@ async fn a_webhook_that_says_when_to_come_back_is_asked_again() {
         assert_eq!((code, hooks.asked().len()), expect, "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_blank_bundle_is_none() {
+    // A line end, and a word.
+    for (bundle, expect) in [("Cg==", "signed by unknown authority"), ("d29yZA==", "unable to load root")] {
+        let mut hooks = Hooks::new(|_, asked| convert(asked)).await;
+        hooks.bundle = bundle.to_owned();
+        let w = serving(&hooks).await;
+        let widget = json!({"apiVersion": "example.com/v2", "kind": "Widget", "metadata": {"name": "a"}});
+        let answer = w.post("/apis/example.com/v2/widgets", widget).await;
+        assert!(answer.text.contains(expect), "{}", answer.text);
+    }
+}

@@ -14,7 +14,7 @@ use apimachinery::{
     gvk::{self, GroupVersionKind},
     schema::{Name, Resource, Storage, Subresource},
 };
-use base64::Engine as _;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use etcd::KeyValue;
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
@@ -72,6 +72,15 @@ pub enum Conversion {
     None,
     /// A webhook does it: `spec.conversion.webhook`.
     Webhook(Value),
+}
+
+/// Old manifests have a line end in place of the authorities. To a call that is none, and the machine's are believed.
+fn without_blank_bundle(mut webhook: Value) -> Value {
+    let bundle = webhook["clientConfig"]["caBundle"].as_str().and_then(|packed| STANDARD.decode(packed).ok());
+    if bundle.is_some_and(|bundle| bundle.trim_ascii().is_empty()) {
+        webhook["clientConfig"]["caBundle"] = Value::Null;
+    }
+    webhook
 }
 
 /// One of `spec.versions`.
@@ -143,7 +152,7 @@ impl Definition {
             terminating: is_true(status, "Terminating") || meta::is_being_deleted(&object),
             conversion: match &spec["conversion"]["strategy"] {
                 Value::String(strategy) if strategy == "Webhook" => {
-                    Conversion::Webhook(spec["conversion"]["webhook"].clone())
+                    Conversion::Webhook(without_blank_bundle(spec["conversion"]["webhook"].clone()))
                 }
                 _ => Conversion::None,
             },
@@ -283,7 +292,7 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
     // Upstream tells none while the version that is stored is not served.
     let hash = Some(&definition.versions[definition.storage]).filter(|stored| stored.served).map(|stored| {
         let hashed = Sha256::digest(format!("{}/{}/{}", kind.group, stored.name, kind.kind));
-        base64::engine::general_purpose::STANDARD.encode(&hashed[..8])
+        STANDARD.encode(&hashed[..8])
     });
     let custom = Custom { definition: definition.clone(), version, tag: definition.said.tags[version] };
     Resource {
