@@ -784,6 +784,18 @@ async fn a_server_that_allows_few_streams_gets_more_connections() {
 }
 
 #[tokio::test]
+async fn endpoints_that_take_turns_keep_their_connections() {
+    let (server, at, connections) = endless_server(100, Vec::new()).await;
+    let locate = || Ok::<_, String>(at.clone());
+    for host in ["one", "two", "one", "two"] {
+        let to = Address { host: host.into(), port: 443 };
+        let request = Request::get("/silent").body(apiserver::server::body("")).unwrap();
+        assert!(server.send(&to, &locate, request).await.is_ok());
+    }
+    assert_eq!(connections.load(Ordering::SeqCst), 2);
+}
+
+#[tokio::test]
 async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
     for (frames, content, is_answered, tries) in [
         (vec![goaway(), reset(REFUSED_STREAM)], "", true, 3),

@@ -35,7 +35,7 @@ use crate::server::{Body, BoxError, body};
 /// After so long without a sign of life a connection with requests is asked for one, and given up so much later.
 const SILENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Go's: HTTP/1.1 connections kept for later, and for how long.
+/// Go's: HTTP/1.1 connections kept for later; and for how long, as are those of HTTP/2 to an address that is asked no more.
 const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
 /// For one's turn to open a connection of HTTP/2, and for its server's first word.
@@ -65,22 +65,25 @@ pub struct Server {
 
 #[derive(Default)]
 struct Open {
-    newer: Pool<Body>,
-    /// Where those lead.
-    to: Option<Address>,
+    /// With when they were last asked for.
+    newer: Vec<(Address, Pool<Body>, Instant)>,
     older: Vec<(Address, Http1<Body>, Instant)>,
     /// Whom we were when they were opened.
     shown: Option<Arc<CertifiedKey>>,
 }
 
 impl Open {
-    /// Those to another address are let go.
+    /// A Service's endpoints take turns, and come and go: those to an address that nobody has asked for in a while are let go.
     fn newer_to(&mut self, to: &Address) -> &mut Pool<Body> {
-        if self.to.as_ref() != Some(to) {
-            self.newer = Pool::default();
-            self.to = Some(to.clone());
+        let now = Instant::now();
+        self.newer.retain(|(address, _, asked)| address == to || now - *asked < KEPT_FOR);
+        let at = self.newer.iter().position(|(address, ..)| address == to).unwrap_or(self.newer.len());
+        if at == self.newer.len() {
+            self.newer.push((to.clone(), Pool::default(), now));
         }
-        &mut self.newer
+        let (_, pool, asked) = &mut self.newer[at];
+        *asked = now;
+        pool
     }
 }
 
@@ -209,7 +212,7 @@ impl Server {
         match sender {
             Sender::Newer(seat) => {
                 let answer = seat.send(request).await.map_err(|failure| {
-                    self.open().newer.forget(&seat);
+                    self.open().newer_to(to).forget(&seat);
                     let (request, why) = failed(failure);
                     (again(request), why)
                 })?;
@@ -413,7 +416,18 @@ pub(crate) fn is_turned_away(why: &str) -> bool {
 mod tests {
     use std::io::{Error, ErrorKind};
 
-    use super::why;
+    use super::{Address, KEPT_FOR, Open, why};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_is_asked_no_more_is_let_go() {
+        let mut open = Open::default();
+        for (port, expect) in [(1, vec![1]), (2, vec![1, 2]), (2, vec![2]), (1, vec![2, 1])] {
+            open.newer_to(&Address { host: "h".into(), port });
+            let kept: Vec<u16> = open.newer.iter().map(|(address, ..)| address.port).collect();
+            assert_eq!(kept, expect);
+            tokio::time::advance(KEPT_FOR * 2 / 3).await;
+        }
+    }
 
     #[test]
     fn an_end_without_a_word() {
