@@ -22,6 +22,9 @@ use hyper::{Request, Response};
 pub use dials::Dials;
 pub use pool::{Opening, Pool, Seat, Spawner};
 
+/// How often a request that was turned away is sent again.
+pub const RETRIES: usize = 10;
+
 pub type Http1<B> = Sender<http1::SendRequest<B>>;
 pub type Http2<B> = Sender<http2::SendRequest<B>>;
 
@@ -103,7 +106,22 @@ impl<B: Body + 'static> Http2<B> {
     }
 }
 
+/// Whether the text of a failure's innermost cause says that the server has not acted on the request: its GOAWAY left the
+/// request out, or it refused the stream (RFC 9113, 8.7). hyper tells that only in words.
+pub fn is_turned_away(why: &str) -> bool {
+    why.starts_with("connection error received: ") || why.starts_with("stream error received: refused stream")
+}
+
 impl<B> Failure<B> {
+    /// See [`is_turned_away`].
+    pub fn is_turned_away(&self) -> bool {
+        let mut cause: &(dyn std::error::Error + 'static) = &*self.error;
+        while let Some(inner) = cause.source() {
+            cause = inner;
+        }
+        is_turned_away(&cause.to_string())
+    }
+
     fn ended(request: Request<B>) -> Self {
         Failure { unsent: Some(Box::new(request)), error: "connection closed".into() }
     }

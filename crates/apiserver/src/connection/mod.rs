@@ -22,7 +22,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use outbound::{Dials, Http1, Pool, Seat};
+use outbound::{Dials, Http1, Pool, RETRIES, Seat, is_turned_away};
 use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
@@ -40,8 +40,6 @@ const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
 /// For one's turn to open a connection of HTTP/2, and for its server's first word.
 const OPENING: Duration = Duration::from_secs(30);
-/// How often a request that was turned away is sent again.
-const RETRIES: usize = 10;
 /// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const H2: &[u8] = b"h2";
@@ -404,12 +402,6 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
         Some(std::io::ErrorKind::UnexpectedEof) => CUT_OFF.to_owned(),
         _ => cause.to_string(),
     }
-}
-
-/// Whether this fault of [`Server::send`] says that the server has not acted on the request: its GOAWAY left the request
-/// out, or it refused the stream (RFC 9113, 8.7). hyper tells that only in words.
-pub(crate) fn is_turned_away(why: &str) -> bool {
-    why.starts_with("connection error received: ") || why.starts_with("stream error received: refused stream")
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use tree::{Value, json};
 use self::credentials::{Credential, Credentials};
 use crate::{
     apart,
-    connection::{self, Address, Server, egress::Egress, trust::Trust},
+    connection::{Address, Server, egress::Egress, trust::Trust},
     proxy::service,
     server::{Body, body},
     storage::Storage,
@@ -280,7 +280,7 @@ impl Client {
         loop {
             let path_and_query = moved.as_deref().unwrap_or(path_and_query);
             let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
-                Err(Fault::Before(why)) if connection::is_turned_away(&why) && retries.next().is_some() => {
+                Err(Fault::Before(why)) if outbound::is_turned_away(&why) && retries.next().is_some() => {
                     continue;
                 }
                 answer => answer?,

@@ -13,7 +13,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use outbound::{Dials, Failure, Http1, Pool, Seat, Sender};
+use outbound::{Dials, Failure, Http1, Pool, RETRIES, Seat, Sender};
 use rustls::client::ResolvesClientCert;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
@@ -151,6 +151,7 @@ impl Inner {
             self.show(issued.identity())?;
         }
         let mut retried = false;
+        let mut retries = 0..RETRIES;
         loop {
             let ready = self.ready();
             let was_open = ready.is_some();
@@ -163,6 +164,7 @@ impl Inner {
                 // The connection was found closed before the request left: nothing was done yet.
                 // A server that ends leaves many such connections, and each is found so once.
                 Err(failure) if failure.unsent.is_some() && (was_open || !retried) => retried |= !was_open,
+                Err(failure) if failure.is_turned_away() && retries.next().is_some() => {}
                 Err(failure) => return Err(TransportError::exchange(failure.error)),
                 Ok(response) => {
                     if let Some(issued) = &issued {
@@ -304,7 +306,12 @@ impl Inner {
         let request = self.address(request, matches!(connection, Connection::Shared(_)));
         match connection {
             Connection::Shared(seat) => {
-                let response = seat.send(request).await?;
+                let response = seat.send(request).await.inspect_err(|failure| {
+                    // The next try is not to meet the same connection.
+                    if failure.is_turned_away() {
+                        self.state().shared.forget(&seat);
+                    }
+                })?;
                 Ok(response.map(|body| Held { body, end: End::Stream(seat) }.boxed_unsync()))
             }
             Connection::Own(sender) => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use client::{Access, Client, HttpTransport, Secret};
+use client::{Access, Client, HttpTransport, Secret, Transport as _};
 use futures::future::join_all;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -192,6 +192,67 @@ async fn watches_get_more_connections_where_a_server_allows_few_streams() {
         watches.extend(join_all(asked).await);
         assert!(watches.iter().all(Result::is_ok));
         assert_eq!(connections.load(Ordering::SeqCst), expect);
+    }
+}
+
+/// Says one frame of HTTP/2 to the first request, and no more.
+async fn say_only(mut stream: impl AsyncRead + AsyncWrite + Unpin, frame: Vec<u8>) -> std::io::Result<u64> {
+    const HEADERS: u8 = 1;
+    const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    stream.write_all(&NO_SETTINGS).await?;
+    stream.flush().await?;
+    let (mut preface, mut head) = ([0u8; 24], [0u8; 9]);
+    stream.read_exact(&mut preface).await?;
+    while head[3] != HEADERS {
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        stream.read_exact(&mut payload).await?;
+    }
+    stream.write_all(&frame).await?;
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+}
+
+#[tokio::test]
+async fn what_was_turned_away_unread_is_sent_again() {
+    const INTERNAL_ERROR: u8 = 2;
+    const REFUSED_STREAM: u8 = 7;
+    let goaway = |last: u8| vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last, 0, 0, 0, 0];
+    let reset = |code: u8| vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code];
+    let authority = Authority::new();
+    for (mut frames, is_answered, tries) in [
+        (vec![goaway(0), reset(REFUSED_STREAM)], true, 3),
+        (vec![goaway(0); 20], false, 11),
+        // The server may have acted on these.
+        (vec![goaway(1)], false, 1),
+        (vec![reset(INTERNAL_ERROR)], false, 1),
+    ] {
+        let acceptor = tokio_rustls::TlsAcceptor::from(server_config(&authority, &["h2"]));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let access = Access {
+            server: format!("https://{}", listener.local_addr().unwrap()),
+            tls_server_name: "localhost".into(),
+            certificate_authority: inline(&authority.pem),
+            ..Access::default()
+        };
+        let connections = Arc::new(AtomicUsize::new(0));
+        let count = connections.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                count.fetch_add(1, Ordering::SeqCst);
+                let stream = acceptor.accept(stream).await.unwrap();
+                if let Some(frame) = frames.pop() {
+                    tokio::spawn(say_only(stream, frame));
+                    continue;
+                }
+                let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                let service = service_fn(|request: Request<Incoming>| echo(request, String::new(), 0));
+                tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        let transport = HttpTransport::new(access).unwrap();
+        let answer = transport.send(Request::post("/x").body(Bytes::from_static(b"{}")).unwrap()).await;
+        assert_eq!((answer.is_ok(), connections.load(Ordering::SeqCst)), (is_answered, tries));
     }
 }
 
