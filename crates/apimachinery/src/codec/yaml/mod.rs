@@ -3,6 +3,8 @@
 //! Reading goes through the values of JSON (`yes` and `on` are true, as in YAML 1.1); writing sorts keys and
 //! quotes what another reader could take for something else.
 
+use std::borrow::Cow;
+
 use tree::Value;
 
 use super::{Decoded, Error, normal};
@@ -40,12 +42,28 @@ pub fn as_warnings(said: &str) -> Vec<&str> {
 
 /// Reads one document as JSON, and what is to be said of the keys that are given twice; their last values count.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
-    let text = std::str::from_utf8(bytes)
-        .map_err(|e| Error::Syntax(format!("yaml: invalid UTF-8 at byte {}", e.valid_up_to())))?;
-    if let Some(value) = everyday::read(text) {
+    let text = text_of(bytes)?;
+    if let Some(value) = everyday::read(&text) {
         return Ok((value, None));
     }
-    document::read(first_document(text))
+    document::read(first_document(&text))
+}
+
+/// UTF-8, or UTF-16 after its byte order mark, which is what Windows PowerShell writes into files.
+fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd) = rest.as_chunks::<2>();
+        let text: Option<String> =
+            char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect();
+        text.filter(|_| odd.is_empty()).ok_or_else(|| Error::Syntax("yaml: invalid UTF-16".to_owned()))
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes).map(Cow::Owned),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes).map(Cow::Owned),
+        _ => std::str::from_utf8(bytes)
+            .map(Cow::Borrowed)
+            .map_err(|e| Error::Syntax(format!("yaml: invalid UTF-8 at byte {}", e.valid_up_to()))),
+    }
 }
 
 /// Reads a file of settings, in YAML or JSON. A field that is null is absent, as it is to Go: templates leave keys without a value.

@@ -21,6 +21,19 @@ fn yaml_is_read_as_json() {
 }
 
 #[test]
+fn utf_16_is_read_after_its_mark() {
+    let orders: [fn(u16) -> [u8; 2]; 2] = [u16::to_le_bytes, u16::to_be_bytes];
+    for order in orders {
+        let bytes: Vec<u8> = "\u{feff}a: 1\r\nb: é\u{1f600}".encode_utf16().flat_map(order).collect();
+        assert_eq!(parse(&bytes).unwrap(), (json!({"a": 1, "b": "é\u{1f600}"}), None));
+        // Half a unit, and half a pair of them.
+        for cut in [1, 2] {
+            assert!(parse(&bytes[..bytes.len() - cut]).is_err());
+        }
+    }
+}
+
+#[test]
 fn a_setting_without_a_value_is_absent() {
     assert_eq!(settings("a:\nb:\n- c: ~\n  d: 1\n---\n").unwrap(), json!({"b": [{"d": 1}]}));
 }
