@@ -2,7 +2,8 @@
 //!
 //! [`issue`] makes them, [`plan`] says which are due, [`Store`] keeps them as files (keys 0600), and [`rotate`]
 //! renews them while the process runs and hands new ones to whoever serves or dials with them. A node whose control
-//! plane is elsewhere has no authority to sign with: it asks the API server for its own ([`requested`]).
+//! plane is elsewhere has no authority to sign with: it asks the API server for its own ([`requested`]), and for the authority's when
+//! that is renewed ([`trusted`]).
 //!
 //! Layout under `D/pki`, with kubeadm's names: `ca`, `apiserver`, `apiserver-kubelet-client`, `kubelet`, `admin`,
 //! `front-proxy-ca` and `front-proxy-client`, each as `.crt` and `.key`; `sa.key` and `sa.pub` sign and verify service
@@ -14,6 +15,7 @@ pub mod requested;
 pub mod rotate;
 pub mod store;
 pub mod tls;
+pub mod trusted;
 
 use std::path::Path;
 

@@ -14,7 +14,7 @@ use super::store::Store;
 use super::tls::Identity;
 
 /// How often the certificates are looked at, at least. A renewal is due months ahead, so a missed look costs nothing.
-const LOOK_EVERY: Duration = Duration::from_secs(6 * 3600);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(6 * 3600);
 
 /// How often the wall clock is asked whether it is time. Timers know nothing of a clock that is set, or of a machine's sleep.
 const GLANCE: Duration = Duration::from_secs(10);

@@ -264,6 +264,11 @@ impl Directory {
     pub fn pid_file(&self) -> PathBuf {
         self.root.join("corten.pid")
     }
+    /// The certificate of the cluster's authority.
+    pub fn authority(&self) -> PathBuf {
+        self.pki().join("ca.crt")
+    }
+
     /// Who a joined node is, as `corten invite` wrote it.
     pub fn node_conf(&self) -> PathBuf {
         self.root.join("node.conf")

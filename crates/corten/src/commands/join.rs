@@ -54,7 +54,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         bail!("the node in {} runs already, as process {pid}", directory.root.display());
     }
     // By the key: addresses change, and an authority's certificate is renewed.
-    let authority = directory.pki().join("ca.crt");
+    let authority = directory.authority();
     if let Some(server) = kept.as_ref().and_then(|kept| kept.server.as_ref())
         && authority.exists()
         && !signed_by(&invited.kubelet.certificate, &crate::components::read(&authority)?)

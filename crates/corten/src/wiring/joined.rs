@@ -11,11 +11,14 @@ use tree::{Value, json};
 use super::World;
 use crate::certificates::plan::asked;
 use crate::certificates::requested::SERVING;
+use crate::certificates::trusted::PUBLISHED;
 use crate::cluster::Directory;
 use crate::cluster::invitation::Told;
 
 /// The role of those who make directories for claims; see [`super::volumes`].
 const PROVISIONERS: &str = "corten:local-path-provisioner";
+/// The role of those who follow the authority's renewals; see [`crate::certificates::trusted`].
+const TRUSTING: &str = "corten:root-ca-reader";
 
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(directory: Directory, client: Client, world: World, shutdown: CancellationToken) {
@@ -25,7 +28,7 @@ pub async fn run(directory: Directory, client: Client, world: World, shutdown: C
     approve(directory, client, world, shutdown).await;
 }
 
-/// Nodes renew their client certificates, are their own proxies, and make volumes.
+/// Nodes renew their client certificates and their copies of the authority's, are their own proxies, and make volumes.
 async fn grant(client: &Client) -> Result<()> {
     let read = ["get", "list", "watch"];
     let role = json!({"metadata": {"name": PROVISIONERS}, "rules": [
@@ -36,11 +39,16 @@ async fn grant(client: &Client) -> Result<()> {
         {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": read},
     ]});
     ensure::<ClusterRole>(client, role).await?;
+    let role = json!({"metadata": {"name": TRUSTING}, "rules": [
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [PUBLISHED], "verbs": ["get"]},
+    ]});
+    ensure::<ClusterRole>(client, role).await?;
     let renewal = "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient";
     for (name, role) in [
         ("corten:node-certificate-rotation", renewal),
         ("corten:node-proxier", "system:node-proxier"),
         (PROVISIONERS, PROVISIONERS),
+        (TRUSTING, TRUSTING),
     ] {
         let binding = json!({"metadata": {"name": name},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},

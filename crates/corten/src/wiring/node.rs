@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
-use client::{Access, Backoff, Client, HttpTransport, Informer, ListParams, SharedInformers};
+use client::{Access, Backoff, Client, HttpTransport, Informer, ListParams, Secret, SharedInformers};
 use cri::containerd::{Containerd, Images, Mirror};
 use kubelet::Kubelet;
 use kubelet::config::{Signal, Threshold};
@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
+use crate::certificates::trusted;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, preflight};
 use crate::commands::up::Progress;
@@ -197,6 +198,8 @@ impl Clients {
         for certificate in [own, serving] {
             parts.tracker.spawn(certificate.rotate(client("kubelet"), parts.shutdown.clone()));
         }
+        let (clock, shutdown) = (world.clock.clone(), parts.shutdown.clone());
+        parts.tracker.spawn(trusted::follow(directory.authority(), client("kubelet"), clock, shutdown));
         Ok(Clients {
             kubelet: client("kubelet"),
             proxy: client("kube-proxy"),
@@ -206,10 +209,11 @@ impl Clients {
     }
 }
 
-/// How a node whose control plane is elsewhere reaches that, with the certificate that it has now.
+/// How a node whose control plane is elsewhere reaches that, with the certificates that it has now.
 pub fn access(directory: &Directory, settings: &Settings, world: &World) -> Result<Access> {
     let [own, _] = own_certificates(directory, settings, world);
-    own.adopt(Access::from_kubeconfig(&directory.node_conf(), None)?)
+    let certificate_authority = Some(Secret::File(directory.authority()));
+    own.adopt(Access { certificate_authority, ..Access::from_kubeconfig(&directory.node_conf(), None)? })
 }
 
 /// What a node whose control plane is elsewhere shows the API server, and what it serves with.
@@ -283,7 +287,7 @@ fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) ->
     config.healthz = None;
     config.tls_cert_file = directory.pki().join("kubelet.crt");
     config.tls_private_key_file = directory.pki().join("kubelet.key");
-    config.client_ca_file = Some(directory.pki().join("ca.crt"));
+    config.client_ca_file = Some(directory.authority());
     config.cgroup_root = cgroup_root(settings);
     config.node_ips = vec![settings.advertise_address];
     // What was imported cannot be pulled again, and the runtime may be somebody else's too.

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use apimachinery::clock::Clock as _;
+use linux::time::SystemClock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -158,9 +160,18 @@ fn another_machine_joins() {
     c.up().ok();
     more();
 
-    step("started again as it was");
+    step("started again as it was, but for its copy of the authority, which is about to run out");
     machine.corten("down", &[]);
+    let read = |dir: &Path, name: &str| std::fs::read_to_string(dir.join("pki").join(name)).unwrap();
+    std::fs::write(machine.dir.join("pki/ca.crt"), ending_tomorrow(&read(&c.dir, "ca.key"))).unwrap();
     machine.corten("up", &["--detach"]).has(&["node second is Ready"]);
+    eventually("it has the cluster's", || {
+        if read(&machine.dir, "ca.crt") == read(&c.dir, "ca.crt") {
+            Ok(())
+        } else {
+            Err("it has the old one")
+        }
+    });
 
     step("a volume goes with its claim, on the node that has it");
     for (node, volume) in ["first", "second"].iter().zip(&volumes) {
@@ -198,6 +209,16 @@ fn a_joined_machine_renews_its_certificates() {
     c.corten(&["status"], &[]).ok().has(&["second: Ready"]);
     machine.corten("status", &[]).has(&["second: Ready"]);
     c.kubectl(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
+}
+
+/// An earlier certificate of the cluster's authority.
+fn ending_tomorrow(key: &str) -> String {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "kubernetes");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let now = time::OffsetDateTime::from_unix_timestamp(SystemClock.now().as_second()).unwrap();
+    params.not_after = now + time::Duration::DAY;
+    params.self_signed(&rcgen::KeyPair::from_pem(key).unwrap()).unwrap().pem()
 }
 
 fn path(path: &Path) -> &str {

@@ -1,0 +1,81 @@
+//! The authority as a node whose control plane is elsewhere knows it. The control plane renews that certificate with the
+//! same key, and publishes it; the node's copy would run out.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use api::core::v1::ConfigMap;
+use apimachinery::clock::Clock;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use client::Client;
+use tokio_util::sync::CancellationToken;
+
+use super::plan::{facts, old};
+use super::rotate::LOOK_EVERY;
+use super::store::{signed_by, write_file};
+
+/// The config map in which every namespace has the cluster's authority.
+pub const PUBLISHED: &str = "kube-root-ca.crt";
+
+/// Replaces the certificate in `file` when it is old and there is a newer one, until shutdown. Whoever trusts the file reads
+/// it again.
+pub async fn follow(file: PathBuf, client: Client, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+    let looks = async {
+        loop {
+            if let Err(error) = look(&file, &client, &*clock).await {
+                tracing::warn!("renewing {}: {error:#}", file.display());
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    shutdown.run_until_cancelled(looks).await;
+}
+
+async fn look(file: &Path, client: &Client, clock: &dyn Clock) -> Result<()> {
+    let kept = std::fs::read_to_string(file)?;
+    if !facts(&kept).is_some_and(|facts| old(&facts, clock.now())) {
+        return Ok(());
+    }
+    let published: ConfigMap = client.get("kube-system", PUBLISHED).await.context("asking the cluster")?;
+    let published = published.data.as_ref().and_then(|data| data.get("ca.crt"));
+    let newer = published.and_then(|published| successor(&kept, published));
+    write_file(file, newer.context("the cluster has no newer one of the same key")?.as_bytes(), 0o644)?;
+    tracing::info!("took the renewed certificate of the authority");
+    Ok(())
+}
+
+/// The first certificate of `published` and nothing else of it, if that has the key of `kept`, is signed by it, and lasts
+/// longer. So who may write a config map cannot make a node trust another key.
+fn successor(kept: &str, published: &str) -> Option<String> {
+    let is_same = signed_by(published, kept) && signed_by(kept, published);
+    if !is_same || facts(published)?.not_after <= facts(kept)?.not_after {
+        return None;
+    }
+    let (_, first) = x509_parser::pem::parse_x509_pem(published.as_bytes()).ok()?;
+    let lines: String = first.contents.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    Some(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::issue::{Authority, Subject};
+    use super::*;
+
+    #[test]
+    fn only_a_later_certificate_of_the_same_key_is_taken() {
+        let at = |year: u32| format!("{year}-01-01T00:00:00Z").parse().unwrap();
+        let first = Authority::new("kubernetes", None, at(2027)).unwrap();
+        let kept = &first.pair.certificate;
+        let made = |key, year| Authority::new("kubernetes", key, at(year)).unwrap().pair.certificate;
+        let (renewed, foreign) = (made(Some(&first.pair.key), 2034), made(None, 2034));
+        assert_eq!(successor(kept, &renewed).as_ref(), Some(&renewed));
+        assert_eq!(successor(kept, &format!("{renewed}{foreign}")).as_ref(), Some(&renewed));
+
+        let signed = first.sign(&Subject::client("kubernetes", &[]), at(2040)).unwrap().certificate;
+        let earlier = made(Some(&first.pair.key), 2026);
+        for other in [kept, &earlier, &foreign, &format!("{foreign}{renewed}"), &signed, ""] {
+            assert_eq!(successor(kept, other), None);
+        }
+    }
+}
