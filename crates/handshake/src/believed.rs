@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
@@ -16,12 +15,13 @@ use rustls::{
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::authorities::{Authorities, MOST_INTERMEDIATES, issuers};
+use crate::curves::{algorithms, provider};
 use crate::direct::{Certificate, Side};
 use crate::proof;
 
 /// Believes the servers that these vouch for. What cannot be read vouches for nobody.
 pub fn believing(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
-    let algorithms = default_provider().signature_verification_algorithms;
+    let algorithms = algorithms();
     Arc::new(Believing { authorities: Authorities::new(authorities, Side::Server), algorithms })
 }
 
@@ -90,7 +90,7 @@ pub fn admitting(
     let authorities = Authorities::new(authorities, Side::Client);
     // Only to say what cannot be read.
     webpki(all.clone(), &revoked).map_err(|e| e.to_string())?;
-    let algorithms = default_provider().signature_verification_algorithms;
+    let algorithms = algorithms();
     let serials = serials(&revoked);
     Ok(Arc::new(Admitting {
         authorities,
@@ -116,7 +116,7 @@ fn webpki(
     roots: RootCertStore,
     revoked: &[CertificateRevocationListDer<'static>],
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()))
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider()))
         .with_crls(revoked.iter().cloned())
         .allow_unknown_revocation_status()
         .build()

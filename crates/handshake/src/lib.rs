@@ -2,6 +2,7 @@
 
 mod authorities;
 mod believed;
+mod curves;
 mod direct;
 mod machine;
 mod proof;
@@ -20,6 +21,7 @@ use rustls::{
 };
 
 pub use believed::{admitting, believing};
+pub use curves::{algorithms, provider};
 pub use machine::machines_authorities;
 pub use proof::{pair, showing};
 
@@ -38,7 +40,7 @@ impl Agreement {
     /// # Errors
     /// When nothing is left to agree on.
     pub fn server(&self) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = provider();
         if !self.suites.is_empty() {
             provider
                 .cipher_suites

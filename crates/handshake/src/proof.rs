@@ -9,6 +9,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{DigitallySignedStruct, Error};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::curves::signing_key;
 use crate::direct::Certificate;
 
 /// A chain and the key of its first certificate.
@@ -16,8 +17,7 @@ use crate::direct::Certificate;
 /// # Errors
 /// When one of them does not read, or they are no pair, as while their files are replaced one after the other.
 pub fn pair(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<CertifiedKey, String> {
-    let key = rustls::crypto::ring::sign::any_supported_type(key)
-        .map_err(|e| format!("reading a private key: {e}"))?;
+    let key = signing_key(key).map_err(|e| format!("reading a private key: {e}"))?;
     let first = chain.first().ok_or("reading a certificate: there is none")?;
     let named = X509Certificate::from_der(first).map(|(_, it)| it.public_key().raw.to_vec());
     let named = named.map_err(|e| format!("reading a certificate: {e}"))?;

@@ -1,11 +1,13 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, ClientConnection, ServerConnection};
 
-use crate::{admitting, believing, pair};
+use crate::{Agreement, AnyClient, AnyServer, admitting, algorithms, believing, pair, provider, showing};
 
 type Change = fn(&mut CertificateParams);
 
@@ -166,5 +168,54 @@ fn who_is_trusted_itself_gets_in_unless_revoked() {
         let list = list.signed_by(&Issuer::from_params(&params, &key)).unwrap();
         let verifier = admitting(vec![own.clone()], vec![list.der().clone()]).unwrap();
         assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{serial}");
+    }
+}
+
+/// Made by OpenSSL: authorities on P-521 that sign over SHA-512, SHA-384 and SHA-256, and on P-384 and P-256 over SHA-512. After
+/// each comes its certificate for `p521-key.pem`.
+fn on_curves() -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(include_bytes!("testdata/curves.pem")).map(Result::unwrap).collect()
+}
+
+#[test]
+fn p521_and_sha512_are_checked() {
+    let all = on_curves();
+    assert_eq!(all.len(), 10);
+    for (index, made) in all.chunks(2).enumerate() {
+        assert_eq!(taken(&made[0], &made[1]), (true, true), "{index}");
+        let mut forged = made[1].to_vec();
+        *forged.last_mut().unwrap() ^= 1;
+        assert_eq!(taken(&made[0], &forged.into()), (false, false), "{index}");
+    }
+    // The same name and curve, another key.
+    assert_eq!(taken(&all[2], &all[1]), (false, false));
+}
+
+#[test]
+fn both_sides_prove_a_key_on_p521() {
+    let (all, algorithms) = (on_curves(), algorithms());
+    let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/p521-key.pem")).unwrap();
+    assert!(pair(vec![all[0].clone()], &key).is_err());
+    let shown = showing(vec![all[1].clone()], &key).unwrap();
+    for version in rustls::ALL_VERSIONS {
+        let server = Agreement::default().server().unwrap();
+        let server = server.with_client_cert_verifier(Arc::new(AnyClient { named: Vec::new(), algorithms }));
+        let mut server = ServerConnection::new(Arc::new(server.with_cert_resolver(shown.clone()))).unwrap();
+        let client = ClientConfig::builder_with_provider(Arc::new(provider()));
+        let client = client.with_protocol_versions(&[version]).unwrap().dangerous();
+        let client = client.with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }));
+        let client = Arc::new(client.with_client_cert_resolver(shown.clone()));
+        let mut client = ClientConnection::new(client, ServerName::try_from("node").unwrap()).unwrap();
+        for _ in 0..2 {
+            let (mut there, mut back) = (Vec::new(), Vec::new());
+            client.write_tls(&mut there).unwrap();
+            server.read_tls(&mut &there[..]).unwrap();
+            server.process_new_packets().unwrap();
+            server.write_tls(&mut back).unwrap();
+            client.read_tls(&mut &back[..]).unwrap();
+            client.process_new_packets().unwrap();
+        }
+        assert!(!server.is_handshaking() && !client.is_handshaking(), "{version:?}");
+        assert_eq!(server.peer_certificates(), Some(&all[1..2]));
     }
 }

@@ -86,7 +86,7 @@ fn config(
 
 /// The ring provider, shared by everything here that speaks TLS as a client.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(client::handshake::provider())
 }
 
 /// Takes any server for who it says it is: what upstream does with kubelets when no CA of theirs is given.

@@ -47,7 +47,7 @@ pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClien
 
 /// Builds the TLS configuration from certificates as they are now in their files.
 pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(handshake::provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| TransportError::config("setting up TLS", error))?;

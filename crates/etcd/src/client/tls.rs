@@ -37,7 +37,7 @@ impl Tls {
     /// # Errors
     /// A file cannot be read or used.
     pub fn client_config(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(handshake::provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::tls("setting up TLS", error))?;
@@ -95,6 +95,6 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 /// Believes any server, as the user has asked for.
 pub fn unverified() -> Arc<dyn ServerCertVerifier> {
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = handshake::algorithms();
     Arc::new(handshake::AnyServer { algorithms })
 }

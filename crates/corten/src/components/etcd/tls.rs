@@ -155,7 +155,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
         bail!("a certificate and its key were expected")
     };
     let identity = Identity::new(&Pair { certificate: certificate.clone(), key: key.clone() })?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(client::handshake::provider()))
         .with_protocol_versions(&agreement.versions)?;
     let builder = if blind {
         builder.dangerous().with_custom_certificate_verifier(etcd::client::unverified())
@@ -179,7 +179,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     let mut texts = texts.iter();
     let mut next = || texts.next().cloned().unwrap_or_default();
     let identity = Identity::new(&Pair { certificate: next(), key: next() })?;
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = client::handshake::provider();
     if !agreement.suites.is_empty() {
         provider
             .cipher_suites

@@ -159,7 +159,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
         return Err(fail("--ca-file says whom to believe: it is needed for https".into()));
     }
     let verifier = handshake::believing(certificates(ca)?);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(handshake::provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder
         .map_err(|error| fail(error.to_string()))?
