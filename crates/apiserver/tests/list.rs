@@ -171,6 +171,12 @@ async fn versions() {
             400,
             "specifying resource version is not allowed when using continue".into(),
         ),
+        // Beside a token, a version is not read (upstream's TestListOptions).
+        (
+            "continue=eyJ2IjoibWV0YS5rOHMuaW8vdjEiLCJydiI6MSwic3RhcnQiOiJhIn0&resourceVersion=x",
+            400,
+            "specifying resource version is not allowed when using continue".into(),
+        ),
     ];
     for (query, code, message) in table {
         let fault = w.get(&format!("{MAPS}?{query}")).await.fault();

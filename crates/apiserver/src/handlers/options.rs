@@ -281,6 +281,15 @@ impl ListOptions {
             }
         }
         invalid("ListOptions", errors)?;
+        let continue_token = if watch { "" } else { continue_token };
+        if !continue_token.is_empty() {
+            crate::storage::continue_token::decode(continue_token)?;
+            if !matches!(version, "" | "0") {
+                return Err(Status::bad_request(
+                    "specifying resource version is not allowed when using continue",
+                ));
+            }
+        }
         let resource_version = match version {
             "" => None,
             text => Some(text.parse().map_err(|_| {
@@ -294,15 +303,6 @@ impl ListOptions {
                 }
             })?),
         };
-        let continue_token = if watch { "" } else { continue_token };
-        if !continue_token.is_empty() {
-            crate::storage::continue_token::decode(continue_token)?;
-        }
-        if !continue_token.is_empty() && resource_version.is_some_and(|v| v != 0) {
-            return Err(Status::bad_request(
-                "specifying resource version is not allowed when using continue",
-            ));
-        }
         Ok(Self {
             labels,
             fields,
