@@ -386,8 +386,16 @@ fn token(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, request: &Val
     if sources.any(|s| s.get("serviceAccountToken").is_some_and(|t| text(t, "/audience") == audience)) {
         return Ok(());
     }
-    if items(&pod, "/spec/volumes").any(|v| driver_wants(view, a.namespace, &pod, v, audience)) {
-        return Ok(());
+    let mut missing = None;
+    for volume in items(&pod, "/spec/volumes") {
+        match driver_wants(view, a.namespace, &pod, volume, audience) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(what) => missing = missing.or(Some(what)),
+        }
+    }
+    if let Some(what) = missing {
+        return no(format!("error validating audience {audience:?}: {what}"));
     }
     let question = authorization::Attributes {
         is_resource: true,
@@ -407,28 +415,40 @@ fn token(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, request: &Val
     ))
 }
 
-/// Whether the CSI driver behind a volume asks for tokens of this audience.
-fn driver_wants(view: &View<'_>, namespace: &str, pod: &Value, volume: &Value, audience: &str) -> bool {
+/// Whether the CSI driver behind a volume asks for tokens of this audience. The error names what is not there to say so.
+fn driver_wants(
+    view: &View<'_>,
+    namespace: &str,
+    pod: &Value,
+    volume: &Value,
+    audience: &str,
+) -> Result<bool, String> {
     // Of a pod's volume, and of the spec of a persistent one.
     let own_driver = |source: &Value| {
         let migrated = MIGRATED.iter().find(|old| source[old.source].is_object());
         migrated.map_or(text(source, "/csi/driver"), |old| old.driver).to_owned()
     };
-    let driver = |claim: &str| {
-        let claim = (view.get)("", "persistentvolumeclaims", namespace, claim)?;
-        let volume = (view.get)("", "persistentvolumes", "", text(&claim, "/spec/volumeName"))?;
-        Some(own_driver(&volume["spec"]))
+    let driver = |claim: &str| -> Result<String, String> {
+        let claim = (view.get)("", "persistentvolumeclaims", namespace, claim)
+            .ok_or_else(|| format!("persistentvolumeclaim {claim:?} not found"))?;
+        let name = text(&claim, "/spec/volumeName");
+        let volume = (view.get)("", "persistentvolumes", "", name)
+            .ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
+        Ok(own_driver(&volume["spec"]))
     };
     let name = if volume.get("ephemeral").is_some() {
-        driver(&format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")))
+        driver(&format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")))?
     } else if volume.get("persistentVolumeClaim").is_some() {
-        driver(text(volume, "/persistentVolumeClaim/claimName"))
+        driver(text(volume, "/persistentVolumeClaim/claimName"))?
     } else {
-        Some(own_driver(volume))
+        own_driver(volume)
     };
-    let Some(name) = name.filter(|n| !n.is_empty()) else { return false };
-    (view.get)("storage.k8s.io", "csidrivers", "", &name)
-        .is_some_and(|d| items(&d, "/spec/tokenRequests").any(|t| text(t, "/audience") == audience))
+    if name.is_empty() {
+        return Ok(false);
+    }
+    let found = (view.get)("storage.k8s.io", "csidrivers", "", &name)
+        .ok_or_else(|| format!("csidriver.storage.k8s.io {name:?} not found"))?;
+    Ok(items(&found, "/spec/tokenRequests").any(|t| text(t, "/audience") == audience))
 }
 
 fn signing_request(a: &AdmissionAttributes<'_>, node: &str, request: &Value) -> Result<(), Status> {

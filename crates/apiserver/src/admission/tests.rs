@@ -49,6 +49,10 @@ fn stored(_: &str, resource: &str, namespace: &str, name: &str) -> Option<Value>
             "volumes": [{"projected": {"sources": [{"serviceAccountToken": {"audience": "vault"}},
                                                    {"serviceAccountToken": {"path": "token"}}]}}]}})
         }
+        ("pods", "ns", "claiming") => json!({"metadata": {"uid": "p3"},
+            "spec": {"nodeName": "one", "volumes": [{"persistentVolumeClaim": {"claimName": "gone"}}]}}),
+        ("pods", "ns", "driven") => json!({"metadata": {"uid": "p4"},
+            "spec": {"nodeName": "one", "volumes": [{"emptyDir": {}}, {"csi": {"driver": "gone"}}]}}),
         ("pods", "ns", "other") => {
             json!({"metadata": {"name": "other", "uid": "p2"}, "spec": {"nodeName": "two"}})
         }
@@ -530,6 +534,18 @@ fn node_restriction() {
             token("mine", "p1", &["bank"]),
             "audience \"bank\" not found in pod spec volume, system:node:one is not authorized to request tokens for this \
              audience",
+        ),
+        (
+            "CREATE serviceaccounts:token ns sa",
+            None,
+            token("claiming", "p3", &["bank"]),
+            "error validating audience \"bank\": persistentvolumeclaim \"gone\" not found",
+        ),
+        (
+            "CREATE serviceaccounts:token ns sa",
+            None,
+            token("driven", "p4", &["bank"]),
+            "error validating audience \"bank\": csidriver.storage.k8s.io \"gone\" not found",
         ),
         (
             "CREATE serviceaccounts:token ns sa",
