@@ -12,6 +12,8 @@ use http::{Method, Request, Response, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use tree::Value;
 
+use crate::connection::Way;
+
 /// Answers longer than this are not read.
 const LARGEST: usize = 4 << 20;
 /// How often a request is tried in all, and how long is waited before the second time; half as much again before
@@ -35,13 +37,21 @@ pub enum Error {
     Code(u16, String),
 }
 
+/// How servers are reached that are known only by their URLs.
+#[derive(Clone, Debug, Default)]
+pub struct Reach {
+    /// Whom they are believed by (PEM); none: the machine's authorities.
+    pub authorities: Option<String>,
+    pub way: Way,
+}
+
 /// One URL of another program.
 pub struct Endpoint {
     transport: HttpTransport,
     url: String,
     path: Uri,
-    /// Those that [`Self::of`] was given, for where a redirect leads.
-    authorities: Option<String>,
+    /// For where a redirect leads.
+    reach: Reach,
     first_wait: Duration,
 }
 
@@ -50,25 +60,24 @@ impl Endpoint {
     ///
     /// # Errors
     /// When the file, or what it names, does not read.
-    pub fn from_kubeconfig(file: &Path) -> Result<Self, Error> {
+    pub fn from_kubeconfig(file: &Path, way: &Way) -> Result<Self, Error> {
         let access =
             Access::from_kubeconfig(file, None).map_err(|e| Error::Configuration(with_causes(&e)))?;
-        Self::new(Access { server: with_clean_path(&access.server), ..access })
+        let reach = Reach { authorities: None, way: way.clone() };
+        Self::new(Access { server: with_clean_path(&access.server), ..access }, reach)
     }
 
-    /// A URL, with the authorities (PEM) that its server is believed by, or the machine's.
-    ///
     /// # Errors
-    /// When either does not read.
-    pub fn of(url: &str, authorities: Option<&str>) -> Result<Self, Error> {
-        let certificate_authority = authorities.map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
+    /// When the URL or the authorities do not read.
+    pub fn of(url: &str, reach: &Reach) -> Result<Self, Error> {
+        let certificate_authority =
+            reach.authorities.as_ref().map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
         // The name of a realm may have spaces, and letters beyond ASCII.
         let server = percent::encode(url.as_bytes(), b"-._~:/?#[]@!$&'()*+,;=%");
-        let endpoint = Self::new(Access { server, certificate_authority, ..Access::default() })?;
-        Ok(Self { authorities: authorities.map(str::to_owned), ..endpoint })
+        Self::new(Access { server, certificate_authority, ..Access::default() }, reach.clone())
     }
 
-    fn new(mut access: Access) -> Result<Self, Error> {
+    fn new(mut access: Access, reach: Reach) -> Result<Self, Error> {
         let url = access.server.clone();
         let wrong = |e: &dyn std::fmt::Display| Error::Configuration(format!("{url:?} is not a URL: {e}"));
         let parsed: Uri = url.parse().map_err(|e| wrong(&e))?;
@@ -76,9 +85,9 @@ impl Endpoint {
         access.server = format!("{}://{authority}", parsed.scheme_str().unwrap_or("https"));
         let path = parsed.path_and_query().map_or("/", |path| path.as_str());
         let path = path.parse().map_err(|e| wrong(&e))?;
-        let transport = HttpTransport::new(access.or_proxy_of_environment())
+        let transport = HttpTransport::through(access.or_proxy_of_environment(), reach.way.dial())
             .map_err(|e| Error::Configuration(with_causes(&e)))?;
-        Ok(Self { transport, url, path, authorities: None, first_wait: FIRST_WAIT })
+        Ok(Self { transport, url, path, reach, first_wait: FIRST_WAIT })
     }
 
     /// Waits so long before it tries a second time.
@@ -120,7 +129,7 @@ impl Endpoint {
             let url = redirected(&at.url, location)
                 .ok_or_else(|| at.failed("Get", &format!("a redirect to {location:?} is not followed")))?;
             token = token.filter(|_| split_origin(&url).0 == split_origin(&self.url).0);
-            moved = Some(Self::of(&url, self.authorities.as_deref())?);
+            moved = Some(Self::of(&url, &self.reach)?);
         }
         Err(self.failed("Get", "too many redirects"))
     }
@@ -296,7 +305,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_path_is_escaped_once() {
-        let endpoint = Endpoint::of("http://h/a b%20ü?c=d", None).unwrap();
+        let endpoint = Endpoint::of("http://h/a b%20ü?c=d", &Reach::default()).unwrap();
         assert_eq!(endpoint.path.to_string(), "/a%20b%20%C3%BC?c=d");
     }
 
@@ -305,7 +314,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (given, expect) in [("", "/"), ("/", "/"), ("/audit/", "/audit"), ("//a//b/?c=/", "/a/b")] {
             std::fs::write(&file, format!("clusters:\n- cluster: {{server: 'http://h{given}'}}\n")).unwrap();
-            assert_eq!(Endpoint::from_kubeconfig(file.path()).unwrap().path.to_string(), expect);
+            assert_eq!(
+                Endpoint::from_kubeconfig(file.path(), &Way::Direct).unwrap().path.to_string(),
+                expect
+            );
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use apiserver::authentication::{self, configuration, jwt, oidc, token_webhook};
 use apiserver::authorization::configuration::WebhookSettings;
 use apiserver::authorization::{Asked, Mode, webhook};
-use apiserver::remote::Endpoint;
+use apiserver::connection::egress::{self, Egress};
+use apiserver::remote::{Endpoint, Reach};
 use apiserver::server::{Config, Peer, body, tls};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -16,7 +17,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio_rustls::TlsAcceptor;
 use tree::{List, Value, json};
 
@@ -67,8 +69,12 @@ impl Outside {
         Self { url, pem: authority.pem(), said }
     }
 
+    fn reach(&self) -> Reach {
+        Reach { authorities: Some(self.pem.clone()), ..Reach::default() }
+    }
+
     fn endpoint(&self, path: &str) -> Endpoint {
-        Endpoint::of(&format!("{}/{path}", self.url), Some(&self.pem)).unwrap()
+        Endpoint::of(&format!("{}/{path}", self.url), &self.reach()).unwrap()
     }
 
     pub fn asked(&self) -> Vec<(String, Value)> {
@@ -175,13 +181,22 @@ async fn who(world: &World, token: &str) -> Option<Value> {
 }
 
 fn believing(config: &str, outside: &Outside, own: &[String]) -> Result<Vec<Arc<oidc::Issuer>>, String> {
+    believing_through(config, outside, own, &Egress::default())
+}
+
+fn believing_through(
+    config: &str,
+    outside: &Outside,
+    own: &[String],
+    egress: &Egress,
+) -> Result<Vec<Arc<oidc::Issuer>>, String> {
     let indented = outside.pem.replace('\n', "\n        ");
     let text = config.replace("URL", &outside.url).replace("PEM", &format!("|\n        {indented}"));
     let text = format!("apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n{text}");
     let config = configuration::Configuration::parse(&text).map_err(|e| e.to_string())?;
     let all: Vec<String> = oidc::keys::ALGORITHMS.iter().map(|name| name.to_string()).collect();
     let compiled = config.compile(own).map_err(|e| e.to_string())?;
-    let issuer = |(settings, mapper)| oidc::Issuer::new(&settings, mapper, &all).map(Arc::new);
+    let issuer = |(settings, mapper)| oidc::Issuer::new(&settings, mapper, &all, egress).map(Arc::new);
     compiled.into_iter().map(issuer).collect()
 }
 
@@ -298,12 +313,61 @@ async fn issuers() {
     }
 }
 
+/// A proxy at `socket` as the way of the control plane, and how many tunnels it has made.
+fn proxied(socket: &std::path::Path) -> (Egress, Arc<Mutex<usize>>) {
+    let (listener, made) = (UnixListener::bind(socket).unwrap(), Arc::new(Mutex::new(0)));
+    let counted = made.clone();
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let (mut near, mut head) = (BufReader::new(near), String::new());
+            while !head.ends_with("\r\n\r\n") {
+                assert_ne!(near.read_line(&mut head).await.unwrap(), 0);
+            }
+            let mut far = TcpStream::connect(head.split(' ').nth(1).unwrap()).await.unwrap();
+            *counted.lock().unwrap() += 1;
+            near.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    let text = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
+        "egressSelections": [{"name": "controlplane", "connection": {"proxyProtocol": "HTTPConnect",
+            "transport": {"uds": {"udsName": socket.to_str().unwrap()}}}}]});
+    (egress::read(&text.to_string(), &|_| Err(String::new())).unwrap(), made)
+}
+
+#[tokio::test]
+async fn issuers_and_webhooks_are_reached_by_the_selected_way() {
+    let (outside, directory) = (Outside::new().await, tempfile::tempdir().unwrap());
+    outside.said.lock().unwrap().keys = vec![key().public.to_jwk()].into();
+    let (egress, made) = proxied(&directory.path().join("proxy"));
+    let tunnels = || std::mem::take(&mut *made.lock().unwrap());
+    let issuer = |selected: &str| {
+        let config = ISSUER.replace("url: URL", &format!("url: URL\n    egressSelectorType: '{selected}'"));
+        believing_through(&config, &outside, &[], &egress).map(|mut all| all.remove(0))
+    };
+    issuer("").unwrap().reach().await.unwrap();
+    assert_eq!(tunnels(), 0);
+    // For the issuer's description, and for its keys.
+    issuer("controlplane").unwrap().reach().await.unwrap();
+    assert_eq!(tunnels(), 2);
+    assert!(issuer("cluster").err().unwrap().contains("is not configured"));
+    assert!(issuer("etcd").err().unwrap().contains("either controlplane or cluster"));
+
+    let file = directory.path().join("webhook");
+    let server = format!("{}/.well-known/openid-configuration", outside.url);
+    let text = json!({"clusters": [{"cluster": {"server": server, "insecure-skip-tls-verify": true}}]});
+    std::fs::write(&file, text.to_string()).unwrap();
+    let endpoint = Endpoint::from_kubeconfig(&file, &egress.control_plane).unwrap();
+    endpoint.get(None, Duration::from_secs(60)).await.unwrap();
+    assert_eq!(tunnels(), 1);
+}
+
 #[tokio::test]
 async fn redirects_are_followed_and_a_token_stays_with_its_server() {
     let (outside, mut other) = (Outside::new().await, Outside::new().await);
     other.pem.push_str(&outside.pem);
     let get = async |path: &str| {
-        let endpoint = Endpoint::of(&format!("{}/{path}", outside.url), Some(&other.pem)).unwrap();
+        let endpoint = Endpoint::of(&format!("{}/{path}", outside.url), &other.reach()).unwrap();
         endpoint.get(Some("t"), Duration::from_secs(60)).await.map_err(|e| e.to_string())
     };
     get("moved?/claims").await.unwrap();

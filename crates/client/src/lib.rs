@@ -56,7 +56,9 @@ pub use recorder::{EventType, Recorder};
 pub use request::{ListParams, Patch, background, foreground, orphan, with_grace, with_uid};
 pub use shared::SharedInformers;
 pub use store::Store;
-pub use transport::{Body, BoxError, HttpTransport, Transport, TransportError, empty_body, full_body};
+pub use transport::{
+    Body, BoxError, Dial, HttpTransport, Transport, TransportError, Wire, empty_body, full_body,
+};
 pub use watch::{WatchEvent, WatchStream};
 
 /// What most calls answer.

@@ -11,6 +11,7 @@ use tree::{List, Map, Value, json};
 
 use super::{AdmissionAttributes, Operation, forbidden, is_about, is_pod, items};
 use crate::authentication::Cache;
+use crate::connection::Way;
 use crate::registry::generic::Scope;
 use crate::remote::Endpoint;
 
@@ -69,8 +70,8 @@ impl Backend {
         let allowed = Duration::from_secs(number("allowTTL", given.allow_seconds, 300, 1800)?);
         let denied = Duration::from_secs(number("denyTTL", given.deny_seconds, 30, 1800)?);
         let wait = Duration::from_millis(number("retryBackoff", given.retry_milliseconds, 500, 300_000)?);
-        let endpoint =
-            Endpoint::from_kubeconfig(&given.kube_config_file).map_err(|error| error.to_string())?;
+        let endpoint = Endpoint::from_kubeconfig(&given.kube_config_file, &Way::Direct)
+            .map_err(|error| error.to_string())?;
         let endpoint = endpoint.retrying_after(wait);
         Ok(Self { endpoint, allowed, denied, fails_open: given.default_allow, cache: Cache::default() })
     }

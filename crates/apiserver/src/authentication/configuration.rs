@@ -234,8 +234,8 @@ fn check_issuer(issuer: &Issuer, own: &[String], path: &Path<'_>, faults: &mut V
             faults.push(Fault::invalid(&authority, "<omitted>", why));
         }
     }
-    if !issuer.egress_selector_type.is_empty() {
-        let why = "egress selection is not built";
+    if !matches!(issuer.egress_selector_type.as_str(), "" | "controlplane" | "cluster") {
+        let why = "egress selector must be either controlplane or cluster";
         faults.push(Fault::invalid(
             &path.child("egressSelectorType"),
             issuer.egress_selector_type.as_str(),

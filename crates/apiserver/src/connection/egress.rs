@@ -17,8 +17,26 @@ use crate::authentication::configuration::document;
 pub struct Egress {
     /// Nodes, pods and Services: kubelets, what is proxied, extension servers, webhooks that are Services.
     pub cluster: Way,
-    /// Webhooks that are URLs.
+    /// Webhooks that are URLs: those of tokens, authorization and audit too.
     pub control_plane: Way,
+    /// The selections that the file has, direct ones too.
+    named: Vec<String>,
+}
+
+impl Egress {
+    /// The way that an issuer's `egressSelectorType` names; without one, the direct way.
+    ///
+    /// # Errors
+    /// When the file does not have it: who asks for a proxy must not get by without.
+    pub fn selected(&self, name: &str) -> Result<Way, String> {
+        let is_named = self.named.iter().any(|named| named == name);
+        match name {
+            "" => Ok(Way::Direct),
+            "cluster" if is_named => Ok(self.cluster.clone()),
+            "controlplane" if is_named => Ok(self.control_plane.clone()),
+            _ => Err(format!("oidc: egress lookup for {name:?} is not configured")),
+        }
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -82,10 +100,10 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
     let read: Configuration = tree::from_value(value).map_err(|e| format!("strict decoding error: {e}"))?;
     let service = Path::new("service");
     let path = service.child("connection");
-    let (mut egress, mut faults, mut seen) = (Egress::default(), Vec::new(), Vec::new());
+    let (mut egress, mut faults) = (Egress::default(), Vec::new());
     for (index, selection) in read.egress_selections.iter().enumerate() {
         let name = selection.name.to_lowercase();
-        if seen.contains(&name) {
+        if egress.named.contains(&name) {
             faults.push(Fault::duplicate(&path.index(index), name));
             continue;
         }
@@ -101,7 +119,7 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
                 _ => faults.push(Fault::forbidden(&path, "the way to etcd is direct")),
             },
         }
-        seen.push(name);
+        egress.named.push(name);
     }
     aggregate(&faults).map_or(Ok(egress), Err)
 }

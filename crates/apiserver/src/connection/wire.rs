@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::{Dial, Wire};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -37,11 +38,6 @@ impl Address {
     }
 }
 
-/// Bytes both ways.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
-
 pub type Stream = Box<dyn Wire>;
 
 /// How servers of one sort are reached. Cheap to clone.
@@ -69,6 +65,18 @@ pub enum At {
 }
 
 impl Way {
+    /// For a transport of `client`, which finds the direct way itself.
+    pub fn dial(&self) -> Option<Dial> {
+        if matches!(self, Way::Direct) {
+            return None;
+        }
+        let way = self.clone();
+        Some(Arc::new(move |host, port| {
+            let way = way.clone();
+            Box::pin(async move { Ok(way.connect(&Address { host, port }).await?) })
+        }))
+    }
+
     /// # Errors
     /// In Go's words.
     pub async fn connect(&self, to: &Address) -> Result<Stream, String> {

@@ -18,8 +18,8 @@ use rustls::client::ResolvesClientCert;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::proxy::{Proxy, Wire};
-use super::{Body, Transport, TransportError, tls};
+use super::proxy::{Link, Proxy};
+use super::{Body, Dial, Transport, TransportError, tls};
 use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
@@ -46,6 +46,7 @@ struct Inner {
     authority: String,
     prefix: String,
     proxy: Option<Proxy>,
+    way: Option<Dial>,
     state: Mutex<State>,
     /// Held while a connection is made, so that requests that come at once share one.
     dialing: tokio::sync::Mutex<()>,
@@ -82,6 +83,11 @@ enum Connection {
 impl HttpTransport {
     /// Reads certificates and token; connects at the first request. Must be called within a tokio runtime.
     pub fn new(access: Access) -> Result<HttpTransport, TransportError> {
+        HttpTransport::through(access, None)
+    }
+
+    /// The same, over the connections that `way` makes, if it is given. The access's proxy does not count then.
+    pub fn through(access: Access, way: Option<Dial>) -> Result<HttpTransport, TransportError> {
         let server: Uri = access
             .server
             .parse()
@@ -90,10 +96,12 @@ impl HttpTransport {
         let scheme = server.scheme().cloned().ok_or_else(|| invalid("it has no scheme"))?;
         let host = server.host().ok_or_else(|| invalid("it has no host"))?;
         let port = server.port_u16().unwrap_or(if scheme == Scheme::HTTPS { 443 } else { 80 });
-        let proxy = (!access.proxy_url.is_empty()).then(|| Proxy::parse(&access.proxy_url)).transpose();
+        let has_proxy = way.is_none() && !access.proxy_url.is_empty();
+        let proxy = has_proxy.then(|| Proxy::parse(&access.proxy_url)).transpose();
         let inner = Inner {
             proxy: proxy.map_err(|error| TransportError::config("reading the proxy's URL", error))?,
             host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
+            way,
             port,
             authority: server.authority().map(ToString::to_string).unwrap_or_default(),
             prefix: server.path().trim_end_matches('/').to_owned(),
@@ -269,10 +277,11 @@ impl Inner {
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
         // Boxed, or the future of every request would have room for a proxy's handshake.
-        let stream = match &self.proxy {
-            None => Wire::Left(linux::tcp::connect(&self.host, self.port).await?),
-            Some(proxy) if self.reader().is_some() => Box::pin(proxy.connect(&self.access)).await?,
-            Some(proxy) => Box::pin(proxy.tunnel(&self.access, &self.host, self.port)).await?,
+        let stream = match (&self.way, &self.proxy) {
+            (Some(way), _) => Link::Right(way(self.host.clone(), self.port).await?),
+            (None, None) => Link::Left(linux::tcp::connect(&self.host, self.port).await?),
+            (None, Some(proxy)) if self.reader().is_some() => Box::pin(proxy.connect(&self.access)).await?,
+            (None, Some(proxy)) => Box::pin(proxy.tunnel(&self.access, &self.host, self.port)).await?,
         };
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {

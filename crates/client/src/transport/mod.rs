@@ -4,9 +4,12 @@ mod http_transport;
 pub(crate) mod proxy;
 pub(crate) mod tls;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Full};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use http_transport::HttpTransport;
 
@@ -15,6 +18,14 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of an answer.
 pub type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, BoxError>;
+
+/// Bytes both ways.
+pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+
+/// Connects to a host and a port by a way of its own.
+pub type Dial = Arc<dyn Fn(String, u16) -> BoxFuture<'static, Result<Box<dyn Wire>, BoxError>> + Send + Sync>;
 
 /// Carries requests. The URI of a request is path and query; the transport knows the server and who asks.
 /// Implemented over HTTP by [`HttpTransport`] and in process by the binary.

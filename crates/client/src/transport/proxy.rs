@@ -13,18 +13,17 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tower::Service as _;
 
-use super::{BoxError, tls};
+use super::{BoxError, Wire, tls};
 use crate::Access;
 
 /// Of a proxy's answer to CONNECT.
 const LARGEST_HEAD: usize = 16 << 10;
 
-/// A connection as the server's own TLS finds it: bare, or within that to a proxy.
-pub(super) type Wire = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+/// A connection as the server's own TLS finds it: bare, or within something else.
+pub(super) type Link = Either<TcpStream, Box<dyn Wire>>;
 
 pub(super) struct Proxy {
     protocol: Protocol,
@@ -80,7 +79,7 @@ impl Proxy {
 
     /// A connection to the proxy itself. Go has one configuration of TLS for proxy and server: the same authorities or none,
     /// the same certificate of the client, and `tls-server-name`, if there is one, in place of either's host.
-    pub async fn connect(&self, access: &Access) -> Result<Wire, BoxError> {
+    pub async fn connect(&self, access: &Access) -> Result<Link, BoxError> {
         let stream = self.dial().await?;
         if !matches!(self.protocol, Protocol::Https) {
             return Ok(Either::Left(stream));
@@ -99,7 +98,7 @@ impl Proxy {
     }
 
     /// A connection through the proxy.
-    pub async fn tunnel(&self, access: &Access, host: &str, port: u16) -> Result<Wire, BoxError> {
+    pub async fn tunnel(&self, access: &Access, host: &str, port: u16) -> Result<Link, BoxError> {
         let to = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         if let Protocol::Socks(login) = &self.protocol {
             return self.by_socks(login.clone(), to.parse()?).await.map(Either::Left);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::authorization::{Asked, Mode};
-use apiserver::connection::egress;
+use apiserver::connection::egress::{self, Egress};
 use apiserver::metrics::{Metrics, Reloads};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
@@ -280,7 +280,8 @@ async fn serve(
     world: &World,
     shutdown: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
-    let auditor = flags.audit.start()?;
+    let egress = egress_of(flags).context("--egress-selector-config-file")?;
+    let auditor = flags.audit.start(&egress.control_plane)?;
     let file = flags.encryption_provider_config.as_deref();
     let reloads = flags.encryption_provider_config_automatic_reload;
     if reloads && file.is_none() {
@@ -291,6 +292,7 @@ async fn serve(
     let believed = flags.authentication.access.files().0.and_then(|file| read(file).ok());
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
+        config.egress = egress;
         config.auditor = auditor.clone();
         config.flags = given.by_name::<Flags>();
         tune(flags, &shown, config)
@@ -342,7 +344,7 @@ fn watched(
         // What the store is followed for must stay.
         let modes: Vec<Mode> = server.authorizer.modes();
         all.push(configuration(file, server, |metrics| &metrics.authorization_config, move |server, text| {
-            let asked = kube_apiserver_access::asked(text, &modes)?;
+            let asked = kube_apiserver_access::asked(text, &modes, &server.settings.egress.control_plane)?;
             let added = asked.iter().find_map(|one| match one {
                 Asked::Mode(mode) if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) => {
                     Some(mode)
@@ -379,7 +381,7 @@ fn follow_authentication(
         file.into(),
         text,
         move |text| {
-            let (issuers, anonymous) = access.believed(text, &own)?;
+            let (issuers, anonymous) = access.believed(text, &own, &server.settings.egress)?;
             let server = server.clone();
             let take: BoxFuture<'static, Result<()>> = Box::pin(async move {
                 for issuer in &issuers {
@@ -416,6 +418,12 @@ fn configuration(
     })
 }
 
+fn egress_of(flags: &Flags) -> Result<Egress> {
+    let Some(file) = &flags.egress_selector_config_file else { return Ok(Egress::default()) };
+    let open = |name: &str| read(Path::new(name)).map_err(|error| format!("{error:#}"));
+    egress::read(&read(file)?, &open).map_err(anyhow::Error::msg)
+}
+
 /// What only this program can set.
 fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
@@ -434,19 +442,18 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
         to_endpoints: flags.enable_aggregator_routing,
         forwards_redirects: !flags.aggregator_reject_forwarding_redirect,
     };
-    if let Some(file) = &flags.egress_selector_config_file {
-        let open = |name: &str| read(Path::new(name)).map_err(|error| format!("{error:#}"));
-        config.egress = egress::read(&read(file)?, &open)
-            .map_err(anyhow::Error::msg)
-            .context("--egress-selector-config-file")?;
-    }
-    config.authorization = flags.authentication.access.asked()?;
+    config.authorization = flags.authentication.access.asked(&config.egress.control_plane)?;
     config.allow_privileged = flags.allow_privileged;
     config.headers =
         headers::Extra::new(&flags.cors_allowed_origins, &flags.strict_transport_security_directives)
             .map_err(anyhow::Error::msg)?;
     let who = &flags.authentication;
-    who.access.authenticate(&mut config.authentication, &who.service_account_issuer, &who.audiences())?;
+    who.access.authenticate(
+        &mut config.authentication,
+        &who.service_account_issuer,
+        &who.audiences(),
+        &config.egress,
+    )?;
     config.node_ports = flags.service_node_port_range;
     config.kubelet_port = flags.kubelet.kubelet_port;
     config.publish_endpoints = flags.endpoint_reconciler_type == "lease";
@@ -623,7 +630,7 @@ mod tests {
     fn the_flags_of_kubeadm() {
         let flags =
             Program::try_parse_from(["x"].into_iter().chain(KUBEADM.split_whitespace())).unwrap().flags;
-        assert_eq!(flags.authentication.access.asked().unwrap().len(), 2);
+        assert_eq!(flags.authentication.access.asked(&Default::default()).unwrap().len(), 2);
         assert_eq!(flags.authentication.proxies.requestheader_username_headers, ["X-Remote-User"]);
         let etcd = flags.etcd.mirror().unwrap();
         assert_eq!(etcd.client.endpoints, ["https://127.0.0.1:2379"]);

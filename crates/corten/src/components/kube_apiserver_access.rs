@@ -10,6 +10,7 @@ use apiserver::authentication::{self, configuration, oidc, token_webhook};
 use apiserver::authorization::abac::Policies;
 use apiserver::authorization::configuration::{Configuration, Planned, WebhookSettings};
 use apiserver::authorization::{Asked, Mode, webhook::Webhook};
+use apiserver::connection::{Way, egress::Egress};
 use apiserver::remote::Endpoint;
 
 use super::{duration, read};
@@ -152,6 +153,7 @@ impl AccessFlags {
         config: &mut authentication::Config,
         own: &[String],
         audiences: &[String],
+        egress: &Egress,
     ) -> Result<()> {
         let (issuers, anonymous) = match &self.authentication_config {
             Some(file) => {
@@ -160,7 +162,7 @@ impl AccessFlags {
                     format!("failed to load authentication configuration from file \"{file}\"")
                 };
                 let text = read(file).with_context(wrong)?;
-                self.believed(&text, own).with_context(wrong)?
+                self.believed(&text, own, egress).with_context(wrong)?
             }
             None => self.believed_by_flags(own)?,
         };
@@ -169,8 +171,8 @@ impl AccessFlags {
         config.anonymous_paths = anonymous.conditions;
         let webhooks = &self.webhooks;
         if let Some(file) = &webhooks.authentication_token_webhook_config_file {
-            let endpoint =
-                Endpoint::from_kubeconfig(file).context("--authentication-token-webhook-config-file")?;
+            let endpoint = Endpoint::from_kubeconfig(file, &egress.control_plane)
+                .context("--authentication-token-webhook-config-file")?;
             let version = webhooks.authentication_token_webhook_version.as_deref().unwrap_or("v1beta1");
             let holds = webhooks.authentication_token_webhook_cache_ttl.unwrap_or(Duration::from_secs(120));
             let holds =
@@ -182,7 +184,7 @@ impl AccessFlags {
     }
 
     /// What the text of `--authentication-config` says.
-    pub fn believed(&self, text: &str, own: &[String]) -> Result<Believed> {
+    pub fn believed(&self, text: &str, own: &[String], egress: &Egress) -> Result<Believed> {
         let config = configuration::Configuration::parse(text)?;
         if !config.jwt.is_empty() && !self.oidc.is_empty() {
             bail!("authentication-config file and oidc-* flags are mutually exclusive");
@@ -194,7 +196,7 @@ impl AccessFlags {
             );
         }
         let all: Vec<String> = oidc::keys::ALGORITHMS.iter().map(|name| (*name).to_owned()).collect();
-        let issuers = issuers(&config, own, &all)?;
+        let issuers = issuers(&config, own, &all, egress)?;
         Ok((issuers, config.anonymous.unwrap_or_else(|| self.anonymous())))
     }
 
@@ -203,7 +205,7 @@ impl AccessFlags {
             return Ok((Vec::new(), self.anonymous()));
         }
         let config = configuration::Configuration { jwt: vec![self.oidc.settings()?], anonymous: None };
-        Ok((issuers(&config, own, &self.oidc.algorithms())?, self.anonymous()))
+        Ok((issuers(&config, own, &self.oidc.algorithms(), &Egress::default())?, self.anonymous()))
     }
 
     /// As upstream, AlwaysAllow turns it off even where it is asked for: anybody who reaches the port would own the cluster.
@@ -219,7 +221,7 @@ impl AccessFlags {
     }
 
     /// Who is asked, in order.
-    pub fn asked(&self) -> Result<Vec<Asked>> {
+    pub fn asked(&self, way: &Way) -> Result<Vec<Asked>> {
         let webhooks = &self.webhooks;
         let file = &webhooks.authorization_webhook_config_file;
         if let Some(path) = &self.authorization_config {
@@ -233,7 +235,7 @@ impl AccessFlags {
                      --authorization-webhook-* flags are defined"
                 );
             }
-            return asked(&read(path)?, &[]).context("--authorization-config");
+            return asked(&read(path)?, &[], way).context("--authorization-config");
         }
         let default = ["Node".to_owned(), "RBAC".to_owned()];
         let modes = match self.authorization_mode.as_slice() {
@@ -277,7 +279,7 @@ impl AccessFlags {
                     denied.unwrap_or(Duration::from_secs(30)),
                 );
                 let endpoint =
-                    Endpoint::from_kubeconfig(file).context("--authorization-webhook-config-file")?;
+                    Endpoint::from_kubeconfig(file, way).context("--authorization-webhook-config-file")?;
                 let webhook = Webhook::new("webhook".into(), endpoint, settings, Vec::new());
                 Ok(Asked::Webhook(Arc::new(webhook)))
             }
@@ -294,17 +296,18 @@ fn issuers(
     config: &configuration::Configuration,
     own: &[String],
     algorithms: &[String],
+    egress: &Egress,
 ) -> Result<Vec<Arc<oidc::Issuer>>> {
     let compiled = config.compile(own)?.into_iter();
     compiled
         .map(|(settings, mapper)| {
-            oidc::Issuer::new(&settings, mapper, algorithms).map(Arc::new).map_err(anyhow::Error::msg)
+            oidc::Issuer::new(&settings, mapper, algorithms, egress).map(Arc::new).map_err(anyhow::Error::msg)
         })
         .collect()
 }
 
 /// What the text of `--authorization-config` says. `required` are modes that must be among it.
-pub fn asked(text: &str, required: &[Mode]) -> Result<Vec<Asked>> {
+pub fn asked(text: &str, required: &[Mode], way: &Way) -> Result<Vec<Asked>> {
     let is_file = |path: &Path| match std::fs::metadata(path) {
         Err(error) => Err(format!("error loading file: {error}")),
         Ok(about) if !about.is_file() => Err("must be a regular file".into()),
@@ -316,7 +319,7 @@ pub fn asked(text: &str, required: &[Mode]) -> Result<Vec<Asked>> {
             Planned::Mode(mode) => Ok(mode.into()),
             Planned::Webhook { name, settings, conditions } => {
                 let file = settings.connection_info.kube_config_file.clone().unwrap_or_default();
-                let endpoint = Endpoint::from_kubeconfig(Path::new(&file))
+                let endpoint = Endpoint::from_kubeconfig(Path::new(&file), way)
                     .with_context(|| format!("authorizer {name}: {file}"))?;
                 Ok(Asked::Webhook(Arc::new(Webhook::new(name, endpoint, *settings, conditions))))
             }
@@ -352,10 +355,12 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _guard = runtime.enter();
         let mut config = authentication::Config::default();
-        if let Err(error) = flags.authenticate(&mut config, &["https://own".into()], &["api".into()]) {
+        if let Err(error) =
+            flags.authenticate(&mut config, &["https://own".into()], &["api".into()], &Egress::default())
+        {
             return format!("{error:#}");
         }
-        let asked = match flags.asked() {
+        let asked = match flags.asked(&Way::Direct) {
             Ok(asked) => asked,
             Err(error) => return format!("{error:#}"),
         };

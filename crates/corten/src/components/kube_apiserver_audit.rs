@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver};
+use apiserver::connection::Way;
 use apiserver::remote::Endpoint;
 use clap::Args;
 
@@ -91,7 +92,7 @@ impl AuditFlags {
     }
 
     /// The auditor, if there is a policy and somewhere for its events to go.
-    pub fn start(&self) -> Result<Option<Arc<Auditor>>> {
+    pub fn start(&self, way: &Way) -> Result<Option<Arc<Auditor>>> {
         let Some(file) = &self.audit_policy_file else {
             if self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some() {
                 tracing::warn!("without --audit-policy-file no events are recorded");
@@ -112,7 +113,7 @@ impl AuditFlags {
             if self.audit_webhook_batch_max_size == 0 {
                 bail!("--audit-webhook-batch-max-size must be a positive number");
             }
-            let endpoint = Endpoint::from_kubeconfig(path).context("--audit-webhook-config-file")?;
+            let endpoint = Endpoint::from_kubeconfig(path, way).context("--audit-webhook-config-file")?;
             let batches =
                 Batches { size: self.audit_webhook_batch_max_size, wait: self.audit_webhook_batch_max_wait };
             let size = room("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size)?;

@@ -12,7 +12,7 @@ use tree::{Map, Value};
 
 use super::Rules;
 use super::keys::{Keys, Token};
-use crate::remote::Endpoint;
+use crate::remote::{Endpoint, Reach};
 
 /// How long whoever has the claim may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ const MOST_ISSUERS: usize = 64;
 /// Fetches one claim where a token says that it is.
 pub struct Distributed {
     claim: String,
-    authorities: Option<String>,
+    reach: Reach,
     /// The keys of those who have signed claims so far.
     issuers: Mutex<BTreeMap<String, Arc<Keys>>>,
 }
@@ -35,12 +35,8 @@ struct Place {
 }
 
 impl Distributed {
-    pub fn new(claim: &str, authorities: Option<&str>) -> Self {
-        Self {
-            claim: claim.to_owned(),
-            authorities: authorities.map(str::to_owned),
-            issuers: Mutex::default(),
-        }
+    pub fn new(claim: &str, reach: &Reach) -> Self {
+        Self { claim: claim.to_owned(), reach: reach.clone(), issuers: Mutex::default() }
     }
 
     /// Adds the claim, if it is not there and somebody else has it.
@@ -58,7 +54,7 @@ impl Distributed {
         let claim = &self.claim;
         let failed =
             |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
-        let endpoint = Endpoint::of(&place.endpoint, self.authorities.as_deref()).map_err(|e| failed(&e))?;
+        let endpoint = Endpoint::of(&place.endpoint, &self.reach).map_err(|e| failed(&e))?;
         let token = Some(&*place.access_token).filter(|token| !token.is_empty());
         let answer = endpoint.get(token, PATIENCE).await.map_err(|e| failed(&e))?;
         let answer = std::str::from_utf8(&answer).map_err(|e| failed(&e))?.trim();
@@ -82,7 +78,7 @@ impl Distributed {
         if issuers.len() == MOST_ISSUERS {
             return Err(failed("too many have vouched for claims"));
         }
-        let keys = Keys::new(issuer, "", self.authorities.as_deref()).map_err(|why| failed(&why))?;
+        let keys = Keys::new(issuer, "", &self.reach).map_err(|why| failed(&why))?;
         let keys = Arc::new(keys);
         issuers.insert(issuer.to_owned(), keys.clone());
         Ok(keys)

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::remote::Endpoint;
+use crate::remote::{Endpoint, Reach};
 
 /// How long the issuer may take to answer.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -178,7 +178,7 @@ pub struct Keys {
     issuer: String,
     /// Where the issuer describes itself.
     discovery: Endpoint,
-    authorities: Option<String>,
+    reach: Reach,
     known: ArcSwapOption<Vec<Key>>,
     fetching: Arc<Mutex<Fetching>>,
     /// How many fetches have ended, well or not.
@@ -199,15 +199,14 @@ impl Keys {
     ///
     /// # Errors
     /// When a URL or the authorities do not read.
-    pub fn new(issuer: &str, discovery: &str, authorities: Option<&str>) -> Result<Self, String> {
+    pub fn new(issuer: &str, discovery: &str, reach: &Reach) -> Result<Self, String> {
         let url = match discovery {
             "" => format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')),
             url => url.to_owned(),
         };
-        let discovery = Endpoint::of(&url, authorities).map_err(|e| e.to_string())?;
-        let authorities = authorities.map(str::to_owned);
+        let discovery = Endpoint::of(&url, reach).map_err(|e| e.to_string())?;
         let (known, fetching, ended) = (ArcSwapOption::empty(), Arc::default(), AtomicU64::new(0));
-        Ok(Self { issuer: issuer.into(), discovery, authorities, known, fetching, ended })
+        Ok(Self { issuer: issuer.into(), discovery, reach: reach.clone(), known, fetching, ended })
     }
 
     /// Whether one of the issuer's keys signed this. Keys are fetched if none of those known did.
@@ -295,8 +294,7 @@ impl Keys {
             if found.jwks_uri.is_empty() {
                 return Err("provider did not return JWKS URL".into());
             }
-            let keys =
-                Endpoint::of(&found.jwks_uri, self.authorities.as_deref()).map_err(|e| e.to_string())?;
+            let keys = Endpoint::of(&found.jwks_uri, &self.reach).map_err(|e| e.to_string())?;
             state.keys = Some(keys);
         }
         state.keys.as_ref().ok_or_else(|| "no keys".to_owned())

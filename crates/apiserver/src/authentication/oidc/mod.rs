@@ -14,6 +14,7 @@ use tree::{Map, Value};
 
 use super::configuration;
 use super::{UserInfo, authenticated};
+use crate::{connection::egress::Egress, remote::Reach};
 
 /// How far ahead of this machine's the clock of an issuer may be.
 const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
@@ -44,25 +45,29 @@ impl Issuer {
     /// `algorithms`: those that tokens may be signed with.
     ///
     /// # Errors
-    /// When a URL or the authorities do not read, or an algorithm is unknown.
+    /// When a URL or the authorities do not read, an algorithm is unknown, or `egress` lacks the way that is asked for.
     pub fn new(
         settings: &configuration::Issuer,
         mapper: claims::Mapper,
         algorithms: &[String],
+        egress: &Egress,
     ) -> Result<Self, String> {
         if let Some(unknown) = algorithms.iter().find(|a| !keys::ALGORITHMS.contains(&a.as_str())) {
             return Err(format!("oidc: unsupported signing alg: {unknown:?}"));
         }
-        let authorities = Some(settings.certificate_authority.as_str()).filter(|pem| !pem.is_empty());
+        let reach = Reach {
+            authorities: Some(settings.certificate_authority.clone()).filter(|pem| !pem.is_empty()),
+            way: egress.selected(&settings.egress_selector_type)?,
+        };
         let distributed = match &mapper.groups {
-            claims::Source::Claim { name, .. } => Some(distributed::Distributed::new(name, authorities)),
+            claims::Source::Claim { name, .. } => Some(distributed::Distributed::new(name, &reach)),
             _ => None,
         };
         Ok(Self {
             url: settings.url.clone(),
             rules: Rules { audiences: settings.audiences.clone(), algorithms: algorithms.to_vec() },
             distributed,
-            keys: Arc::new(keys::Keys::new(&settings.url, &settings.discovery_url, authorities)?),
+            keys: Arc::new(keys::Keys::new(&settings.url, &settings.discovery_url, &reach)?),
             mapper,
         })
     }
