@@ -159,6 +159,15 @@ async fn a_kubeconfig_says_as_whom_to_act() {
     assert_eq!(answer["as"], "extra-x.org%2fk%25=v extra-x.org%2fk%25=w group=a group=b uid=1 user=bob");
 }
 
+fn access_to(listener: &TcpListener, authority: &Authority) -> Access {
+    Access {
+        server: format!("https://{}", listener.local_addr().unwrap()),
+        tls_server_name: "localhost".into(),
+        certificate_authority: inline(&authority.pem),
+        ..Access::default()
+    }
+}
+
 #[tokio::test]
 async fn watches_get_more_connections_where_a_server_allows_few_streams() {
     type Silence = StreamBody<futures::stream::Pending<Result<Frame<Bytes>, Infallible>>>;
@@ -168,12 +177,7 @@ async fn watches_get_more_connections_where_a_server_allows_few_streams() {
     let authority = Authority::new();
     let acceptor = tokio_rustls::TlsAcceptor::from(server_config(&authority, &["h2"]));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = client(Access {
-        server: format!("https://{}", listener.local_addr().unwrap()),
-        tls_server_name: "localhost".into(),
-        certificate_authority: inline(&authority.pem),
-        ..Access::default()
-    });
+    let client = client(access_to(&listener, &authority));
     let connections = Arc::new(AtomicUsize::new(0));
     let count = connections.clone();
     tokio::spawn(async move {
@@ -229,12 +233,7 @@ async fn what_was_turned_away_unread_is_sent_again() {
     ] {
         let acceptor = tokio_rustls::TlsAcceptor::from(server_config(&authority, &["h2"]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let access = Access {
-            server: format!("https://{}", listener.local_addr().unwrap()),
-            tls_server_name: "localhost".into(),
-            certificate_authority: inline(&authority.pem),
-            ..Access::default()
-        };
+        let access = access_to(&listener, &authority);
         let connections = Arc::new(AtomicUsize::new(0));
         let count = connections.clone();
         tokio::spawn(async move {
@@ -337,12 +336,7 @@ async fn a_connection_that_came_too_late_for_its_request_serves_the_next() {
     for protocol in ["h2", "http/1.1"] {
         let server = serve(Some(server_config(&authority, &[protocol]))).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = client(Access {
-            server: format!("https://{}", listener.local_addr().unwrap()),
-            tls_server_name: "localhost".into(),
-            certificate_authority: inline(&authority.pem),
-            ..Access::default()
-        });
+        let client = client(access_to(&listener, &authority));
         // The request is given up before the handshake.
         let mut near = tokio::select! {
             accepted = listener.accept() => accepted.unwrap().0,
@@ -366,12 +360,7 @@ async fn a_connection_that_has_died_while_idle_is_not_used() {
     let authority = Authority::new();
     let server = serve(Some(server_config(&authority, &["h2"]))).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = client(Access {
-        server: format!("https://{}", listener.local_addr().unwrap()),
-        tls_server_name: "localhost".into(),
-        certificate_authority: inline(&authority.pem),
-        ..Access::default()
-    });
+    let client = client(access_to(&listener, &authority));
     // Each connection is passed on for one request, and then stays open and silent.
     let mut silent = Vec::new();
     for expect in [1, 2] {

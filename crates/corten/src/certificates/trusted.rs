@@ -7,8 +7,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::Client;
+use kinds::certificates::pem;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{facts, old};
@@ -53,8 +53,7 @@ fn successor(kept: &str, published: &str) -> Option<String> {
         return None;
     }
     let (_, first) = x509_parser::pem::parse_x509_pem(published.as_bytes()).ok()?;
-    let lines: String = first.contents.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    Some(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
+    Some(pem::encode("CERTIFICATE", &first.contents))
 }
 
 #[cfg(test)]
