@@ -1,7 +1,6 @@
 //! Encryption at rest through the whole server: what is stored, the change of a key, a KMS plugin, and what cannot be read.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -11,10 +10,8 @@ use apiserver::encryption::{self, Encryption};
 use apiserver::server::Config;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::net::UnixListener;
-use tonic_prost::ProstCodec;
 use tree::{Value, json};
 
 use crate::world::World;
@@ -262,21 +259,10 @@ impl Plugin {
         let listener = UnixListener::bind(directory.path().join("kms")).unwrap();
         let plugin = Self { key_id: Arc::new(Mutex::new(Some("k1"))), decrypted: Arc::default(), directory };
         let own = plugin.clone();
-        let serve = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-            let (own, path) = (own.clone(), request.uri().path().to_owned());
-            let method = tower::service_fn(move |asked: tonic::Request<Asked>| {
-                let said = own.answer(&path, asked.into_inner()).map(tonic::Response::new);
-                std::future::ready(said.ok_or_else(|| tonic::Status::unavailable("the vault is shut")))
-            });
-            let mut grpc = tonic::server::Grpc::new(ProstCodec::<Said, Asked>::default());
-            async move { Ok::<_, Infallible>(grpc.unary(method, request).await) }
-        });
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                tokio::spawn(server.serve_connection(TokioIo::new(stream), serve.clone()));
-            }
-        });
+        let methods = move |path: &str, asked: &[u8]| {
+            own.answer(path, Asked::decode(asked).unwrap()).map(|said| said.encode_to_vec())
+        };
+        crate::plugin::serve(listener, Arc::new(methods));
         plugin
     }
 

@@ -29,6 +29,7 @@ mod metrics_api;
 mod model;
 mod optional_plugins;
 mod outside;
+mod plugin;
 mod pod_certificates;
 mod pods;
 mod policies;

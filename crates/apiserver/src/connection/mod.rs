@@ -27,7 +27,7 @@ use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::socket::grpc;
+pub(crate) use self::socket::{abstract_socket, grpc, unary};
 use self::trust::Trust;
 pub use self::wire::{Address, Way};
 use crate::server::{Body, BoxError, body};

@@ -13,6 +13,7 @@ use tree::Value;
 use super::cipher::Cipher;
 use super::kms::Plugin;
 use crate::authentication::configuration::{GROUP, document};
+use crate::connection::abstract_socket;
 
 /// Some resources, and how they are stored.
 pub struct Rule {
@@ -275,6 +276,5 @@ fn socket(endpoint: &str) -> Option<PathBuf> {
         Some(with_host) => &with_host[with_host.find('/')?..],
         None => rest.starts_with('/').then_some(rest)?,
     };
-    // Linux's abstract sockets begin with a zero.
-    Some(path.strip_prefix("/@").map_or_else(|| path.into(), |name| format!("\0{name}").into()))
+    Some(path.strip_prefix("/@").map_or_else(|| path.into(), abstract_socket))
 }

@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 use bytes::Bytes;
-use http::uri::PathAndQuery;
 use jiff::{SignedDuration, Timestamp};
 use prost::Message;
 use ring::hkdf;
-use tonic_prost::ProstCodec;
 
 use super::cipher::Cipher;
 use crate::{connection, registry::meta};
@@ -217,12 +215,9 @@ impl Kms {
         request: impl Message + 'static,
     ) -> Result<T, String> {
         let call = async {
-            let mut plugin = connection::grpc(&self.plugin.socket).await?;
-            let path = PathAndQuery::from_static(method);
-            let answer = plugin.unary(tonic::Request::new(request), path, ProstCodec::default()).await;
-            answer
-                .map(tonic::Response::into_inner)
-                .map_err(|status| format!("{method}: {}", status.message()))
+            let plugin = connection::grpc(&self.plugin.socket).await?;
+            let answer = connection::unary::<T>(plugin, method, request).await;
+            answer.map_err(|status| format!("{method}: {}", status.message()))
         };
         let late = |_| format!("no answer within {:?}", self.plugin.timeout);
         tokio::time::timeout(self.plugin.timeout, call).await.map_err(late)?
