@@ -35,6 +35,7 @@ mod pods;
 mod policies;
 mod services;
 mod several;
+mod signer;
 mod streaming;
 mod table;
 mod tls;

@@ -59,7 +59,7 @@ pub enum Algorithm {
 pub struct VerifyingKey {
     /// What it verifies.
     pub algorithm: Algorithm,
-    /// Upstream's `kid`: the SHA-256 of the key's SubjectPublicKeyInfo, base64url.
+    /// Upstream's `kid`: the SHA-256 of the key's SubjectPublicKeyInfo, base64url. An external signer names its keys itself.
     pub id: String,
     /// An uncompressed point, or an `RSAPublicKey` in DER: what ring takes.
     raw: Vec<u8>,
@@ -107,16 +107,19 @@ impl VerifyingKey {
         }
     }
 
+    /// The key of a `SubjectPublicKeyInfo`.
+    pub fn from_der(der: &[u8]) -> Result<Self, Error> {
+        let (_, spki) = SubjectPublicKeyInfo::from_der(der).map_err(|e| Error::Key(e.to_string()))?;
+        Self::from_spki(&spki)
+    }
+
     /// Every key in a PEM file: public keys, the public halves of private keys, the keys of certificates.
     pub fn from_pem(pem: &[u8]) -> Result<Vec<Self>, Error> {
         let mut keys = Vec::new();
         let fault = |what: &dyn std::fmt::Display| Error::Key(what.to_string());
         for block in pem::blocks(pem) {
             match &*block.label {
-                "PUBLIC KEY" => {
-                    let (_, spki) = SubjectPublicKeyInfo::from_der(&block.content).map_err(|e| fault(&e))?;
-                    keys.push(Self::from_spki(&spki)?);
-                }
+                "PUBLIC KEY" => keys.push(Self::from_der(&block.content)?),
                 "CERTIFICATE" => {
                     let (_, cert) = X509Certificate::from_der(&block.content).map_err(|e| fault(&e))?;
                     keys.push(Self::from_spki(cert.public_key())?);

@@ -9,13 +9,11 @@ use super::service_account::Verifier;
 pub const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 pub const JWKS_PATH: &str = "/openid/v1/jwks";
 pub const JWKS_MEDIA_TYPE: &str = "application/jwk-set+json";
-/// How long relying parties may keep the answers.
-pub const CACHE_CONTROL: &str = "public, max-age=3600";
 
 /// The discovery document of the first issuer. `jwks_uri` is where [`jwks`] is reached from outside.
 pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
     let mut algorithms: Vec<&str> = Vec::new();
-    for key in verifier.keys() {
+    for key in &verifier.keys().published {
         let name = match key.algorithm {
             Algorithm::Es256 => "ES256",
             Algorithm::Es384 => "ES384",
@@ -39,7 +37,7 @@ pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
 /// The public keys.
 pub fn jwks(verifier: &Verifier) -> Value {
     let mut keys = List::new();
-    for key in verifier.keys() {
+    for key in &verifier.keys().published {
         let key = key.to_jwk();
         if !keys.contains(&key) {
             keys.push(key);

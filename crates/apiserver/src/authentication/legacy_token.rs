@@ -2,7 +2,7 @@
 //! and, as a rule, without an audience (upstream `pkg/serviceaccount/legacy.go`). They die with the Secret.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tree::Value;
 
 use super::remarks::{Remark, Uses};
-use super::{Authenticated, Lookup, UserInfo, authenticated, jwt, same, service_account};
+use super::{Authenticated, Lookup, UserInfo, authenticated, same, service_account};
 
 pub const ISSUER: &str = "kubernetes/serviceaccount";
 /// A Secret with this label is not taken any more.
@@ -19,7 +19,7 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 
 #[derive(Deserialize)]
-struct Claims {
+pub(super) struct Claims {
     #[serde(default, deserialize_with = "service_account::one_or_many")]
     aud: Vec<String>,
     #[serde(default)]
@@ -45,17 +45,16 @@ impl Used {
     }
 }
 
-/// Checks a token of this issuer. `shared`: which of the audiences that it names count, or why none does.
+/// Checks a token of this issuer whose signature is good. `shared`: which of the audiences that it names count, or why none does.
 /// `lookup`: whether the objects behind it must exist, and where they are.
-pub fn authenticate(
+pub(super) fn authenticate(
     token: &str,
-    keys: &[Arc<jwt::VerifyingKey>],
+    claims: Claims,
     shared: impl FnOnce(&[String]) -> Result<Vec<String>, String>,
     lookup: Option<&Lookup>,
     used: &Used,
     uses: &Uses,
 ) -> Result<Authenticated, String> {
-    let claims: Claims = jwt::verify(token, keys).map_err(|e| e.to_string())?;
     let audiences = shared(&claims.aud)?;
     for (claim, name) in [
         (&claims.sub, "sub"),
@@ -130,12 +129,13 @@ mod tests {
     use tree::json;
 
     use super::*;
+    use crate::authentication::jwt;
 
     #[test]
     fn tokens_in_secrets() {
         let pem = include_str!("testdata/ec-sec1.pem");
         let key = jwt::SigningKey::from_pem(pem.as_bytes()).unwrap();
-        let keys = [Arc::new(key.public.clone())];
+        let read = |token: &str| jwt::unverified_claims::<Claims>(token).unwrap();
         let claims = |sub: &str, uid: &str| {
             json!({"iss": ISSUER, "sub": sub, "kubernetes.io/serviceaccount/namespace": "ns",
                 "kubernetes.io/serviceaccount/secret.name": "s",
@@ -177,7 +177,8 @@ mod tests {
                 (!found.is_null()).then(|| found.clone())
             };
             let used = Used::default();
-            let got = authenticate(token, &keys, |_| Ok(Vec::new()), Some(&lookup), &used, &Uses::default());
+            let got =
+                authenticate(token, read(token), |_| Ok(Vec::new()), Some(&lookup), &used, &Uses::default());
             assert_eq!(used.take().len(), usize::from(["good", "marked"].contains(&case)), "{case}");
             match got {
                 Ok(found) => {
@@ -188,7 +189,8 @@ mod tests {
             }
         }
         assert!(
-            authenticate(&good, &keys, |_| Ok(Vec::new()), None, &Used::default(), &Uses::default()).is_ok()
+            authenticate(&good, read(&good), |_| Ok(Vec::new()), None, &Used::default(), &Uses::default())
+                .is_ok()
         );
     }
 

@@ -4,17 +4,20 @@
 //!
 //! One file per kind of credential: [`request_header`], [`x509`], [`service_account`] (over [`jwt`]),
 //! [`legacy_token`], [`token_file`], [`bootstrap_token`], [`oidc`] (set by [`configuration`]), [`token_webhook`].
-//! [`impersonation`] lets one user act as another, [`issuer`] publishes the keys.
+//! [`impersonation`] lets one user act as another, [`issuer`] publishes the keys, which a [`signer`] may hold.
 
 pub mod bootstrap_token;
 pub mod configuration;
 pub mod impersonation;
 pub mod issuer;
+mod issuing;
+pub mod key_set;
 pub mod legacy_token;
 pub mod oidc;
 mod remarks;
 pub mod request_header;
 pub mod service_account;
+pub mod signer;
 pub mod token_file;
 pub mod token_webhook;
 mod websocket;
@@ -69,11 +72,13 @@ pub struct Fault {
     /// It is a new token of the cluster, and what it names may be on its way from another server. Old ones and those for
     /// others are in strangers' hands, who must not fill the store's queue, where writes wait too.
     may_be_early: bool,
+    /// It names a key that the signer may have by now.
+    lacks_key: bool,
 }
 
 impl From<String> for Fault {
     fn from(why: String) -> Self {
-        Self { why, may_be_early: false }
+        Self { why, may_be_early: false, lacks_key: false }
     }
 }
 
@@ -221,6 +226,9 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Authenticated, String> {
         let mut known = self.known(token, None, lookup, now);
+        if lacks_key(&known) && crate::apart(|| self.fetch_keys()).await {
+            known = self.known(token, None, lookup, now);
+        }
         let may_be_early = matches!(known, Err(Some(Fault { may_be_early: true, .. })));
         if may_be_early && catch_up().await {
             known = self.known(token, None, lookup, now);
@@ -240,16 +248,30 @@ impl Authenticator {
         &'a self,
         token: &'a str,
         audiences: Option<&'a [String]>,
-        lookup: &Lookup,
+        lookup: &'a Lookup,
         now: Timestamp,
     ) -> impl Future<Output = Result<Option<Authenticated>, String>> + Send + use<'a> {
-        let known = self.known(token, audiences, lookup, now);
+        let mut known = self.known(token, audiences, lookup, now);
         async move {
+            if lacks_key(&known) && crate::apart(|| self.fetch_keys()).await {
+                known = self.known(token, audiences, lookup, now);
+            }
             match known {
                 Ok(found) => Ok(Some(found)),
                 Err(fault) => self.ask(token, audiences, fault, now).await,
             }
         }
+    }
+
+    /// Whether a signer has told its keys anew.
+    async fn fetch_keys(&self) -> bool {
+        let Some(signer) = self.signer() else { return false };
+        let _waiting = Waiting::begin(Wait::Authentication);
+        signer.refresh().await
+    }
+
+    fn signer(&self) -> Option<&signer::Signer> {
+        self.config.service_accounts.as_ref()?.signer.as_deref()
     }
 
     /// What is known here of a token, or what is wrong with it so far, if anybody here knows its kind.
@@ -374,6 +396,9 @@ impl Authenticator {
         if let Some(verifier) = &self.config.service_accounts {
             verifier.uses.write_metrics(out);
         }
+        if let Some(signer) = self.signer() {
+            signer.write_metrics(out);
+        }
     }
 
     /// What verifies service account tokens, if they are on.
@@ -395,6 +420,10 @@ impl Authenticator {
     pub fn audiences(&self) -> &[String] {
         self.config.service_accounts.as_ref().map(|v| v.audiences()).unwrap_or_default()
     }
+}
+
+fn lacks_key(known: &Result<Authenticated, Option<Fault>>) -> bool {
+    matches!(known, Err(Some(Fault { lacks_key: true, .. })))
 }
 
 /// Makes a user one of `system:authenticated`, as every authenticator but the anonymous one does.

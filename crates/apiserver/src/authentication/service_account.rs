@@ -1,19 +1,25 @@
-//! Service account tokens: their claims, how they are issued and when they are good (upstream
+//! Service account tokens: their claims, and when they are good (upstream
 //! `pkg/serviceaccount/claims.go`, `jwt.go`).
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use tree::Value;
 
+pub use super::issuing::Issuer;
+use super::key_set::KeySet;
 use super::remarks::{Remark, Uses};
+use super::signer::Signer;
 use super::{Authenticated, CREDENTIAL_ID, Fault, Lookup, UserInfo, authenticated, jwt, legacy_token};
 
 /// A requested life of exactly this many seconds, bound to a pod, comes from an old client's projected volume;
 /// such a token gets [`EXTENDED_SECONDS`] and is only complained about in between.
 pub const WARN_ONLY_SECONDS: i64 = 60 * 60 + 7;
+/// No shorter life may be asked for.
+pub const LEAST_SECONDS: i64 = 600;
 /// A year.
 pub const EXTENDED_SECONDS: i64 = 365 * 24 * 60 * 60;
 /// How far clocks may be apart.
@@ -142,59 +148,6 @@ pub fn groups(namespace: &str) -> [String; 2] {
     ["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")]
 }
 
-/// Issues tokens.
-pub struct Issuer {
-    pub issuer: String,
-    /// `--service-account-max-token-expiration`, in seconds: longer lives are cut off.
-    pub longest_seconds: Option<i64>,
-    /// `--service-account-extend-token-expiration`: tokens of old clients last [`EXTENDED_SECONDS`].
-    pub extend: bool,
-    key: ArcSwap<jwt::SigningKey>,
-}
-
-impl Issuer {
-    pub fn new(issuer: impl Into<String>, key: jwt::SigningKey) -> Self {
-        let key = ArcSwap::from_pointee(key);
-        Self { issuer: issuer.into(), longest_seconds: None, extend: true, key }
-    }
-
-    /// Signs with another key from now on.
-    pub fn rotate(&self, key: jwt::SigningKey) {
-        self.key.store(Arc::new(key));
-    }
-
-    pub fn issue(&self, request: Request<'_>) -> Result<String, jwt::Error> {
-        self.key.load().sign(&claims(&self.issuer, request))
-    }
-}
-
-fn claims(issuer: &str, r: Request<'_>) -> Claims {
-    let now = r.now.as_second();
-    let (pod, secret, node) = match r.bound {
-        Bound::Nothing => (None, None, None),
-        Bound::Pod(pod, node) => (Some(pod), None, node),
-        Bound::Secret(secret) => (None, Some(secret), None),
-        Bound::Node(node) => (None, None, Some(node)),
-    };
-    Claims {
-        aud: r.audiences,
-        exp: Some(Seconds(now.saturating_add(r.seconds))),
-        iat: Some(Seconds(now)),
-        iss: issuer.into(),
-        jti: r.jti,
-        nbf: Some(Seconds(now)),
-        sub: user_name(r.namespace, &r.service_account.name),
-        kubernetes: Kubernetes {
-            namespace: r.namespace.into(),
-            node,
-            pod,
-            secret,
-            serviceaccount: r.service_account,
-            warnafter: r.warn_after.map(|after| Seconds(now.saturating_add(after))),
-        },
-    }
-}
-
 /// A good token, and until when it is one.
 pub struct Verified {
     pub authenticated: Authenticated,
@@ -205,7 +158,9 @@ pub struct Verified {
 pub struct Verifier {
     issuers: Vec<String>,
     audiences: Vec<String>,
-    keys: ArcSwap<Vec<Arc<jwt::VerifyingKey>>>,
+    keys: Arc<ArcSwap<KeySet>>,
+    /// Who tells the keys, if files do not.
+    pub(super) signer: Option<Arc<Signer>>,
     /// `--service-account-lookup`: whether the objects behind a token of old must still exist. Those of a bound one always must.
     lookup: bool,
     /// Secrets whose tokens were used.
@@ -220,21 +175,34 @@ impl Verifier {
         keys: Vec<jwt::VerifyingKey>,
         lookup: bool,
     ) -> Self {
-        let keys = keys.into_iter().map(Arc::new).collect();
-        let keys = ArcSwap::from_pointee(keys);
         Self {
             issuers,
             audiences,
-            keys,
+            keys: Arc::new(ArcSwap::from_pointee(KeySet::of_files(keys))),
+            signer: None,
             lookup,
             legacy_used: legacy_token::Used::default(),
             uses: Uses::default(),
         }
     }
 
+    /// With the keys that a signer tells.
+    pub fn of_signer(
+        issuers: Vec<String>,
+        audiences: Vec<String>,
+        signer: Arc<Signer>,
+        lookup: bool,
+    ) -> Self {
+        Self {
+            keys: signer.keys(),
+            signer: Some(signer),
+            ..Self::new(issuers, audiences, Vec::new(), lookup)
+        }
+    }
+
     /// Verifies with other keys from now on.
     pub fn rotate(&self, keys: Vec<jwt::VerifyingKey>) {
-        self.keys.store(Arc::new(keys.into_iter().map(Arc::new).collect()));
+        self.keys.store(Arc::new(KeySet::of_files(keys)));
     }
 
     pub fn audiences(&self) -> &[String] {
@@ -245,8 +213,8 @@ impl Verifier {
         &self.issuers
     }
 
-    pub fn keys(&self) -> Vec<Arc<jwt::VerifyingKey>> {
-        self.keys.load().as_ref().clone()
+    pub fn keys(&self) -> Arc<KeySet> {
+        self.keys.load_full()
     }
 
     /// `None` if the token does not claim to be from one of our issuers.
@@ -266,28 +234,36 @@ impl Verifier {
         let wanted = audiences.unwrap_or(&self.audiences);
         let shared = |named: &[String]| self.shared(named, wanted);
         if claimed.iss == legacy_token::ISSUER {
-            let (keys, lookup) = (self.keys.load(), self.lookup.then_some(lookup));
+            let (claims, lookup) = (self.verify(token)?, self.lookup.then_some(lookup));
             let authenticated =
-                legacy_token::authenticate(token, &keys, shared, lookup, &self.legacy_used, &self.uses)?;
+                legacy_token::authenticate(token, claims, shared, lookup, &self.legacy_used, &self.uses)?;
             return Ok(Some(Verified { authenticated, expires: Timestamp::MAX }));
         }
         if !self.issuers.contains(&claimed.iss) {
             return Ok(None);
         }
-        let claims: Claims = jwt::verify(token, &self.keys.load()).map_err(|e| e.to_string())?;
+        let claims: Claims = self.verify(token)?;
         if !self.issuers.contains(&claims.iss) {
             return Err(format!("token issuer {:?} is invalid", claims.iss).into());
         }
         let audiences = shared(&claims.aud)?;
         check_times(&claims, now)?;
         check_objects(&claims.kubernetes, lookup, now).map_err(|why| Fault {
-            why,
             may_be_early: claims.iat.is_some_and(|issued| now - RECENT < issued.time()),
+            ..Fault::from(why)
         })?;
         let expires = claims.exp.map_or(Timestamp::MAX, Seconds::time);
         let remarks = self.remarks(&claims, now);
         let authenticated = Authenticated { user: user(claims), audiences, remarks };
         Ok(Some(Verified { authenticated, expires }))
+    }
+
+    /// The claims of a token that one of the keys has signed.
+    fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, Fault> {
+        jwt::verify(token, &self.keys.load().verifying).map_err(|error| Fault {
+            lacks_key: self.signer.is_some() && matches!(error, jwt::Error::NoKey),
+            ..Fault::from(error.to_string())
+        })
     }
 
     /// Those of a token's audiences that are wanted. One that names none is for the API server.

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::FutureExt as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer as CaIssuer, KeyPair,
     PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
 };
 use tree::json;
 
-use super::service_account::{Bound, Issuer, Ref, Request};
+use super::service_account::{Bound, Ref, Request};
 use super::*;
 
 const NOW: &str = "2026-11-21T12:00:00Z";
@@ -52,6 +53,19 @@ fn objects(resource: &str, namespace: &str, name: &str) -> Option<Value> {
         _ => return None,
     };
     Some(json!({"metadata": {"uid": uid}}))
+}
+
+/// With a key of its own it has nothing to wait for.
+struct Issuer(service_account::Issuer);
+
+impl Issuer {
+    fn new(name: &str, key: jwt::SigningKey) -> Self {
+        Self(service_account::Issuer::new(name, key))
+    }
+
+    fn issue(&self, request: Request<'_>) -> Result<String, String> {
+        self.0.issue(request).now_or_never().unwrap()
+    }
 }
 
 fn request() -> Request<'static> {

@@ -74,7 +74,7 @@ pub fn handle(
         [".well-known", "openid-configuration"] if is_get => return open_id(server, headers),
         ["openid", "v1", "jwks"] if is_get => {
             let keys = issuer::jwks(server.authenticator.service_accounts()?);
-            return Some(public(issuer::JWKS_MEDIA_TYPE, &keys));
+            return public(server, issuer::JWKS_MEDIA_TYPE, &keys);
         }
         [".well-known", "openid-configuration"] | ["openid", "v1", "jwks"] => {
             return refused(&response::wrong_method());
@@ -110,14 +110,19 @@ fn open_id(server: &ApiServer, headers: &HeaderMap) -> Option<Response<Body>> {
         }
     };
     let document = issuer::configuration(verifier, &uri);
-    Some(public("application/json", &document))
+    public(server, "application/json", &document)
 }
 
-fn public(media_type: &'static str, document: &Value) -> Response<Body> {
+/// A page for relying parties, who may keep it while the keys hold. There is none if a signer has no key for them.
+fn public(server: &ApiServer, media_type: &'static str, document: &Value) -> Option<Response<Body>> {
+    let keys = server.authenticator.service_accounts()?.keys();
+    if keys.published.is_empty() {
+        return None;
+    }
+    let cache = format!("public, max-age={}", keys.seconds_left(server.clock.now()));
     let mut response = response::bytes(200, media_type, document.to_string());
-    let cache = HeaderValue::from_static(issuer::CACHE_CONTROL);
-    response.headers_mut().insert(header::CACHE_CONTROL, cache);
-    response
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_str(&cache).ok()?);
+    Some(response)
 }
 
 fn version() -> Vec<u8> {

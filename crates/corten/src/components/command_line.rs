@@ -224,6 +224,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_signer_takes_the_place_of_the_keys() {
+        for (endpoint, more, refusal) in [
+            ("/run/signer..sock", "", ""),
+            ("@a-1.b_2", "--service-account-signing-key-file= --service-account-key-file=", ""),
+            ("", "--service-account-signing-key-file=k", ""),
+            ("", "", "required arguments were not provided"),
+            ("s", "--service-account-signing-key-file=k", "cannot be used with"),
+            ("s", "--service-account-key-file=k", "cannot be used with"),
+            ("@", "", "an abstract socket"),
+            ("@a..b", "", "an abstract socket"),
+            ("@a/b", "", "an abstract socket"),
+        ] {
+            check(&format!("kube-apiserver --service-account-signing-endpoint={endpoint} {more}"), refusal);
+        }
+    }
+
     /// What they set besides kubeadm's flags.
     #[test]
     fn the_flags_of_installers() {

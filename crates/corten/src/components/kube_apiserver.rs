@@ -21,6 +21,7 @@ use super::kube_apiserver_access::{self, AccessFlags};
 use super::kube_apiserver_admission::AdmissionFlags;
 use super::kube_apiserver_audit::AuditFlags;
 use super::kube_apiserver_etcd::EtcdFlags;
+use super::kube_apiserver_keys::KeyFlags;
 use super::kube_apiserver_other::Other;
 use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::reload::{Watched, follow, follow_patiently};
@@ -128,18 +129,15 @@ struct AuthenticationFlags {
     /// Of service account tokens; may be repeated, the first signs
     #[arg(long, value_name = "URL", default_value = api_server::ISSUER, value_parser = NonEmptyStringValueParser::new())]
     service_account_issuer: Vec<String>,
-    #[arg(long, value_name = "FILE")]
-    service_account_signing_key_file: PathBuf,
-    /// Keys that verify tokens; may be repeated [default: the signing key]
-    #[arg(long, value_name = "FILE")]
-    service_account_key_file: Vec<PathBuf>,
+    #[command(flatten)]
+    keys: KeyFlags,
     /// Where relying parties find the keys [default: at this server]
     #[arg(long, value_name = "URL")]
     service_account_jwks_uri: Option<String>,
     /// Tokens whose service account, pod, node or secret is gone are worth nothing
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     service_account_lookup: bool,
-    /// Tokens are given for no longer than this, unless they are extended; 0s: for as long as asked
+    /// Tokens are given for no longer than this, unless they are extended; 0s: for as long as asked, or as a signer allows
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     service_account_max_token_expiration: Duration,
     /// Tokens of projected volumes last a year, for old clients
@@ -239,7 +237,8 @@ pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
         flags.other.note();
         let shown = Shown::read(&flags)?;
         let advertised = advertise_address(&flags).await?;
-        let options = options(&flags, advertised, &shown)?;
+        let options = shutdown.run_until_cancelled(options(&flags, advertised, &shown, &world)).await;
+        let Some(options) = options.transpose()? else { return Ok(()) };
         flags.tls.provide(&subject(&flags, advertised), world.clock.now())?;
         let [certificate, key] = flags.tls.files();
         let pair = Pair { certificate: read(&certificate)?, key: read(&key)? };
@@ -507,14 +506,13 @@ async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
     }
 }
 
-fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<api_server::Options> {
+async fn options(
+    flags: &Flags,
+    advertise: Option<IpAddr>,
+    shown: &Shown,
+    world: &World,
+) -> Result<api_server::Options> {
     let who = &flags.authentication;
-    let signing_key = read(&who.service_account_signing_key_file)?;
-    let mut keys: Vec<String> =
-        who.service_account_key_file.iter().map(|path| read(path)).collect::<Result<_>>()?;
-    if keys.is_empty() {
-        keys.push(signing_key.clone());
-    }
     let longest = who.service_account_max_token_expiration.as_secs();
     if longest != 0 && !(3600..=1 << 32).contains(&longest) {
         bail!("--service-account-max-token-expiration must be set to a value longer or equal to 1 hour");
@@ -534,8 +532,7 @@ fn options(flags: &Flags, advertise: Option<IpAddr>, shown: &Shown) -> Result<ap
         request_header,
         issuers: who.service_account_issuer.clone(),
         audiences: who.audiences(),
-        service_account_signing_key: signing_key,
-        service_account_keys: keys,
+        token_keys: who.keys.keys(world).await?,
         service_account_lookup: who.service_account_lookup,
         longest_token: (longest != 0).then_some(longest as i64),
         extend_tokens: who.service_account_extend_token_expiration,

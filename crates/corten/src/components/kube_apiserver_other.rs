@@ -80,10 +80,6 @@ const TABLE: Rules = &[
     ("permit-port-sharing", Only(&["false"], "a port is not shared")),
     ("profiling", Only(&["false"], "profiling is not built, and off")),
     ("runtime-config-emulation-forward-compatible", Only(&["false"], EMULATION)),
-    (
-        "service-account-signing-endpoint",
-        Refused("tokens are signed with --service-account-signing-key-file"),
-    ),
     ("show-hidden-metrics-for-version", Idle(Text, "no metrics are hidden")),
     ("shutdown-send-retry-after", Only(&["false"], "requests that come late are answered")),
     ("shutdown-watch-termination-grace-period", Idle(Duration, "watches end at once, in order")),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use apiserver::authentication::signer::Signer;
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
 use apiserver::encryption::{self, Encryption};
 use apiserver::registry::core::service::Cidr;
@@ -32,8 +33,7 @@ pub struct Options {
     pub issuers: Vec<String>,
     /// Whom tokens must be for.
     pub audiences: Vec<String>,
-    pub service_account_signing_key: String,
-    pub service_account_keys: Vec<String>,
+    pub token_keys: TokenKeys,
     /// Tokens die with the objects that they are bound to.
     pub service_account_lookup: bool,
     /// No token lives longer than this, in seconds.
@@ -48,6 +48,16 @@ pub struct Options {
     pub kubelets: Kubelets,
     /// Which of a node's addresses its kubelet is reached under, the best first; empty for the default.
     pub kubelet_address_types: Vec<String>,
+}
+
+/// What signs and verifies service account tokens.
+pub enum TokenKeys {
+    /// In PEM.
+    Own {
+        signing: String,
+        verifying: Vec<String>,
+    },
+    Signer(Arc<Signer>),
 }
 
 /// The way to the kubelets.
@@ -73,16 +83,27 @@ pub fn build_with(
         }
         None => None,
     };
-    let mut keys = Vec::new();
-    for pem in &options.service_account_keys {
-        keys.extend(jwt::VerifyingKey::from_pem(pem.as_bytes()).context("reading a service account key")?);
-    }
-    let issuers = options.issuers;
-    let issuer = issuers.first().cloned().context("an issuer of service account tokens is needed")?;
-    let lookup = options.service_account_lookup;
-    let verifier = service_account::Verifier::new(issuers, options.audiences, keys, lookup);
-    let signing = jwt::SigningKey::from_pem(options.service_account_signing_key.as_bytes())
-        .context("reading the key that signs service account tokens")?;
+    let (issuers, audiences) = (options.issuers, options.audiences);
+    let name = issuers.first().cloned().context("an issuer of service account tokens is needed")?;
+    let (lookup, longest) = (options.service_account_lookup, options.longest_token);
+    let (mut issuer, verifier) = match options.token_keys {
+        TokenKeys::Own { signing, verifying } => {
+            let mut keys = Vec::new();
+            for pem in &verifying {
+                let more = jwt::VerifyingKey::from_pem(pem.as_bytes());
+                keys.extend(more.context("reading a service account key")?);
+            }
+            let signing = jwt::SigningKey::from_pem(signing.as_bytes())
+                .context("reading the key that signs service account tokens")?;
+            let mut issuer = service_account::Issuer::new(name, signing);
+            issuer.longest_seconds = longest;
+            (issuer, service_account::Verifier::new(issuers, audiences, keys, lookup))
+        }
+        TokenKeys::Signer(signer) => (
+            service_account::Issuer::of_signer(name, signer.clone(), longest).map_err(anyhow::Error::msg)?,
+            service_account::Verifier::of_signer(issuers, audiences, signer, lookup),
+        ),
+    };
     let tokens = match &options.token_file {
         Some(text) => Some(token_file::Tokens::parse(text).context("reading the token file")?),
         None => None,
@@ -96,8 +117,6 @@ pub fn build_with(
         bootstrap_tokens: options.bootstrap_tokens,
         ..authentication::Config::default()
     });
-    let mut issuer = service_account::Issuer::new(issuer, signing);
-    issuer.longest_seconds = options.longest_token;
     issuer.extend = options.extend_tokens;
     config.issuer = Some(Arc::new(issuer));
     config.service_cidrs = service_ranges(&options.service_cidrs)?;

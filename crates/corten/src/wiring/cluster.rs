@@ -86,8 +86,10 @@ async fn begin(
         request_header: Some(front_proxy(&bundle)?),
         audiences: issuers.clone(),
         issuers,
-        service_account_signing_key: bundle.service_account_key.clone(),
-        service_account_keys: vec![bundle.service_account_public_key.clone()],
+        token_keys: api_server::TokenKeys::Own {
+            signing: bundle.service_account_key.clone(),
+            verifying: vec![bundle.service_account_public_key.clone()],
+        },
         service_account_lookup: true,
         longest_token: None,
         extend_tokens: true,

@@ -64,8 +64,8 @@ async fn review(scope: &Scope<'_>, mut object: Value) -> Result<Value, Status> {
     let server = scope.server;
     let asked = audiences_of(&object);
     let audiences = if asked.is_empty() { server.authenticator.audiences().to_vec() } else { asked };
-    let now = server.clock.now();
-    let found = server.authenticator.authenticate_token(token, Some(&audiences), &server.lookup(), now);
+    let (lookup, now) = (server.lookup(), server.clock.now());
+    let found = server.authenticator.authenticate_token(token, Some(&audiences), &lookup, now);
     let found = found.await;
     let mut status = json!({"user": {}});
     match found {

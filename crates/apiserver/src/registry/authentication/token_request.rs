@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use tree::{Value, json};
 
 use crate::{
-    authentication::service_account::{Bound, EXTENDED_SECONDS, Ref, Request, WARN_ONLY_SECONDS},
+    authentication::service_account::{Bound, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS},
     handlers::options::WriteOptions,
     registry::{generic::Scope, meta},
     request::Operation,
@@ -18,7 +18,6 @@ use crate::{
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
 const DEFAULT_SECONDS: i64 = 3600;
-const LEAST_SECONDS: i64 = 600;
 const MOST_SECONDS: i64 = 1 << 32;
 
 /// Answers a create of `serviceaccounts/token`: the scope names the account.
@@ -93,11 +92,12 @@ pub async fn token_request(
             service_account: Ref::to(&account),
             bound,
             audiences,
-            seconds: if extended { EXTENDED_SECONDS } else { seconds },
+            seconds: if extended { issuer.extended_seconds() } else { seconds },
             warn_after: extended.then_some(seconds),
             now,
             jti: jti.clone(),
         })
+        .await
         .map_err(|e| Status::internal(format_args!("failed to generate token: {e}")))?;
     // The events of requests with this token name it likewise, and so lead back to this one (KEP-4193).
     if let Some(trail) = scope.trail {

@@ -1,0 +1,95 @@
+//! Who makes service account tokens, with which key, and for how long.
+
+use std::sync::Arc;
+
+use apimachinery::time::format_duration;
+
+use super::jwt;
+use super::service_account::{Bound, Claims, EXTENDED_SECONDS, Kubernetes, Request, Seconds, user_name};
+use super::signer::Signer;
+
+/// Issues tokens.
+pub struct Issuer {
+    pub issuer: String,
+    /// `--service-account-max-token-expiration`, in seconds: longer lives are cut off.
+    pub longest_seconds: Option<i64>,
+    /// `--service-account-extend-token-expiration`: tokens of old clients last [`Issuer::extended_seconds`].
+    pub extend: bool,
+    key: Key,
+}
+
+enum Key {
+    Own(Box<jwt::SigningKey>),
+    Signer(Arc<Signer>),
+}
+
+impl Issuer {
+    pub fn new(issuer: impl Into<String>, key: jwt::SigningKey) -> Self {
+        Self { issuer: issuer.into(), longest_seconds: None, extend: true, key: Key::Own(Box::new(key)) }
+    }
+
+    /// Without `longest_seconds`, the signer's limit holds.
+    ///
+    /// # Errors
+    /// When that is shorter.
+    pub fn of_signer(
+        issuer: String,
+        signer: Arc<Signer>,
+        longest_seconds: Option<i64>,
+    ) -> Result<Self, String> {
+        let longest = longest_seconds.unwrap_or(signer.longest_seconds);
+        if longest > signer.longest_seconds {
+            let [given, limit] = [longest, signer.longest_seconds]
+                .map(|seconds| format_duration(seconds.saturating_mul(1_000_000_000)));
+            return Err(format!(
+                "--service-account-max-token-expiration is {given}, but the signer signs for {limit} at most"
+            ));
+        }
+        Ok(Self { issuer, longest_seconds: Some(longest), extend: true, key: Key::Signer(signer) })
+    }
+
+    /// The life of a token that is extended.
+    pub fn extended_seconds(&self) -> i64 {
+        match &self.key {
+            Key::Own(_) => EXTENDED_SECONDS,
+            Key::Signer(signer) => EXTENDED_SECONDS.min(signer.longest_seconds),
+        }
+    }
+
+    /// # Errors
+    /// Why it was not signed.
+    pub async fn issue(&self, request: Request<'_>) -> Result<String, String> {
+        let claims = claims(&self.issuer, request);
+        match &self.key {
+            Key::Own(key) => key.sign(&claims).map_err(|e| e.to_string()),
+            Key::Signer(signer) => signer.sign(claims).await,
+        }
+    }
+}
+
+fn claims(issuer: &str, r: Request<'_>) -> Claims {
+    let now = r.now.as_second();
+    let (pod, secret, node) = match r.bound {
+        Bound::Nothing => (None, None, None),
+        Bound::Pod(pod, node) => (Some(pod), None, node),
+        Bound::Secret(secret) => (None, Some(secret), None),
+        Bound::Node(node) => (None, None, Some(node)),
+    };
+    Claims {
+        aud: r.audiences,
+        exp: Some(Seconds(now.saturating_add(r.seconds))),
+        iat: Some(Seconds(now)),
+        iss: issuer.into(),
+        jti: r.jti,
+        nbf: Some(Seconds(now)),
+        sub: user_name(r.namespace, &r.service_account.name),
+        kubernetes: Kubernetes {
+            namespace: r.namespace.into(),
+            node,
+            pod,
+            secret,
+            serviceaccount: r.service_account,
+            warnafter: r.warn_after.map(|after| Seconds(now.saturating_add(after))),
+        },
+    }
+}

@@ -1,0 +1,237 @@
+//! `--service-account-signing-endpoint` (KEP-740): a program at a socket has the keys of service account tokens. It signs
+//! each token, and tells which keys verify them.
+//!
+//! Those are kept, so a token of a known key is verified without the signer, also while that is down. They are fetched again when
+//! the signer has said, and when a token names another key. Strangers can make up such tokens: one fetch runs at a time.
+
+mod messages;
+mod metrics;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use apimachinery::clock::Clock;
+use arc_swap::ArcSwap;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::future::{BoxFuture, Shared};
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use self::messages::{FetchKeysResponse, MetadataResponse, SignRequest, SignResponse};
+use self::metrics::Counts;
+use super::key_set::KeySet;
+use super::service_account::{Claims, LEAST_SECONDS};
+use crate::connection;
+use crate::flights::Flights;
+
+const SIGN: &str = "/v1.ExternalJWTSigner/Sign";
+const FETCH_KEYS: &str = "/v1.ExternalJWTSigner/FetchKeys";
+const METADATA: &str = "/v1.ExternalJWTSigner/Metadata";
+/// The longest that a call takes, with the wait for a signer that is not there.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
+/// Until the socket is tried again, and until the keys are after a fetch has failed.
+const REDIAL: Duration = Duration::from_millis(250);
+const REFETCH: Duration = Duration::from_secs(10);
+
+/// A signer that has told its keys.
+pub struct Signer {
+    /// It signs no token with a longer life.
+    pub(super) longest_seconds: i64,
+    program: Arc<Program>,
+    fetching: Flights<(), bool>,
+}
+
+/// The way to it, and what it has said.
+struct Program {
+    socket: PathBuf,
+    patience: Duration,
+    clock: Arc<dyn Clock>,
+    keys: Arc<ArcSwap<KeySet>>,
+    counts: Mutex<Counts>,
+}
+
+/// What went wrong, and what that is counted as.
+struct Failure {
+    code: String,
+    why: String,
+}
+
+impl Failure {
+    fn during(self, what: &str) -> Self {
+        Self { code: self.code, why: format!("while {what}: {}", self.why) }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { code: "unknown-non-grpc".into(), why }
+    }
+}
+
+/// As Go writes it.
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        let code = match status.code() {
+            Code::Cancelled => "Canceled".to_owned(),
+            other => format!("{other:?}"),
+        };
+        Self { why: format!("rpc error: code = {code} desc = {}", status.message()), code }
+    }
+}
+
+impl Signer {
+    /// Asks for the keys and the longest life of a token, and follows the keys for as long as it is held.
+    ///
+    /// `endpoint` is a path, or `@` and the name of an abstract socket. While nobody listens there, this and every later call
+    /// wait for `patience`: a signer may start after the server, and restart.
+    ///
+    /// # Errors
+    /// When it does not answer, or says what cannot be.
+    pub async fn start(
+        endpoint: &str,
+        patience: Duration,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, String> {
+        let socket = endpoint.strip_prefix('@').map_or_else(|| endpoint.into(), connection::abstract_socket);
+        let keys = Arc::new(ArcSwap::from_pointee(KeySet::of_files(Vec::new())));
+        let program = Arc::new(Program { socket, patience, clock, keys, counts: Mutex::default() });
+        program.fetch().await.map_err(|failure| failure.why)?;
+        let metadata = program.call::<MetadataResponse>(METADATA, (), METADATA_TIMEOUT).await;
+        let metadata = metadata.map_err(|failure| failure.during("asking for its metadata").why)?;
+        let longest_seconds = metadata.max_token_expiration_seconds;
+        if longest_seconds < LEAST_SECONDS {
+            return Err(format!(
+                "max token life supported by external-jwt-signer ({longest_seconds}s) is less than acceptable \
+                 (min {LEAST_SECONDS}s)"
+            ));
+        }
+        let signer = Arc::new(Self { longest_seconds, program, fetching: Flights::default() });
+        tokio::spawn(follow(Arc::downgrade(&signer), signer.pause()));
+        Ok(signer)
+    }
+
+    /// Where its newest keys are.
+    pub(super) fn keys(&self) -> Arc<ArcSwap<KeySet>> {
+        self.program.keys.clone()
+    }
+
+    /// Until the keys are to be fetched again.
+    fn pause(&self) -> Duration {
+        let told = self.program.keys.load().told;
+        told.map_or(REFETCH, |(_, seconds)| Duration::from_secs(seconds.unsigned_abs()))
+    }
+
+    /// Fetches the keys, or waits for the fetch that is on its way. Whether that went well.
+    pub(super) fn refresh(&self) -> Shared<BoxFuture<'static, bool>> {
+        let program = self.program.clone();
+        let fetch = async move {
+            let fetched = program.fetch().await;
+            if let Err(failure) = &fetched {
+                tracing::error!(error = %failure.why, "the signer of tokens has told no keys; the old ones stay");
+            }
+            fetched.is_ok()
+        };
+        self.fetching.share((), fetch)
+    }
+
+    /// A token in compact form. In a box, so that other requests need no room for it.
+    pub(super) fn sign(&self, claims: Claims) -> BoxFuture<'_, Result<String, String>> {
+        Box::pin(async move {
+            let token = self.token(&claims).await;
+            self.program.counts().token(token.as_ref().err());
+            token.map_err(|failure| failure.why)
+        })
+    }
+
+    async fn token(&self, claims: &Claims) -> Result<String, Failure> {
+        let claims = URL_SAFE_NO_PAD.encode(serde_json::to_vec(claims).map_err(|e| e.to_string())?);
+        let request = SignRequest { claims: claims.clone() };
+        let signed = self.program.call::<SignResponse>(SIGN, request, TIMEOUT).await;
+        let SignResponse { header, signature } = signed.map_err(|failure| failure.during("signing jwt"))?;
+        self.check(&header).await.map_err(|why| format!("while validating header: {why}"))?;
+        if signature.is_empty() {
+            return Err("empty signature returned".to_owned().into());
+        }
+        Ok(format!("{header}.{claims}.{signature}"))
+    }
+
+    /// As upstream, a key that the signer does not tell of yet may sign.
+    async fn check(&self, header: &str) -> Result<(), String> {
+        let id = messages::key_id(header)?;
+        let is_known = self.program.keys.load().has(&id);
+        if !is_known {
+            self.refresh().await;
+        }
+        if self.program.keys.load().excluded.contains(&id) {
+            return Err(format!("key used for signing JWT (kid: {id}) is excluded from OIDC discovery docs"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_metrics(&self, out: &mut String) {
+        self.program.counts().write(out);
+    }
+}
+
+async fn follow(signer: Weak<Signer>, mut pause: Duration) {
+    loop {
+        sleep(pause).await;
+        let Some(signer) = signer.upgrade() else { return };
+        pause = if signer.refresh().await { signer.pause() } else { REFETCH };
+    }
+}
+
+impl Program {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn fetch(&self) -> Result<(), Failure> {
+        let answer = self.call::<FetchKeysResponse>(FETCH_KEYS, (), TIMEOUT).await;
+        let now = self.clock.now();
+        let read = answer.and_then(|answer| answer.read(now).map_err(Failure::from));
+        self.counts().fetch(read.as_ref().err());
+        let (mut keys, made) = read.map_err(|failure| failure.during("fetching its keys"))?;
+        // As upstream, relying parties are never shown an empty set.
+        if keys.published.is_empty() {
+            keys.published.clone_from(&self.keys.load().published);
+        }
+        self.keys.store(Arc::new(keys));
+        let mut counts = self.counts();
+        counts.fetched = now.as_duration().as_secs_f64();
+        counts.made = made;
+        Ok(())
+    }
+
+    async fn call<T: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        request: impl Message + 'static,
+        within: Duration,
+    ) -> Result<T, Failure> {
+        let began = Instant::now();
+        // The last try is in time to tell why it has failed.
+        let patience = self.patience.min(within).saturating_sub(REDIAL);
+        let call = async {
+            let program = loop {
+                match connection::grpc(&self.socket).await {
+                    Ok(program) => break program,
+                    Err(why) if began.elapsed() >= patience => return Err(Status::unavailable(why)),
+                    Err(_) => {}
+                }
+                sleep(REDIAL).await;
+            };
+            connection::unary::<T>(program, method, request).await
+        };
+        let answer = match timeout(within, call).await {
+            Ok(answer) => answer.map_err(Failure::from),
+            Err(_) => Err(Status::deadline_exceeded(format!("no answer within {within:?}")).into()),
+        };
+        self.counts().call(method, answer.as_ref().err(), began.elapsed());
+        answer
+    }
+}

@@ -1,0 +1,61 @@
+//! `kube-apiserver`'s flags about the keys of service account tokens: in files, or with a signer.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use apiserver::authentication::signer::{self, Signer};
+use clap::Args;
+
+use super::read;
+use crate::wiring::World;
+use crate::wiring::api_server::TokenKeys;
+
+#[derive(Args)]
+pub struct KeyFlags {
+    /// The key that signs tokens
+    #[arg(long, value_name = "FILE", required_unless_present = "service_account_signing_endpoint")]
+    service_account_signing_key_file: Option<PathBuf>,
+    /// Keys that verify tokens; may be repeated [default: the signing key]
+    #[arg(long, value_name = "FILE")]
+    service_account_key_file: Vec<PathBuf>,
+    /// In place of both: the socket of a program that signs tokens and tells its keys; a path, or @NAME for an abstract one
+    #[arg(
+        long,
+        value_name = "SOCKET",
+        value_parser = endpoint,
+        conflicts_with_all = ["service_account_signing_key_file", "service_account_key_file"]
+    )]
+    service_account_signing_endpoint: Option<String>,
+}
+
+fn endpoint(text: &str) -> Result<String, &'static str> {
+    let is_word = |word: &str| {
+        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))
+    };
+    match text.strip_prefix('@') {
+        Some(name) if !name.split('.').all(is_word) => {
+            Err("an abstract socket is named by words of letters, digits, _ and -, with dots between them")
+        }
+        _ => Ok(text.to_owned()),
+    }
+}
+
+impl KeyFlags {
+    /// Waits for a signer, a minute at most.
+    pub async fn keys(&self, world: &World) -> Result<TokenKeys> {
+        if let Some(endpoint) = &self.service_account_signing_endpoint {
+            tracing::info!(%endpoint, "asking the signer of tokens for its keys");
+            let started = Signer::start(endpoint, signer::TIMEOUT, world.clock.clone()).await;
+            let flag = || format!("--service-account-signing-endpoint {endpoint}");
+            return started.map(TokenKeys::Signer).map_err(anyhow::Error::msg).with_context(flag);
+        }
+        let file = self.service_account_signing_key_file.as_deref();
+        let signing = read(file.context("--service-account-signing-key-file is needed")?)?;
+        let mut verifying: Vec<String> =
+            self.service_account_key_file.iter().map(|path| read(path)).collect::<Result<_>>()?;
+        if verifying.is_empty() {
+            verifying.push(signing.clone());
+        }
+        Ok(TokenKeys::Own { signing, verifying })
+    }
+}
