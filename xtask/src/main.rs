@@ -23,7 +23,7 @@ cargo xtask test [--full] [nextest's filters]      install what the tests need, 
 cargo xtask dist [--counted]                       the program as it is given out: target/dist/corten
 cargo xtask bench [--no-build] [--dist] [MEASURE...] what starts, requests, watches and pods cost
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    the same of our etcd, beside upstream's
-cargo xtask check                                  format, clippy, licences, house rules
+cargo xtask check [--no-clippy]                    format, clippy, licences, house rules
 cargo xtask conformance REPORT.xml...            docs/CONFORMANCE.md from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  etcdctl's commands by upstream's client and ours, or over both servers
 cargo xtask swap --upstream D --etcd FILE ...      one part of upstream's control plane replaced by ours
@@ -43,7 +43,7 @@ fn main() -> Result<()> {
         "up" => up::run(rest),
         "test" => test::run(&rest),
         "bench" => bench::run(&rest),
-        "check" => test::check(),
+        "check" => test::check(&rest),
         "conformance" => conformance::run(&rest),
         "compare-etcd" => compare_etcd::run(&rest),
         "swap" => swap::run(&rest),

@@ -8,11 +8,17 @@ use crate::run::{command, output, run as execute, step};
 use crate::{house, licences, packages};
 use stores::Stores;
 
-/// Format, clippy, licences, house rules: what needs no running.
-pub fn check() -> Result<()> {
+/// Format, clippy, licences, house rules: what needs no running. `--no-clippy` is for CI, which builds with it.
+pub fn check(args: &[String]) -> Result<()> {
+    if let Some(other) = args.iter().find(|arg| *arg != "--no-clippy") {
+        bail!("check takes --no-clippy and nothing else, not {other}");
+    }
     step("format", || execute(&mut command("cargo", &["fmt", "--all", "--check"])))?;
     step("house rules", house::check)?;
     step("licences", licences::check)?;
+    if !args.is_empty() {
+        return Ok(());
+    }
     step("clippy", || {
         let args = ["clippy", "--workspace", "--all-targets", "--profile", "ci", "--", "-D", "warnings"];
         execute(&mut command("cargo", &args))
