@@ -102,7 +102,11 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
     let path = service.child("connection");
     let (mut egress, mut faults) = (Egress::default(), Vec::new());
     for (index, selection) in read.egress_selections.iter().enumerate() {
-        let name = selection.name.to_lowercase();
+        let name = match &*selection.name {
+            // Its earlier name.
+            "master" => "controlplane".to_owned(),
+            name => name.to_lowercase(),
+        };
         if egress.named.contains(&name) {
             faults.push(Fault::duplicate(&path.index(index), name));
             continue;
@@ -246,6 +250,10 @@ mod tests {
         check(
             "[{name: cluster, connection: {proxyProtocol: GRPC, transport: {uds: {udsName: /run/k}}}}]",
             Ok(("konnectivity at /run/k", "direct")),
+        );
+        check(
+            "[{name: master, connection: {proxyProtocol: GRPC, transport: {uds: {udsName: /run/k}}}}]",
+            Ok(("direct", "konnectivity at /run/k")),
         );
         check(
             "[{name: cluster, connection: {proxyProtocol: GRPC, transport: {tcp: {url: 'http://p'}}}}]",
