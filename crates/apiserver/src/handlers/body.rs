@@ -88,10 +88,13 @@ impl Call<'_> {
 /// Whether the body has an empty list of managed fields, which normal form drops and which says that they are to
 /// be forgotten. Protobuf cannot say so.
 fn resets_owners(bytes: &[u8], format: Format) -> bool {
-    let named = || memchr::memmem::find(bytes, b"managedFields").is_some();
     let parsed = match format {
-        Format::Json if named() => codec::json::parse(bytes).ok().map(|(value, _)| value),
-        Format::Yaml if named() => codec::yaml::parse(bytes).ok().map(|(value, _)| value),
+        Format::Json if memchr::memmem::find(bytes, b"managedFields").is_some() => {
+            codec::json::parse(bytes).ok().map(|(value, _)| value)
+        }
+        Format::Yaml if codec::yaml::mentions(bytes, "managedFields") => {
+            codec::yaml::parse(bytes).ok().map(|(value, _)| value)
+        }
         _ => None,
     };
     parsed.is_some_and(|value| value["metadata"]["managedFields"].as_array().is_some_and(List::is_empty))
@@ -288,4 +291,19 @@ fn summary(bytes: &[u8]) -> String {
         part.iter().map(|b| format!("{b:02x}")).collect()
     };
     text + more
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Format, resets_owners};
+
+    #[test]
+    fn owners_are_reset_in_either_encoding_of_yaml() {
+        for (list, expect) in [("[]", true), ("[{manager: m}]", false)] {
+            let text = format!("\u{feff}metadata:\n  managedFields: {list}\n");
+            let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            assert_eq!(resets_owners(text.as_bytes(), Format::Yaml), expect);
+            assert_eq!(resets_owners(&wide, Format::Yaml), expect);
+        }
+    }
 }

@@ -49,6 +49,11 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     document::read(first_document(&text))
 }
 
+/// Whether a document has this word as it is spelt, in whichever encoding. That is much cheaper than to read it.
+pub fn mentions(bytes: &[u8], word: &str) -> bool {
+    text_of(bytes).is_ok_and(|text| text.contains(word))
+}
+
 /// UTF-8, or UTF-16 after its byte order mark, which is what Windows PowerShell writes into files.
 fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
