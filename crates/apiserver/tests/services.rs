@@ -201,6 +201,25 @@ async fn a_stored_address_with_leading_zeros_hinders_no_update() {
     assert_eq!(changed["spec"]["clusterIP"], "10.96.0.010");
 }
 
+#[tokio::test]
+async fn a_service_from_before_dual_stack_keeps_its_address() {
+    let w = World::new().await;
+    let path = format!("{SERVICES}/a");
+    let mut stored = w.post(SERVICES, service("a", json!({"ports": [{"port": 80}]}))).await.ok();
+    for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+        stored["spec"].as_object_mut().unwrap().remove(field);
+    }
+    let bytes =
+        apiserver::storage::encode(api::resource("", "v1", "services").unwrap(), &mut stored).unwrap();
+    w.store.put(etcd::Put::new("/registry/services/specs/default/a", bytes)).await.unwrap();
+    for other in ["192.0.2.1", "None"] {
+        let answer = w.patch("merge", &path, json!({"spec": {"clusterIP": other}})).await;
+        assert!(answer.fault().2.contains("may not change once set"), "{}", answer.text);
+    }
+    let changed = w.patch("merge", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
+    assert_eq!(changed["spec"]["clusterIPs"][0], stored["spec"]["clusterIP"]);
+}
+
 fn on_ports(name: &str, ports: impl IntoIterator<Item = u16>) -> Value {
     let port = |port: u16| json!({"name": format!("p{port}"), "port": port, "nodePort": port});
     service(name, json!({"type": "NodePort", "ports": ports.into_iter().map(port).collect::<tree::List>()}))
