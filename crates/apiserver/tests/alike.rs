@@ -362,6 +362,21 @@ async fn a_claim_is_cloned_without_naming_a_group() {
     }
 }
 
+/// Upstream's `Test_UpgradePVC`.
+#[tokio::test]
+async fn a_default_that_a_stored_object_lacks_is_no_change() {
+    let w = World::new().await;
+    let path = format!("{CORE}/persistentvolumeclaims/data");
+    let mut stored = w.post(&format!("{CORE}/persistentvolumeclaims"), claim()).await.ok();
+    stored["spec"].as_object_mut().unwrap().remove("volumeMode");
+    let claims = api::resource("", "v1", "persistentvolumeclaims").unwrap();
+    let bytes = apiserver::storage::encode(claims, &mut stored).unwrap();
+    w.store.put(etcd::Put::new("/registry/persistentvolumeclaims/default/data", bytes)).await.unwrap();
+    assert_eq!(w.patch("merge", &path, json!({"spec": {"volumeMode": "Block"}})).await.fault().0, 422);
+    let changed = w.patch("merge", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
+    assert_eq!(changed["spec"]["volumeMode"], "Filesystem");
+}
+
 #[tokio::test]
 async fn an_external_name_shows_no_traffic_policy() {
     let w = World::new().await;
