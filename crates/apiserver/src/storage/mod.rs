@@ -13,6 +13,7 @@ mod keys;
 mod known;
 mod leases;
 pub mod list;
+mod retired;
 pub mod scan;
 mod seen;
 mod selection;
@@ -351,7 +352,8 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     let stored_type = if group == at.group && version == at.version {
         at.object
     } else {
-        api::object_type(group, version, kind).ok_or_else(|| {
+        let known = api::object_type(group, version, kind);
+        known.or_else(|| retired::type_of((resource, at), api_version, kind)).ok_or_else(|| {
             broken(format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))
         })?
     };
@@ -360,6 +362,7 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     if let Some(complete) = strategy::of(resource).complete {
         complete(&mut object);
     }
+    conversion::of_retired(&mut object, kind, api_version);
     conversion::convert(&mut object, kind, (group, version), (&resource.group, &resource.version));
     if stored_type != resource.object {
         // Versions differ in which empty fields they show.

@@ -40,10 +40,21 @@ fn template_generation(set: &mut Value) {
     }
 }
 
+const MARK: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
+
+/// A disruption budget that is stored in `policy/v1beta1`, as `v1` says it. There, all pods were those without the mark.
+pub fn budget_of_v1beta1(budget: &mut Value) {
+    let Some(selector) = budget.pointer_mut("/spec/selector") else { return };
+    if *selector == json!({}) {
+        *selector = json!({"matchExpressions": [{"key": MARK, "operator": "Exists"}]});
+    } else {
+        empty_selector_mark(Some(selector));
+    }
+}
+
 /// An empty selector of `policy/v1beta1` matched no pod, which `v1` says by a label that no pod has. Beside anything else
 /// the label goes, or a budget that is given a selector later would still protect nothing.
 fn empty_selector_mark(selector: Option<&mut Value>) {
-    const MARK: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
     let Some(selector) = selector else { return };
     if *selector == json!({"matchExpressions": [{"key": MARK, "operator": "Exists"}]}) {
         return;

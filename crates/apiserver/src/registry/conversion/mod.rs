@@ -3,6 +3,7 @@
 
 mod aliases;
 mod event;
+mod ingress;
 mod resource;
 
 use kinds::autoscaling::conversion as autoscaling;
@@ -24,6 +25,15 @@ pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &s
         ("HorizontalPodAutoscaler", ("autoscaling", "v1"), (_, "v2")) => autoscaling::to_v2(object),
         (_, ("resource.k8s.io", "v1beta1"), _) => resource::to_v1(kind, object),
         (_, _, ("resource.k8s.io", "v1beta1")) => resource::to_v1beta1(kind, object),
+        _ => {}
+    }
+}
+
+/// Rewrites what a stored object says otherwise than `v1`, if its version is served no more. Nothing goes the other way.
+pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
+    match (kind, api_version) {
+        ("PodDisruptionBudget", "policy/v1beta1") => aliases::budget_of_v1beta1(object),
+        ("Ingress", "networking.k8s.io/v1beta1") => ingress::to_v1(object),
         _ => {}
     }
 }

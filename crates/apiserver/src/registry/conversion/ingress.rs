@@ -1,0 +1,29 @@
+//! `networking.k8s.io/v1beta1` names the Service of a backend in two fields, and has another name for the default one.
+
+use tree::{Value, json};
+
+/// An Ingress that is stored in that version, as `v1` says it.
+pub fn to_v1(ingress: &mut Value) {
+    let Some(spec) = ingress.get_mut("spec") else { return };
+    if let Some(mut default) = spec.as_object_mut().and_then(|fields| fields.remove("backend")) {
+        backend(&mut default);
+        spec["defaultBackend"] = default;
+    }
+    for rule in spec.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten() {
+        for path in rule.pointer_mut("/http/paths").and_then(Value::as_array_mut).into_iter().flatten() {
+            backend(&mut path["backend"]);
+            // Before v1.18 there was no other.
+            if path["pathType"].is_null() {
+                path["pathType"] = "ImplementationSpecific".into();
+            }
+        }
+    }
+}
+
+fn backend(backend: &mut Value) {
+    let Some(fields) = backend.as_object_mut() else { return };
+    if let (Some(name), Some(port)) = (fields.remove("serviceName"), fields.remove("servicePort")) {
+        let port = if port.as_str().is_some() { json!({"name": port}) } else { json!({"number": port}) };
+        fields.insert("service".into(), json!({"name": name, "port": port}));
+    }
+}
