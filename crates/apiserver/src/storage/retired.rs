@@ -65,6 +65,24 @@ mod tests {
         assert_eq!(path["pathType"], "ImplementationSpecific");
     }
 
+    #[test]
+    fn a_webhook_has_the_defaults_of_its_version() {
+        let group = "admissionregistration.k8s.io";
+        for plural in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
+            let resource = api::resource(group, "v1", plural).unwrap();
+            let ty = api::object_type(group, "v1beta1", &resource.kind).unwrap();
+            let hooks = json!([{"name": "a.example.com", "failurePolicy": "Fail"}]);
+            let object = json!({"metadata": {"name": "a"}, "webhooks": hooks});
+            let stored = codec::encode(ty, &format!("{group}/v1beta1"), &resource.kind, &object).unwrap();
+            let shown = decode(resource, &stored).unwrap();
+            let hook = &shown["webhooks"][0];
+            assert_eq!(hook["admissionReviewVersions"], json!(["v1beta1"]));
+            assert_eq!(hook["matchPolicy"], "Exact");
+            assert_eq!(hook["timeoutSeconds"], json!(30));
+            assert_eq!(hook["failurePolicy"], "Fail");
+        }
+    }
+
     /// Upstream's `TestEmptySelector`.
     #[test]
     fn a_budget_selects_the_pods_that_it_did() {

@@ -5,6 +5,7 @@ mod aliases;
 mod event;
 mod ingress;
 mod resource;
+mod webhook;
 
 use kinds::autoscaling::conversion as autoscaling;
 use tree::Value;
@@ -34,6 +35,10 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
     match (kind, api_version) {
         ("PodDisruptionBudget", "policy/v1beta1") => aliases::budget_of_v1beta1(object),
         ("Ingress", "networking.k8s.io/v1beta1") => ingress::to_v1(object),
+        (
+            "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration",
+            "admissionregistration.k8s.io/v1beta1",
+        ) => webhook::to_v1(object),
         _ => {}
     }
 }
