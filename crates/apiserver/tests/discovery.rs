@@ -201,6 +201,21 @@ async fn without_seats_for_jane() -> World {
 }
 
 #[tokio::test]
+async fn lists_from_memory_find_the_seats_taken() {
+    let mut config = config(true);
+    config.max_in_flight = (1, 1);
+    let world = World::with(config);
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    let lists = (0..20).map(|_| ask(&world, "/api/v1/namespaces"));
+    let mut lists = Box::pin(futures::future::join_all(lists));
+    assert!(futures::poll!(&mut lists).is_pending());
+    let text = world.get("/metrics").await.text;
+    let waiting = "apiserver_flowcontrol_current_inqueue_requests{flow_schema=\"global-default\",";
+    assert!(text.lines().any(|line| line.starts_with(waiting) && !line.ends_with(" 0")), "{text}");
+    assert!(lists.await.iter().all(|(code, ..)| *code == 403));
+}
+
+#[tokio::test]
 async fn what_waits_is_not_in_flight() {
     let world = without_seats_for_jane().await;
     let mut waiting = Box::pin(ask(&world, "/api/v1/namespaces/default/pods/a"));

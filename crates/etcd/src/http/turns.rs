@@ -3,7 +3,8 @@
 //! With a task for each stream an event that a hundred watches of a connection wait for wakes a hundred tasks,
 //! on any thread, and each wakes the connection again. Here it wakes one task, once; that takes a turn: every
 //! stream with something to do, then the connection, and then the bytes go out together. What a stream computes
-//! keeps its neighbours waiting, so long work is to be spawned.
+//! keeps its neighbours waiting, so long work is to be spawned. And a turn has a [`SLICE`] of time: else a client
+//! with a thousand requests under way would get a thousand times the share of one with a single request.
 
 use std::{
     future::Future,
@@ -14,15 +15,21 @@ use std::{
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll, Wake, Waker},
+    time::Duration,
 };
 
 use futures::{FutureExt, Stream, stream::FuturesUnordered, task::AtomicWaker};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::Instant,
+};
 
 use super::{BoxError, Wire};
 
 /// After so many rounds in one turn the bytes go out and others get the thread.
 const ROUNDS: usize = 8;
+/// Likewise after so long. The streams that are left are the first in the next turn.
+const SLICE: Duration = Duration::from_millis(2);
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -59,6 +66,38 @@ struct Bell {
 struct Task {
     in_turn: AtomicBool,
     waker: AtomicWaker,
+    /// Of the present turn.
+    end: Mutex<Option<Instant>>,
+}
+
+impl Task {
+    fn begin_turn(&self) {
+        self.in_turn.store(true, SeqCst);
+        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + SLICE);
+    }
+
+    fn is_late(&self) -> bool {
+        self.end.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|end| Instant::now() >= end)
+    }
+}
+
+/// A stream among the others. Their set stops only for one that is ready, so the one that has used up the turn says that it
+/// is, and gives back what it has left to do.
+struct Sliced {
+    work: Option<Work>,
+    task: Arc<Task>,
+}
+
+impl Future for Sliced {
+    type Output = Option<Work>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Work>> {
+        match self.work.as_mut().map(|work| work.as_mut().poll(cx)) {
+            None | Some(Poll::Ready(())) => Poll::Ready(None),
+            Some(Poll::Pending) if self.task.is_late() => Poll::Ready(self.work.take()),
+            Some(Poll::Pending) => Poll::Pending,
+        }
+    }
 }
 
 impl Wake for Bell {
@@ -93,7 +132,7 @@ pub struct Turns<C, S> {
     connection: Pin<Box<C>>,
     wire: Wire<S>,
     begun: Begun,
-    streams: FuturesUnordered<Work>,
+    streams: FuturesUnordered<Sliced>,
     task: Arc<Task>,
     connection_bell: Arc<Bell>,
     streams_bell: Arc<Bell>,
@@ -145,28 +184,46 @@ where
         .await
     }
 
-    fn turn(&mut self, connection_waker: &Waker) {
+    fn add(&mut self, work: Work) {
+        self.streams.push(Sliced { work: Some(work), task: self.task.clone() });
+    }
+
+    /// Runs the streams that have something to do. Whether the time was over first.
+    fn run_streams(&mut self, waker: &Waker) -> bool {
+        let cx = &mut Context::from_waker(waker);
+        while let Poll::Ready(Some(left)) = Pin::new(&mut self.streams).poll_next(cx) {
+            if let Some(work) = left {
+                self.add(work);
+            }
+            if !self.streams.is_empty() && self.task.is_late() {
+                self.streams_bell.rung.store(true, SeqCst);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether its time was over before its work.
+    fn turn(&mut self, connection_waker: &Waker) -> bool {
         let streams_waker = Waker::from(self.streams_bell.clone());
         for _ in 0..ROUNDS {
-            if self.streams_bell.answer() {
-                let cx = &mut Context::from_waker(&streams_waker);
-                while let Poll::Ready(Some(())) = Pin::new(&mut self.streams).poll_next(cx) {}
-            }
+            let is_late = self.streams_bell.answer() && self.run_streams(&streams_waker);
             if self.connection_bell.answer() {
                 let cx = &mut Context::from_waker(connection_waker);
                 if let Poll::Ready(ended) = self.connection.as_mut().poll(cx) {
                     self.ended = Some(ended);
-                    return;
+                    return false;
                 }
                 for stream in self.begun.take() {
-                    self.streams.push(stream);
+                    self.add(stream);
                     self.streams_bell.rung.store(true, SeqCst);
                 }
             }
-            if !self.streams_bell.rings() && !self.connection_bell.rings() {
-                return;
+            if is_late || (!self.streams_bell.rings() && !self.connection_bell.rings()) {
+                return is_late;
             }
         }
+        false
     }
 }
 
@@ -180,10 +237,11 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         this.task.waker.register(cx.waker());
-        this.task.in_turn.store(true, SeqCst);
+        this.task.begin_turn();
         let waker = Waker::from(this.connection_bell.clone());
+        let mut is_late = false;
         if this.ended.is_none() {
-            this.turn(&waker);
+            is_late = this.turn(&waker);
             if this.ended.is_some() {
                 // An upgraded connection goes on without us.
                 this.wire.stop_gathering();
@@ -199,10 +257,49 @@ where
         if let Some(ended) = this.ended.take_if(|ended| ended.is_err() || sent.is_ready()) {
             return Poll::Ready(ended);
         }
-        // Rung too late for this turn, or in more rounds than one turn has.
-        if this.streams_bell.rings() || this.connection_bell.rings() {
+        if is_late {
+            // It is woken when the runtime has looked for what has arrived. Woken at once, it would keep that from
+            // happening for sixty turns.
+            let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
+        } else if this.streams_bell.rings() || this.connection_bell.rings() {
+            // Rung too late for this turn, or in more rounds than one turn has.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::rt::Executor as _;
+
+    use super::*;
+
+    /// Half of the streams end with their work, as reads do; the others wait after it, as writes do.
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_ends_with_its_time_and_the_next_goes_on_in_order() {
+        let (begun, done) = (Begun::default(), Arc::new(Mutex::new(Vec::new())));
+        let mut waiting = Vec::new();
+        for number in 0..8 {
+            let (done, (answer, answered)) = (done.clone(), tokio::sync::oneshot::channel::<()>());
+            waiting.push(answer);
+            begun.execute(async move {
+                let _ = tokio::time::advance(SLICE / 2).now_or_never();
+                done.lock().unwrap().push(number);
+                if number >= 4 {
+                    let _ = answered.await;
+                }
+            });
+        }
+        let (ours, _theirs) = tokio::io::duplex(1);
+        let mut turns = Turns::new(std::future::pending(), Wire::new(ours), begun);
+        for until in [2, 4, 6, 8, 8] {
+            assert!(futures::poll!(&mut turns).is_pending());
+            assert_eq!(*done.lock().unwrap(), Vec::from_iter(0..until));
+        }
+        assert_eq!(turns.streams.len(), 4);
+        drop(waiting);
+        assert!(futures::poll!(&mut turns).is_pending());
+        assert!(turns.streams.is_empty(), "those that were interrupted are still woken");
     }
 }

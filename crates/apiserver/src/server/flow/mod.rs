@@ -144,7 +144,8 @@ impl FlowControl {
             priority_level_uid: class.level.uid.clone(),
             ..Admitted::default()
         };
-        let width = if class.level.limited.is_some() { self.sizes.estimate(server, info, query) } else { 1 };
+        let is_limited = class.level.limited.is_some();
+        let width = if is_limited { self.sizes.estimate(server, info, query) } else { 1 };
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
@@ -152,6 +153,11 @@ impl FlowControl {
         match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
+                // A list from memory is done before the next is looked at, and so would never find the seats taken: a
+                // flood would wait for a thread, ahead of everybody, instead of in its level's queues.
+                if is_limited && info.verb == "list" {
+                    tokio::task::yield_now().await;
+                }
                 Ok(admitted)
             }
             Err(refusal) => {
