@@ -161,14 +161,17 @@ async fn requests_are_classified() {
     assert_eq!((code, &headers["schema"]), (200, &default));
     assert_eq!(ask(&world, "/api/v1/pods").await.1["schema"], default, "403 or not");
     // A schema and a level of one's own count at once, and refuse what is too much.
+    let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 1}});
     let level = json!({"metadata": {"name": "narrow"}, "spec": {"type": "Limited",
-        "limited": {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}}}});
+        "limited": {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response}}});
     let level = uid(world.post(&format!("{group}/prioritylevelconfigurations"), level).await.ok());
     let schema = json!({"metadata": {"name": "jane"}, "spec": {"matchingPrecedence": 10,
         "priorityLevelConfiguration": {"name": "narrow"},
         "rules": [{"subjects": [{"kind": "User", "user": {"name": "jane"}}],
             "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/version"]}]}]}});
     let schema = uid(world.post(&format!("{group}/flowschemas"), schema).await.ok());
+    let mut waiting = Box::pin(ask(&world, "/version"));
+    assert!(futures::poll!(&mut waiting).is_pending());
     let (code, headers, text) = ask(&world, "/version").await;
     assert_eq!(code, 429, "{text}");
     assert_eq!(headers, json!({"schema": schema, "level": level, "retry": "1"}));

@@ -358,11 +358,13 @@ impl State {
         };
         let free = self.has_room(level, width);
         let room = self.levels.entry(level.clone()).or_default();
-        if free && room.waiting == 0 {
+        let queuing = room.limited.and_then(|limited| limited.queue);
+        // Where nobody can wait, one request at a time gets in even without a seat, as upstream.
+        if (free || queuing.is_none() && room.requests == 0) && room.waiting == 0 {
             room.begin(schema, width);
             return Ok((None, width));
         }
-        let Some(queuing) = room.limited.and_then(|limited| limited.queue) else {
+        let Some(queuing) = queuing else {
             return Err(Refusal::ConcurrencyLimit);
         };
         let arrived = room.queues.now();
@@ -497,6 +499,18 @@ mod tests {
         // The first does not wait.
         tokio::join!(keep(5), keep(2));
         assert_eq!(levels.dump("dump_queues").unwrap()[1][3], "2.00000000ss");
+    }
+
+    #[tokio::test]
+    async fn without_seats_and_queues_one_gets_in_at_a_time() {
+        let levels = Levels::new(1);
+        let seatless = level("seatless", 0, 0, None);
+        levels.set([&seatless].into_iter());
+        let enter = || levels.enter(claim(&seatless.name, &seatless.name), PATIENCE);
+        let seat = enter().await.ok().unwrap();
+        assert_eq!(enter().await.err(), Some(Refusal::ConcurrencyLimit));
+        drop(seat);
+        assert!(enter().await.is_ok());
     }
 
     #[test]
