@@ -356,6 +356,26 @@ async fn a_start_leaves_the_successor_of_an_old_api_service_alone() {
 }
 
 #[tokio::test]
+async fn a_start_deletes_the_default_flow_schemas_of_other_releases() {
+    let mut world = cluster(true).await;
+    let schemas = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+    // Of the name `system` there is a default level, but no schema.
+    let table =
+        [("endpoint-controller", "true", 404), ("system", "1", 404), ("own", "false", 200), ("odd", "", 200)];
+    for (name, auto, _) in table {
+        let schema = json!({"metadata": {"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": auto}},
+            "spec": {"priorityLevelConfiguration": {"name": "system"}}});
+        world.post(schemas, schema).await.ok();
+    }
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    for (name, _, code) in table {
+        assert_eq!(world.get(&format!("{schemas}/{name}")).await.code, code, "{name}");
+    }
+    world.get(&format!("{schemas}/system-nodes")).await.ok();
+}
+
+#[tokio::test]
 async fn another_range_of_services_hinders_no_start() {
     let mut world = cluster(true).await;
     let mut config = config(true);

@@ -3,8 +3,12 @@
 
 use tree::{Value, json};
 
+use crate::server::features::boolean;
+
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
+/// Says whether an object is the server's to keep (KEP-1040).
+pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
 /// Name, shares, lendable percentage, and queues (number, hand size), or none: refuse.
 type Level = (&'static str, i64, i64, Option<(i64, i64)>);
@@ -22,7 +26,7 @@ const LEVELS: [Level; 7] = [
 const EVERYBODY: &[&str] = &["system:unauthenticated", "system:authenticated"];
 
 fn metadata(name: &str) -> Value {
-    json!({"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": "true"}})
+    json!({"name": name, "annotations": {AUTO_UPDATE: "true"}})
 }
 
 fn level((name, shares, lendable, queues): Level) -> Value {
@@ -120,6 +124,18 @@ pub fn objects() -> tree::List {
         schema("catch-all", "catch-all", 10000, USER, everything(groups(EVERYBODY))),
     ]);
     out.into()
+}
+
+/// What [`AUTO_UPDATE`] says, if it is there and can be read.
+pub fn auto_update(object: &Value) -> Option<bool> {
+    object["metadata"]["annotations"][AUTO_UPDATE].as_str().and_then(boolean)
+}
+
+/// Whether an object of this kind is the server's but none of the `defaults`: another release has made it.
+pub fn is_obsolete(object: &Value, kind: &str, defaults: &[Value]) -> bool {
+    let name = &object["metadata"]["name"];
+    auto_update(object) == Some(true)
+        && !defaults.iter().any(|default| default["kind"] == kind && default["metadata"]["name"] == *name)
 }
 
 /// The schemas that do not say rightly whether the priority level is there that they name, as they should be.

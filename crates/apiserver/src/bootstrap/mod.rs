@@ -232,7 +232,7 @@ impl Duty {
                 sum_up_roles(server).await
             }
             Self::PriorityClasses => ensure_all(server, system::priority_classes(), reconcile::leave).await,
-            Self::FlowControl => ensure_all(server, flow_control::objects(), reconcile::automatic).await,
+            Self::FlowControl => keep_flow_control(server).await,
             Self::FlowSchemas => judge_flow_schemas(server).await,
             Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::since).await,
             Self::Objects => keep(server).await,
@@ -339,6 +339,26 @@ async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
             // Somebody else was quicker: what is left is the controller's work.
             Err(status) if status.is_conflict() || status.is_not_found() => {}
             Err(status) => return Err(status),
+        }
+    }
+    Ok(())
+}
+
+/// The default flow schemas and priority levels are those of this release, and no others.
+async fn keep_flow_control(server: &Arc<ApiServer>) -> Result<(), Status> {
+    let defaults = flow_control::objects();
+    ensure_all(server, defaults.clone(), reconcile::automatic).await?;
+    for plural in ["flowschemas", "prioritylevelconfigurations"] {
+        let Some(resource) = api::resource(flow_control::GROUP, "v1", plural) else { continue };
+        for object in server.storage.read_all(resource, "") {
+            if !flow_control::is_obsolete(&object, &resource.kind, &defaults) {
+                continue;
+            }
+            match write(server, resource, Method::DELETE, &object).await {
+                // Somebody else was quicker: what is left is looked at the next time.
+                Err(status) if status.is_conflict() || status.is_not_found() => {}
+                other => other?,
+            }
         }
     }
     Ok(())

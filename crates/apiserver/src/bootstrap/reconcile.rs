@@ -5,6 +5,7 @@
 use apimachinery::labels::Selector;
 use tree::{Map, Value};
 
+use super::flow_control;
 use super::policy::AUTO_UPDATE;
 use crate::authorization::rbac::{Rule, escalation};
 
@@ -66,19 +67,25 @@ pub fn endpoints(existing: &Value, expected: &Value) -> Change {
     }
 }
 
-/// As [`contain`], as long as nobody has turned updates off by annotation (KEP-1040).
+/// The spec is the expected one, as long as nobody has turned updates off by annotation (KEP-1040). Where that says
+/// nothing, a spec that somebody has changed is theirs, and the annotation is made to say which it is.
 pub fn automatic(existing: &Value, expected: &Value) -> Change {
-    const KEY: &str = "apf.kubernetes.io/autoupdate-spec";
     let mandatory = matches!(expected["metadata"]["name"].as_str(), Some("exempt" | "catch-all"));
-    if !mandatory && existing["metadata"]["annotations"][KEY] != "true" {
-        return Change::Nothing;
+    let said = flow_control::auto_update(existing);
+    let is_updated = mandatory || said.unwrap_or(existing["metadata"]["generation"].as_i64() == Some(1));
+    let mut new = existing.clone();
+    if said != Some(is_updated) {
+        let (key, value) = (flow_control::AUTO_UPDATE, is_updated.to_string());
+        merge(&mut new, &tree::json!({"metadata": {"annotations": {key: value}}}));
     }
-    // The shares of the exempt level are the administrator's.
-    let mut expected = expected.clone();
-    if let (Some(own), Some(wanted)) = (existing["spec"].get("exempt"), expected["spec"].get_mut("exempt")) {
-        *wanted = own.clone();
+    if is_updated {
+        new["spec"] = expected["spec"].clone();
+        // The shares of the exempt level are the administrator's.
+        if let (Some(own), Some(wanted)) = (existing["spec"].get("exempt"), new["spec"].get_mut("exempt")) {
+            *wanted = own.clone();
+        }
     }
-    contain(existing, &expected)
+    if new == *existing { Change::Nothing } else { Change::Update(new) }
 }
 
 fn contains(existing: &Value, expected: &Value) -> bool {
@@ -306,6 +313,25 @@ mod tests {
         let mut again: tree::List = roles[2..].to_vec().into();
         again.extend(changed);
         assert_eq!(aggregate(&again), Vec::<Value>::new());
+    }
+
+    #[test]
+    fn whose_a_spec_is() {
+        let with = |auto: &str, generation: i64, spec: &Value| {
+            let key = flow_control::AUTO_UPDATE;
+            json!({"metadata": {"generation": generation, "annotations": {key: auto}}, "spec": spec.clone()})
+        };
+        let (usual, own) = (json!({"a": 1}), json!({"a": 1, "b": 2}));
+        let table = [
+            (with("true", 2, &usual), Change::Nothing),
+            (with("True", 2, &own), Change::Update(with("True", 2, &usual))),
+            (with("0", 1, &own), Change::Nothing),
+            (with("", 1, &own), Change::Update(with("true", 1, &usual))),
+            (with("maybe", 2, &own), Change::Update(with("false", 2, &own))),
+        ];
+        for (existing, change) in table {
+            assert_eq!(automatic(&existing, &with("true", 1, &usual)), change, "{existing}");
+        }
     }
 
     #[test]
