@@ -13,7 +13,7 @@ use crate::world::World;
 fn read(text: &Value) -> Result<Configuration, String> {
     let mut configuration = Configuration::default();
     configuration
-        .read(&text.to_string(), |name| Err(format!("no {name}")))
+        .read(&text.to_string(), |_| true, |name| Err(format!("no {name}")))
         .map_err(|error| error.to_string())?;
     Ok(configuration)
 }

@@ -490,7 +490,7 @@ fn with_users(users: &str) -> World {
         "{{apiVersion: apiserver.config.k8s.io/v1, kind: AdmissionConfiguration, plugins: [{plugin}]}}"
     );
     admission
-        .read(&text, |name| if name == "/k" { Ok(users.to_owned()) } else { Err(name.to_owned()) })
+        .read(&text, |_| true, |name| if name == "/k" { Ok(users.to_owned()) } else { Err(name.to_owned()) })
         .unwrap();
     let mut config = Config::new(authentication::Config::default());
     config.admission = Chain::new(&[], &[], admission);

@@ -64,8 +64,6 @@ pub enum Error {
     Kind { kind: String, api_version: String },
     #[error("the admission configuration names the plugin {0:?}, which is unknown")]
     Plugin(String),
-    #[error("the admission plugin {0} takes no configuration")]
-    Needless(String),
     #[error("reading the configuration of the admission plugin {plugin}: {why}")]
     OfPlugin { plugin: String, why: String },
 }
@@ -106,10 +104,16 @@ impl Configuration {
     }
 
     /// Reads an `AdmissionConfiguration`, in YAML or JSON. `open` reads the files that it names, relative to itself.
+    /// What it says of plugins that are off is not looked at.
     ///
     /// # Errors
     /// The first thing that is wrong, with the plugin's name.
-    pub fn read(&mut self, text: &str, open: impl Fn(&str) -> Result<String, String>) -> Result<(), Error> {
+    pub fn read(
+        &mut self,
+        text: &str,
+        is_on: impl Fn(&str) -> bool,
+        open: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<(), Error> {
         let value = parse(text).map_err(Error::Syntax)?;
         // Before there was such a kind, the file was that of these two plugins.
         let sections = [
@@ -119,7 +123,9 @@ impl Configuration {
         let mut sections =
             sections.into_iter().filter(|(_, section)| value.get(*section).is_some()).peekable();
         if value.get("kind").is_none() && sections.peek().is_some() {
-            return sections.try_for_each(|(plugin, _)| self.of_plugin(plugin, &value, &open));
+            return sections
+                .filter(|(plugin, _)| is_on(plugin))
+                .try_for_each(|(plugin, _)| self.of_plugin(plugin, &value, &open));
         }
         let document = Document::deserialize(&value).map_err(|e| Error::Syntax(e.to_string()))?;
         let known =
@@ -131,6 +137,10 @@ impl Configuration {
         for entry in document.plugins {
             if !names().any(|name| name == entry.name) {
                 return Err(Error::Plugin(entry.name));
+            }
+            if !is_on(&entry.name) {
+                tracing::warn!(plugin = %entry.name, "an admission plugin is off; its configuration has no effect");
+                continue;
             }
             // A plugin's first entry counts.
             if !seen.insert(entry.name.clone()) {
@@ -154,6 +164,11 @@ impl Configuration {
         open: &dyn Fn(&str) -> Result<String, String>,
     ) -> Result<(), Error> {
         let broken = |why: String| Error::OfPlugin { plugin: plugin.to_owned(), why };
+        // Of webhooks or of policies: to pass it over would let in what they refuse.
+        if given["staticManifestsDir"].as_str().is_some_and(|path| !path.is_empty()) {
+            let why = "staticManifestsDir needs the feature gate ManifestBasedAdmissionControlConfig, which is not built";
+            return Err(broken(why.to_owned()));
+        }
         match plugin {
             "PodSecurity" => {
                 let versions = ["v1", "v1beta1", "v1alpha1"];
@@ -195,7 +210,9 @@ impl Configuration {
             }
             webhook::MUTATING => self.mutating_credentials = credentials(given, open).map_err(broken)?,
             webhook::VALIDATING => self.validating_credentials = credentials(given, open).map_err(broken)?,
-            _ => return Err(Error::Needless(plugin.to_owned())),
+            _ => {
+                tracing::warn!(plugin, "an admission plugin takes no configuration; its entry has no effect")
+            }
         }
         Ok(())
     }
@@ -204,10 +221,6 @@ impl Configuration {
 /// Of a `WebhookAdmissionConfiguration`.
 fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> Result<Credentials, String> {
     check(given, "apiserver.config.k8s.io", &["v1"], "WebhookAdmissionConfiguration")?;
-    if given["staticManifestsDir"].as_str().is_some_and(|path| !path.is_empty()) {
-        return Err("staticManifestsDir needs the feature gate ManifestBasedAdmissionControlConfig, which is not built"
-            .to_owned());
-    }
     let path = given["kubeConfigFile"].as_str().unwrap_or_default();
     if path.is_empty() {
         return Ok(Credentials::default());

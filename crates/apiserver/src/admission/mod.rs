@@ -182,6 +182,12 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     PLUGINS.iter().map(|plugin| plugin.name)
 }
 
+/// Whether a plugin is on by default or in `enabled`, and not in `disabled`.
+pub fn is_on(name: &str, enabled: &[&str], disabled: &[&str]) -> bool {
+    let is_default = PLUGINS.iter().any(|plugin| plugin.name == name && plugin.is_default);
+    (is_default || enabled.contains(&name)) && !disabled.contains(&name)
+}
+
 /// The plugins that are on, and how they are set.
 pub struct Chain {
     plugins: Vec<&'static Plugin>,
@@ -195,10 +201,8 @@ pub struct Chain {
 impl Chain {
     /// The plugins that are on by default and those in `enabled`, without those in `disabled`.
     pub fn new(enabled: &[&str], disabled: &[&str], configuration: configuration::Configuration) -> Self {
-        let is_on = |plugin: &&Plugin| {
-            (plugin.is_default || enabled.contains(&plugin.name)) && !disabled.contains(&plugin.name)
-        };
-        let plugins: Vec<&Plugin> = PLUGINS.iter().filter(is_on).collect();
+        let plugins: Vec<&Plugin> =
+            PLUGINS.iter().filter(|plugin| is_on(plugin.name, enabled, disabled)).collect();
         let has = |name: &str| plugins.iter().any(|plugin| plugin.name == name);
         let ledger = has(resource_quota::NAME).then(resource_quota::Ledger::default);
         let webhooks = webhook::Webhooks::new(has(webhook::MUTATING), has(webhook::VALIDATING));

@@ -955,7 +955,7 @@ fn configured() {
             assert_eq!(path, "other.yaml");
             Ok(configuration.to_string())
         };
-        to.read(&file.to_string(), open).map(|()| to).map_err(|error| error.to_string())
+        to.read(&file.to_string(), |_| true, open).map(|()| to).map_err(|error| error.to_string())
     };
     let security = |defaults: Value, exemptions: Value| {
         let given = json!({"apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
@@ -993,6 +993,7 @@ fn configured() {
     let limited = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ResourceQuotaConfiguration",
         "limitedResources": [{"resource": "pods", "matchContains": ["cpu"]}]});
     assert_eq!(read("ResourceQuota", limited).unwrap().limited_resources[0].match_contains, ["cpu"]);
+    assert!(read("Priority", json!({})).is_ok());
     let faults = [
         (
             security(json!({"enforce": "none"}), json!({"usernames": [""], "namespaces": ["a", "a"]})),
@@ -1005,7 +1006,11 @@ fn configured() {
             "reading the configuration of the admission plugin PodSecurity: it is of kind \"X\" in \"v1\"; expected \
              PodSecurityConfiguration in pod-security.admission.config.k8s.io",
         ),
-        (read("Priority", json!({})), "the admission plugin Priority takes no configuration"),
+        (
+            read("ValidatingAdmissionPolicy", json!({"staticManifestsDir": "/policies"})),
+            "reading the configuration of the admission plugin ValidatingAdmissionPolicy: staticManifestsDir needs the \
+             feature gate ManifestBasedAdmissionControlConfig, which is not built",
+        ),
         (read("None", json!({})), "the admission configuration names the plugin \"None\", which is unknown"),
     ];
     for (got, expect) in faults {
@@ -1022,6 +1027,6 @@ fn the_first_entry_of_a_plugin_counts() {
     let (first, second) = (entry("cpu"), entry("memory"));
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [first, second]});
     let mut set = configuration::Configuration::default();
-    set.read(&file.to_string(), |path| Err(path.to_owned())).unwrap();
+    set.read(&file.to_string(), |_| true, |path| Err(path.to_owned())).unwrap();
     assert_eq!(set.limited_resources[0].match_contains, ["cpu"]);
 }

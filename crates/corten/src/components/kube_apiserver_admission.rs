@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use apiserver::admission::{Chain, configuration::Configuration, names};
+use apiserver::admission::{Chain, configuration::Configuration, is_on, names};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
@@ -46,7 +46,7 @@ impl AdmissionFlags {
             let directory = path.parent().map(PathBuf::from).unwrap_or_default();
             let open = |name: &str| read(&directory.join(name)).map_err(|error| format!("{error:#}"));
             configuration
-                .read(&read(path)?, open)
+                .read(&read(path)?, |plugin| is_on(plugin, &enabled, &disabled), open)
                 .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
         }
         if let Some(plugin) = enabled.iter().find(|name| configuration.lacks(name)) {
@@ -90,7 +90,7 @@ mod tests {
         let config = file(
             "admission.yaml",
             "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n- name: PodSecurity\n  \
-             path: security.yaml\n",
+             path: security.yaml\n- name: EventRateLimit\n  path: missing.yaml\n",
         );
         let set = chain(&format!(
             "--admission-control-config-file={config} --default-not-ready-toleration-seconds=5 \
@@ -99,7 +99,11 @@ mod tests {
         let set = set.unwrap();
         assert_eq!(set.configuration().not_ready_seconds, 5);
         assert_eq!(set.configuration().pod_security.exemptions.namespaces, ["free"]);
+        // Only now is its file needed.
+        let limited =
+            format!("--admission-control-config-file={config} --enable-admission-plugins=EventRateLimit");
         for (line, expect) in [
+            (limited.as_str(), "plugin EventRateLimit: "),
             ("--enable-admission-plugins=None", "invalid value 'None'"),
             ("--enable-admission-plugins=EventRateLimit", "EventRateLimit has to be set"),
             ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook has to be set"),
