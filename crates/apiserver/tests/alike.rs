@@ -362,16 +362,74 @@ async fn a_claim_is_cloned_without_naming_a_group() {
     }
 }
 
+/// Stores an object as a server did that knew nothing of these fields of its spec.
+async fn store_without(w: &World, (group, plural): (&str, &str), mut object: Value, fields: &[&str]) {
+    for field in fields {
+        object["spec"].as_object_mut().unwrap().remove(*field).unwrap();
+    }
+    let resource = api::resource(group, "v1", plural).unwrap();
+    let key =
+        apiserver::storage::key(resource, "default", object["metadata"]["name"].as_str().unwrap()).unwrap();
+    let bytes = apiserver::storage::encode(resource, &mut object).unwrap();
+    w.store.put(etcd::Put::new(key, bytes)).await.unwrap();
+}
+
+#[tokio::test]
+async fn any_write_stores_the_defaults_that_an_object_lacks_without_generation_or_owner() {
+    let w = World::new().await;
+    let labels = json!({"metadata": {"labels": {"c": "d"}}});
+    for name in ["label", "nothing", "put", "status", "delete"] {
+        let made = w.post(JOBS, job(json!({"name": name}))).await.ok();
+        store_without(&w, ("batch", "jobs"), made.clone(), &["completionMode", "suspend"]).await;
+        let path = format!("{JOBS}/{name}");
+        let by_other = format!("{path}?fieldManager=other");
+        let answer = match name {
+            "label" => w.patch("merge", &by_other, labels.clone()).await,
+            "nothing" => w.patch("merge", &by_other, json!({})).await,
+            "put" => w.put(&by_other, w.get(&path).await.ok()).await,
+            "status" => w.patch("merge", &format!("{path}/status"), json!({})).await,
+            _ => w.delete(&format!("{path}?propagationPolicy=Foreground")).await,
+        };
+        answer.ok();
+        let now = w.get(&path).await.ok();
+        assert_eq!(now["spec"], made["spec"], "{name}");
+        // A deletion makes one of its own.
+        let generation = if name == "delete" { 2 } else { 1 };
+        assert_eq!(now["metadata"]["generation"].as_i64(), Some(generation), "{name}");
+        let owners = now["metadata"]["managedFields"].as_array().unwrap();
+        let mut others = owners.iter().filter(|owner| owner["manager"] == "other");
+        assert!(others.all(|owner| owner["fieldsV1"]["f:spec"].is_null()), "{now}");
+    }
+}
+
+#[tokio::test]
+async fn a_service_from_before_dual_stack_has_the_families_that_it_had() {
+    let w = World::new().await;
+    let services = format!("{CORE}/services");
+    for (name, spec) in [
+        ("addressed", json!({"ports": [{"port": 80}]})),
+        ("headless", json!({"clusterIP": "None", "selector": {"a": "b"}})),
+        ("bare", json!({"clusterIP": "None"})),
+    ] {
+        let made = w.post(&services, json!({"metadata": {"name": name}, "spec": spec})).await.ok();
+        let newer = ["clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"];
+        store_without(&w, ("", "services"), made.clone(), &newer).await;
+        let now = w.patch("merge", &format!("{services}/{name}"), json!({})).await.ok();
+        assert_eq!(now["spec"], made["spec"]);
+        assert_eq!(now["metadata"]["managedFields"], made["metadata"]["managedFields"]);
+    }
+}
+
 /// Upstream's `Test_UpgradePVC`.
 #[tokio::test]
 async fn a_default_that_a_stored_object_lacks_is_no_change() {
     let w = World::new().await;
     let path = format!("{CORE}/persistentvolumeclaims/data");
-    let mut stored = w.post(&format!("{CORE}/persistentvolumeclaims"), claim()).await.ok();
-    stored["spec"].as_object_mut().unwrap().remove("volumeMode");
-    let claims = api::resource("", "v1", "persistentvolumeclaims").unwrap();
-    let bytes = apiserver::storage::encode(claims, &mut stored).unwrap();
-    w.store.put(etcd::Put::new("/registry/persistentvolumeclaims/default/data", bytes)).await.unwrap();
+    let mut copy = claim();
+    copy["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "other"});
+    let made = w.post(&format!("{CORE}/persistentvolumeclaims"), copy).await.ok();
+    store_without(&w, ("", "persistentvolumeclaims"), made.clone(), &["volumeMode", "dataSourceRef"]).await;
+    assert_eq!(w.get(&path).await.ok()["spec"]["dataSourceRef"], made["spec"]["dataSourceRef"]);
     assert_eq!(w.patch("merge", &path, json!({"spec": {"volumeMode": "Block"}})).await.fault().0, 422);
     let changed = w.patch("merge", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
     assert_eq!(changed["spec"]["volumeMode"], "Filesystem");

@@ -6,7 +6,9 @@ use tree::Value;
 
 use super::{
     generic::{Outcome, Scope},
-    hooks, meta, strategy,
+    hooks, meta,
+    old::Old,
+    strategy,
 };
 use crate::{
     handlers::options::DeleteOptions,
@@ -51,7 +53,7 @@ impl Scope<'_> {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 return ours.map(|last| (self.after(last, true), true)).ok_or_else(|| self.not_found());
             };
-            let old = self.decode(&kv).await?;
+            let Old { object: old, stored } = self.old(&kv).await?;
             // Another has its name by now, and is not meant.
             if let Some(last) = ours.take_if(|last| meta::text(last, "uid") != meta::text(&old, "uid")) {
                 return Ok((self.after(last, true), true));
@@ -80,7 +82,7 @@ impl Scope<'_> {
             if let Some((mut object, remove)) = marked {
                 // One that is marked so already stays as it is: else whoever deletes it at each of its events would never end.
                 if !options.dry_run && object != last {
-                    let value = self.server.encode(self.resource, &mut object, Some((&kv, &last))).await?;
+                    let value = self.server.encode(self.resource, &mut object, Some((&kv, &stored))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
                         Ok(written) => {
                             self.server.storage.note_written(

@@ -21,7 +21,7 @@ use etcd::{KeyValue, Watch};
 use tokio::time::Instant;
 use tree::Value;
 
-use super::{conversion, hooks, meta, owners_versions::Versions, privileged, strategy};
+use super::{conversion, hooks, meta, old::Old, owners_versions::Versions, privileged, strategy};
 use crate::{
     admission::{self, policy::conversions::Conversions},
     admission::{image_policy_webhook, namespace_auto_provision, namespace_lifecycle},
@@ -562,10 +562,10 @@ impl Scope<'_> {
                     done => return done.map(|outcome| (outcome, true)),
                 }
             };
-            let old = self.decode(&kv).await?;
+            let old = self.old(&kv).await?;
             let new = match owners == Owners::Given && custom::needs_webhook(self.resource) {
-                true => apart(|| self.apply_converting(&old, change)).await?,
-                false => change(Some(&old))?,
+                true => apart(|| self.apply_converting(&old.object, change)).await?,
+                false => change(Some(&old.object))?,
             };
             let is_overtaken = || {
                 self.server.storage.store().get(&key).is_none_or(|now| now.mod_revision != kv.mod_revision)
@@ -593,7 +593,7 @@ impl Scope<'_> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
-            let old = self.decode(&kv).await?;
+            let Old { object: old, stored } = self.old(&kv).await?;
             let mut new = change(Some(&old))?;
             // Upstream writes a status through its own client, and a binding past all that.
             if self.subresource == "status" {
@@ -603,7 +603,7 @@ impl Scope<'_> {
             if dry_run {
                 return Ok(());
             }
-            let value = self.encode(&mut new, Some((&kv, &old))).await?;
+            let value = self.encode(&mut new, Some((&kv, &stored))).await?;
             let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
             if let Ok(written) = written {
                 self.server.storage.note_written(self.resource, &written, new, Some(&kv), Known::default());
@@ -618,7 +618,7 @@ impl Scope<'_> {
         &self,
         key: &Bytes,
         kv: &Arc<KeyValue>,
-        old: Value,
+        Old { object: old, stored }: Old,
         mut new: Value,
         options: &WriteOptions,
         owners: Owners,
@@ -699,12 +699,12 @@ impl Scope<'_> {
             return Ok(Some(Outcome::Object(new)));
         }
         if options.dry_run {
-            return match new == old {
+            return match new == stored {
                 true => self.stored(kv.clone()).await.map(Some),
                 false => self.as_if_stored(new).await.map(Some),
             };
         }
-        let value = self.encode(&mut new, Some((kv, &old))).await?;
+        let value = self.encode(&mut new, Some((kv, &stored))).await?;
         if value == kv.value && !self.server.storage.is_stale(kv) {
             // Nothing changed: no new revision.
             if let Some(reservation) = reservation {
@@ -754,12 +754,6 @@ impl Scope<'_> {
         }
     }
 
-    /// A stored object, in the resource's version.
-    pub(super) async fn decode(&self, kv: &Arc<KeyValue>) -> Result<Value, Status> {
-        let kv = self.server.in_version(self.resource, kv.clone()).await?;
-        self.server.storage.decode(self.resource, &kv)
-    }
-
     /// What was stored, to be shown in the resource's version.
     pub(super) async fn stored(&self, kv: Arc<KeyValue>) -> Result<Outcome, Status> {
         self.server.in_version(self.resource, kv).await.map(Outcome::Stored)
@@ -769,7 +763,9 @@ impl Scope<'_> {
     async fn as_if_stored(&self, mut object: Value) -> Result<Outcome, Status> {
         let version = object["metadata"].get("resourceVersion").cloned();
         let value = self.encode(&mut object, None).await?;
-        let mut read = self.decode(&Arc::new(KeyValue { value, ..KeyValue::default() })).await?;
+        let kv = Arc::new(KeyValue { value, ..KeyValue::default() });
+        let kv = self.server.in_version(self.resource, kv).await?;
+        let mut read = self.server.storage.decode(self.resource, &kv)?;
         meta::set(&mut read, "resourceVersion", version);
         Ok(Outcome::Object(read))
     }

@@ -15,6 +15,7 @@ pub(crate) mod deprecation;
 pub mod generic;
 pub mod managed_fields;
 pub mod meta;
+mod old;
 pub mod owners_versions;
 mod privileged;
 pub mod repeated;
@@ -44,6 +45,8 @@ use crate::{
 
 /// What a kind does besides what all do.
 pub struct Hooks {
+    /// Adds to a stored object, before a write of it, what it is too old to have and no default can say.
+    pub fill_old: fn(&ApiServer, &mut Value),
     /// Before a write of the object itself: `(scope, new, old, dry run)`. What it reserves is given back unless
     /// the write succeeds.
     /// The strategy prepares the object before it, and again after it.
@@ -77,6 +80,7 @@ type BesideWrite = fn(&Scope<'_>, &Value, &Reservation) -> Result<Beside, Status
 type Faults = fn(&Scope<'_>, &Value, Option<&Value>) -> ErrorList;
 
 const NONE: Hooks = Hooks {
+    fill_old: |_, _| {},
     begin_write: None,
     reserves: false,
     beside_write: |_, _, _| Ok(Beside::default()),
@@ -92,6 +96,7 @@ const NONE: Hooks = Hooks {
 
 static PLAIN: Hooks = NONE;
 static SERVICES: Hooks = Hooks {
+    fill_old: |server, service| server.allocators.fill_old(service),
     begin_write: Some(core::service_hooks::begin_write),
     reserves: true,
     beside_write: core::service_hooks::beside_write,

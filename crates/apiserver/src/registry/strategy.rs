@@ -170,29 +170,6 @@ pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) 
 
 /// Every fault of a change. `passed`: see [`ErrorList::unless_passed`].
 pub fn validate_update(
-    kind: (&Resource, &str),
-    server: &ApiServer,
-    new: &Value,
-    old: &Value,
-    passed: Option<Value>,
-    warnings: &Warnings,
-) -> ErrorList {
-    let errors = faults_of_change(kind, server, new, old, passed, warnings);
-    if errors.is_empty() || custom::of(kind.0).is_some() {
-        return errors;
-    }
-    // An object that is older than a field gets its default with this write, which is no change of it.
-    // Upstream fills in defaults whenever it reads; here only a write that would be refused pays for that.
-    let mut filled = old.clone();
-    kinds::defaults::apply(kind.0.object, &mut filled);
-    if filled == *old {
-        return errors;
-    }
-    let left = faults_of_change(kind, server, new, &filled, None, warnings);
-    if left.is_empty() { left } else { errors }
-}
-
-fn faults_of_change(
     (resource, subresource): (&Resource, &str),
     server: &ApiServer,
     new: &Value,

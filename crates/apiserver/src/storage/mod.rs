@@ -211,12 +211,17 @@ impl Storage {
 
     /// A stored object as a value in the resource's version, with its resourceVersion.
     pub fn decode(&self, resource: &Resource, kv: &KeyValue) -> Result<Value, Status> {
-        let mut value = match self.written(resource, kv) {
-            Some(object) => object,
-            None => decode(resource, &kv.value)?,
+        self.recall(resource, kv).map(|(value, _)| value)
+    }
+
+    /// [`Storage::decode`], and whether the value is what this server has written lately, not made of the bytes.
+    pub(crate) fn recall(&self, resource: &Resource, kv: &KeyValue) -> Result<(Value, bool), Status> {
+        let (mut value, written_lately) = match self.written(resource, kv) {
+            Some(object) => (object, true),
+            None => (decode(resource, &kv.value)?, false),
         };
         meta::set(&mut value, "resourceVersion", Some(kv.mod_revision.to_string().into()));
-        Ok(value)
+        Ok((value, written_lately))
     }
 
     /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `found` is

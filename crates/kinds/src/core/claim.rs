@@ -23,11 +23,12 @@ pub const STRATEGY: Strategy = Strategy {
     validate: |claim, errors| spec(&claim["spec"], Lenient::default(), &Path::new("spec"), errors),
     validate_update,
     warnings,
-    // Upstream stores a new claim without its phase.
+    // Upstream stores a new claim without its phase, and an old one has only `dataSource`.
     complete: Some(|claim| {
         if text(&claim["status"], "phase").is_empty() {
             claim["status"]["phase"] = json!("Pending");
         }
+        agree(&mut claim["spec"]);
     }),
     ..GENERIC
 };

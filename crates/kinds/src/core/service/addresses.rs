@@ -17,14 +17,6 @@ fn list(spec: &Value, field: &str) -> Value {
     spec.get(field).cloned().unwrap_or_else(|| json!([]))
 }
 
-/// The cluster IPs of a stored Service. One from before v1.20 has only `clusterIP`.
-fn stored(spec: &Value) -> &[Value] {
-    match items(spec, "clusterIPs") {
-        [] if !text(spec, "clusterIP").is_empty() => std::slice::from_ref(&spec["clusterIP"]),
-        all => all,
-    }
-}
-
 /// Upstream's `ValidateServiceClusterIPsRelatedFields`.
 pub fn cluster(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if is_external_name(spec) {
@@ -115,11 +107,11 @@ pub fn change(new: &Value, old: &Value, errors: &mut ErrorList) {
             errors.push(Error::invalid(&Path::new("spec.ipFamilyPolicy"), shown, why));
         }
     };
-    let (headless, was_headless) = (is_headless(new), stored(old) == [json!("None")]);
+    let (headless, was_headless) = (is_headless(new), is_headless(old));
     let once = "may not change once set";
     if !(headless && was_headless) {
         let path = Path::new("spec.clusterIPs");
-        let (now, was) = (items(new, "clusterIPs"), stored(old));
+        let (now, was) = (items(new, "clusterIPs"), items(old, "clusterIPs"));
         let shown = || list(new, "clusterIPs");
         if now.len() == was.len() {
             for (index, _) in now.iter().zip(was).enumerate().filter(|(_, (now, was))| now != was) {

@@ -9,7 +9,7 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
     }
     let Some(default) = families.first().copied() else { return Ok(()) };
     let headless = is_headless(service);
-    let selectorless = service["spec"]["selector"].as_object().is_none_or(|s| s.is_empty());
+    let selectorless = is_selectorless(service);
     if service["spec"]["ipFamilyPolicy"].is_null() {
         let before = old.map(|o| o["spec"]["ipFamilyPolicy"].clone()).filter(|p| !p.is_null());
         service["spec"]["ipFamilyPolicy"] = match before {
@@ -84,7 +84,6 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
         }
     }
     fail(service, &errors)?;
-    let other = |f: &str| if f == "IPv4" { "IPv6" } else { "IPv4" }.to_owned();
     if headless && selectorless {
         if wanted.is_empty() {
             wanted.push(default.to_owned());
@@ -120,6 +119,34 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
         service["spec"]["clusterIPs"] = json!(addresses);
     }
     Ok(())
+}
+
+/// The families that a stored Service without any has had all along. Nothing is judged: the cluster may have others by now.
+pub(super) fn fill_old(families: &[&str], service: &mut Value) {
+    let had: Vec<String> = match families.first().copied().filter(|_| is_headless(service)) {
+        Some(default) if is_selectorless(service) => vec![default.to_owned(), other(default)],
+        Some(default) => vec![default.to_owned()],
+        None => {
+            // Not parsed: upstream once stored addresses with leading zeros.
+            let of = |address: String| if address.contains(':') { "IPv6" } else { "IPv4" }.to_owned();
+            strings(&service["spec"]["clusterIPs"]).into_iter().map(of).collect()
+        }
+    };
+    let policy = match had.len() {
+        0 => return,
+        1 => "SingleStack",
+        _ => "RequireDualStack",
+    };
+    service["spec"]["ipFamilyPolicy"] = json!(policy);
+    service["spec"]["ipFamilies"] = json!(had);
+}
+
+fn is_selectorless(service: &Value) -> bool {
+    service["spec"]["selector"].as_object().is_none_or(|s| s.is_empty())
+}
+
+fn other(family: &str) -> String {
+    if family == "IPv4" { "IPv6" } else { "IPv4" }.to_owned()
 }
 
 fn fail(service: &Value, errors: &[field::Error]) -> Result<(), Status> {

@@ -179,6 +179,14 @@ impl Allocators {
         state.unlisted_ports.retain(|port| !(known.port_listed)(*port));
     }
 
+    /// Gives a stored Service from before v1.20, which has only `clusterIP`, the fields of dual stack.
+    pub fn fill_old(&self, service: &mut Value) {
+        if service["spec"]["type"] != "ExternalName" && service["spec"]["ipFamilies"][0].is_null() {
+            kept::addresses(service, &Value::Null);
+            families::fill_old(&self.families, service);
+        }
+    }
+
     /// Gives back what a deleted Service held.
     pub fn release(&self, service: &Value) {
         self.written(&[], &held_addresses(service), &held_ports(service));
