@@ -6,9 +6,9 @@ use std::sync::Arc;
 use api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use client::{Client, Key, Store, WorkQueue};
+use kinds::certificates::signers::{Asked, KUBELET_CLIENT, fault};
 
-use super::request::{Asked, fault};
-use super::{KUBELET_CLIENT, QUEUE, WORKERS, has, is_issued};
+use super::{QUEUE, WORKERS, has, is_issued};
 use crate::context::{Context, enqueue_unless_deleted, name};
 use crate::error::Doing;
 use crate::{Error, Result};
@@ -138,7 +138,7 @@ mod tests {
         check("system:bootstrap:x", KUBELET_CLIENT, &client, None, &["nodeclient"]);
         check("system:node:b", KUBELET_CLIENT, &client, None, &["nodeclient"]);
         check("system:node:a", KUBELET_CLIENT, &["client auth"], None, &[]);
-        check("system:node:a", super::super::SERVING, &client, None, &[]);
+        check("system:node:a", kinds::certificates::signers::SERVING, &client, None, &[]);
         check("system:node:a", "example.com/other", &client, None, &[]);
         check("system:node:a", KUBELET_CLIENT, &client, Some("Approved"), &[]);
         check("system:node:a", KUBELET_CLIENT, &client, Some("Denied"), &[]);

@@ -4,11 +4,10 @@
 use apimachinery::time::format;
 use jiff::Timestamp;
 use kinds::certificates::pem;
+use kinds::certificates::signers::{ATTRIBUTES, Asked};
 use kinds::der;
 use kinds::private_key::{Algorithm, PrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-use super::request::{ATTRIBUTES, Asked};
 
 /// Certificates count from this many seconds ago, since clocks differ.
 const BACKDATE: i64 = 300;
@@ -262,7 +261,7 @@ mod tests {
     }
 
     fn sign(authority: &Authority, usages: &[String], seconds: i64, now: i64) -> Result<Vec<u8>, String> {
-        let jane = Asked::parse(include_bytes!("testdata/jane.csr")).unwrap();
+        let jane = Asked::parse(include_bytes!("../../../kinds/src/certificates/testdata/jane.csr")).unwrap();
         let now = Timestamp::from_second(now).unwrap();
         let terms = Terms { usages, seconds, now, serial: [0x9f; 16] };
         let text = authority.sign(&jane, &terms).map_err(|error| error.to_string())?;

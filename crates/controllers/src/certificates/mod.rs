@@ -1,11 +1,10 @@
 //! CertificateSigningRequests: [`approver`] says yes to kubelets that may ask, [`signer`] signs what was approved,
-//! [`cleaner`] deletes what is settled or forgotten. [`request`] is what is asked for and who may ask for what,
-//! [`authority`] makes the certificate.
+//! [`cleaner`] deletes what is settled or forgotten. [`kinds::certificates::signers`] is what is asked for and who may
+//! ask for what, [`authority`] makes the certificate.
 
 pub(crate) mod approver;
 mod authority;
 pub(crate) mod cleaner;
-mod request;
 pub(crate) mod signer;
 
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
@@ -13,11 +12,6 @@ use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequest
 /// Upstream's name for the queues of all of them.
 const QUEUE: &str = "certificate";
 const WORKERS: usize = 5;
-
-const SERVING: &str = "kubernetes.io/kubelet-serving";
-const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
 fn conditions(request: &CertificateSigningRequest) -> &[CertificateSigningRequestCondition] {
     request.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()

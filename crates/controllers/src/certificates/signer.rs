@@ -9,10 +9,10 @@ use std::time::Duration;
 use api::ByteString;
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use client::{Client, Key, Store, WorkQueue};
+use kinds::certificates::signers::{Asked, CLIENT, KUBELET_CLIENT, LEGACY, SERVING, fault};
 
 use super::authority::{self, Authority, Terms};
-use super::request::{Asked, fault};
-use super::{CLIENT, KUBELET_CLIENT, LEGACY, QUEUE, SERVING, WORKERS, conditions, has, is_issued};
+use super::{QUEUE, WORKERS, conditions, has, is_issued};
 use crate::context::{Context, enqueue_unless_deleted, name};
 use crate::error::Doing;
 use crate::{Error, Result};

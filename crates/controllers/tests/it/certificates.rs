@@ -54,7 +54,7 @@ async fn requests_are_approved_signed_and_deleted() {
         include_bytes!("../../src/certificates/testdata/node.csr"),
         include_bytes!("../../src/certificates/testdata/serving.csr"),
     );
-    let jane = include_bytes!("../../src/certificates/testdata/jane.csr");
+    let jane = include_bytes!("../../../kinds/src/certificates/testdata/jane.csr");
     world.fake.allow("system:bootstrap:x", "nodeclient");
     world.fake.allow("system:node:a", "selfnodeclient");
     let client = ["digital signature", "client auth"];

@@ -5,6 +5,7 @@ mod key;
 pub mod pem;
 pub mod pod_request;
 mod request;
+pub mod signers;
 mod subject;
 
 use apimachinery::field::Path;

@@ -9,14 +9,13 @@ use tree::{Value, json};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::pem;
+use super::{pem, signers::LEGACY};
 use crate::check::{int, items, text};
 use crate::meta::{STATUSES, signer_name, texts};
 
 /// Which conditions may not be taken back, and are true if they are there.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
-const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 const USAGES: [&str; 23] = [
     "any",
@@ -120,7 +119,7 @@ impl Leniency {
         let usages = || texts(&old["spec"], "usages");
         Leniency {
             both_decisions: DECISIONS.iter().all(|kind| conditions().any(|known| known == *kind)),
-            legacy_signer: text(&old["spec"], "signerName") == LEGACY_SIGNER,
+            legacy_signer: text(&old["spec"], "signerName") == LEGACY,
             duplicate_conditions: has_duplicates(conditions()),
             empty_conditions: conditions().any(str::is_empty),
             any_certificate: certificate(new) == certificate(old)
@@ -162,7 +161,7 @@ fn validate(object: &Value, lenient: &Leniency, errors: &mut ErrorList) {
         }
     }
     let signer = text(spec, "signerName");
-    if !lenient.legacy_signer && signer == LEGACY_SIGNER {
+    if !lenient.legacy_signer && signer == LEGACY {
         let why = "the legacy signerName is not allowed via this API version";
         errors.push(Error::invalid(&path.child("signerName"), signer, why));
     } else {
@@ -336,7 +335,7 @@ mod tests {
             (spec(json!({"usages": ["unknown"]})), &["spec.usages[0]: NotSupported"]),
             (spec(json!({"usages": ["any", "any"]})), &["spec.usages[1]: Duplicate"]),
             (spec(json!({"signerName": null})), &["spec.signerName: Required"]),
-            (spec(json!({"signerName": LEGACY_SIGNER})), &["spec.signerName: Invalid"]),
+            (spec(json!({"signerName": LEGACY})), &["spec.signerName: Invalid"]),
             (spec(json!({"signerName": "something"})), &["spec.signerName: Invalid"]),
             (spec(json!({"expirationSeconds": 600})), &[]),
             (spec(json!({"expirationSeconds": 599})), &["spec.expirationSeconds: Invalid"]),
@@ -389,7 +388,7 @@ mod tests {
         check(certificate("x"), certificate("x"), "status", &[]);
         // The spec does not change whatever is sent; what was bad stays.
         check(none, json!({"spec": {"signerName": "other.com/x"}}), "", &[]);
-        let legacy = json!({"spec": {"signerName": LEGACY_SIGNER, "usages": ["odd", "odd"]}});
+        let legacy = json!({"spec": {"signerName": LEGACY, "usages": ["odd", "odd"]}});
         check(legacy.clone(), legacy, "", &[]);
     }
 

@@ -3,40 +3,47 @@
 
 use std::collections::BTreeSet;
 
-use kinds::certificates::{attribute_text, request_der};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
-use super::{CLIENT, KUBELET_CLIENT, LEGACY, SERVING};
+use super::{attribute_text, is_self_signed, request_der};
+
+pub const SERVING: &str = "kubernetes.io/kubelet-serving";
+pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+pub const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
 /// The attributes of a subject that certificates carry, by the last number of `2.5.4.N`, in the order in which they
 /// are written: country, province, locality, street, postal code, organization, unit, common name, serial number.
-pub(super) const ATTRIBUTES: [u8; 9] = [6, 8, 7, 9, 17, ORGANIZATION, 11, COMMON_NAME, SERIAL_NUMBER];
+pub const ATTRIBUTES: [u8; 9] = [6, 8, 7, 9, 17, ORGANIZATION, 11, COMMON_NAME, SERIAL_NUMBER];
 const ORGANIZATION: u8 = 10;
 const COMMON_NAME: u8 = 3;
 const SERIAL_NUMBER: u8 = 5;
 
 /// A PKCS #10 request as far as a certificate takes it over.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Asked {
+pub struct Asked {
     /// By attribute; of common name and serial number there is one at most.
-    pub(super) subject: Vec<(u8, String)>,
-    pub(super) dns_names: Vec<String>,
-    pub(super) emails: Vec<String>,
-    pub(super) addresses: Vec<Vec<u8>>,
-    pub(super) uris: Vec<String>,
+    pub subject: Vec<(u8, String)>,
+    pub dns_names: Vec<String>,
+    pub emails: Vec<String>,
+    pub addresses: Vec<Vec<u8>>,
+    pub uris: Vec<String>,
     /// `SubjectPublicKeyInfo` in DER.
-    pub(super) public_key: Vec<u8>,
+    pub public_key: Vec<u8>,
 }
 
 impl Asked {
     /// Reads the first block of PEM, whose signature must be good.
-    pub(super) fn parse(text: &[u8]) -> Result<Asked, String> {
+    ///
+    /// # Errors
+    /// When it is no such request.
+    pub fn parse(text: &[u8]) -> Result<Asked, String> {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
-        if !kinds::certificates::is_self_signed(&request) {
+        if !is_self_signed(&request) {
             return Err("unable to verify certificate request signature".into());
         }
         let info = &request.certification_request_info;
@@ -67,7 +74,7 @@ impl Asked {
         self.subject.iter().filter(move |(kind, _)| *kind == attribute).map(|(_, text)| text.as_str())
     }
 
-    pub(super) fn common_name(&self) -> &str {
+    pub fn common_name(&self) -> &str {
         self.texts(COMMON_NAME).next().unwrap_or_default()
     }
 }
@@ -105,7 +112,7 @@ fn usages_fault(usages: &[String], all: [&str; 3]) -> Option<String> {
 }
 
 /// Why a signer does not sign this; `None` if it does.
-pub(super) fn fault(signer: &str, asked: &Asked, usages: &[String]) -> Option<String> {
+pub fn fault(signer: &str, asked: &Asked, usages: &[String]) -> Option<String> {
     match signer {
         SERVING => serving_fault(asked, usages),
         KUBELET_CLIENT => kubelet_client_fault(asked, usages),
@@ -161,16 +168,15 @@ fn client_fault(usages: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use kinds::certificates::pem;
-
     use super::*;
+    use crate::certificates::pem;
 
     #[test]
     fn an_attribute_that_admission_does_not_know_is_not_signed() {
         let name = |id: &[u8]| {
-            let attribute = kinds::der::sequence(&[&[&[0x06, id.len() as u8], id].concat(), b"\x0c\x01g"]);
+            let attribute = crate::der::sequence(&[&[&[0x06, id.len() as u8], id].concat(), b"\x0c\x01g"]);
             subject(
-                &X509Name::from_der(&kinds::der::sequence(&[&kinds::der::set(vec![attribute])])).unwrap().1,
+                &X509Name::from_der(&crate::der::sequence(&[&crate::der::set(vec![attribute])])).unwrap().1,
             )
         };
         assert_eq!(name(&[0x55, 0x04, 0x0a]), [(ORGANIZATION, "g".to_owned())]);
@@ -267,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_request_on_p521_is_read_as_the_api_server_has_taken_it() {
-        let keys = include_str!("../../../kinds/src/certificates/testdata/keys.txt");
+        let keys = include_str!("testdata/keys.txt");
         let request = keys.lines().find_map(|line| line.strip_prefix("p521 ")?.rsplit(' ').next()).unwrap();
         let pem =
             format!("-----BEGIN CERTIFICATE REQUEST-----\n{request}\n-----END CERTIFICATE REQUEST-----\n");
