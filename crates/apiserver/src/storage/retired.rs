@@ -28,6 +28,7 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::STANDARD};
     use tree::{Value, json};
 
     use crate::storage::{codec, decode};
@@ -81,6 +82,32 @@ mod tests {
             assert_eq!(hook["timeoutSeconds"], json!(30));
             assert_eq!(hook["failurePolicy"], "Fail");
         }
+    }
+
+    #[test]
+    fn a_certificate_request_has_the_defaults_of_its_version() {
+        let requests = api::resource("certificates.k8s.io", "v1", "certificatesigningrequests").unwrap();
+        let node = STANDARD.encode(include_str!("../../../controllers/src/certificates/testdata/node.csr"));
+        let serving =
+            STANDARD.encode(include_str!("../../../controllers/src/certificates/testdata/serving.csr"));
+        let check = |spec: Value, signer: &str| {
+            let status = json!({"conditions": [{"type": "Approved"}]});
+            let object = json!({"metadata": {"name": "a"}, "spec": spec, "status": status});
+            let stored =
+                codec::encode(requests.object, "certificates.k8s.io/v1beta1", &requests.kind, &object);
+            let shown = decode(requests, &stored.unwrap()).unwrap();
+            assert_eq!(shown["spec"]["signerName"], signer);
+            assert_eq!(shown["status"]["conditions"][0]["status"], "True");
+            shown["spec"]["usages"].clone()
+        };
+        let usages = check(json!({"request": node}), "kubernetes.io/legacy-unknown");
+        assert_eq!(usages, json!(["digital signature", "key encipherment"]));
+        let (client, server) =
+            (json!(["digital signature", "client auth"]), json!(["digital signature", "server auth"]));
+        check(json!({"request": node, "usages": client}), "kubernetes.io/kube-apiserver-client-kubelet");
+        check(json!({"request": serving, "usages": server}), "kubernetes.io/kubelet-serving");
+        check(json!({"request": serving, "usages": client}), "kubernetes.io/legacy-unknown");
+        assert_eq!(check(json!({"request": node, "usages": client, "signerName": "a.b/c"}), "a.b/c"), client);
     }
 
     /// Upstream's `TestEmptySelector`.

@@ -2,6 +2,7 @@
 //! exceptions are here, one file each, but for the autoscaler, which `kinds` knows.
 
 mod aliases;
+mod certificate_request;
 mod event;
 mod ingress;
 mod resource;
@@ -34,6 +35,7 @@ pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &s
 pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
     match (kind, api_version) {
         ("PodDisruptionBudget", "policy/v1beta1") => aliases::budget_of_v1beta1(object),
+        ("CertificateSigningRequest", "certificates.k8s.io/v1beta1") => certificate_request::to_v1(object),
         ("Ingress", "networking.k8s.io/v1beta1") => ingress::to_v1(object),
         (
             "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration",

@@ -1,0 +1,32 @@
+//! `certificates.k8s.io/v1beta1` has defaults for what `v1` demands, and a request may be older than those fields.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use kinds::certificates::signers::{Asked, KUBELET_CLIENT, LEGACY, SERVING, fault};
+use kinds::check::{items, text};
+use tree::{Value, json};
+
+/// A request that is stored in that version, with what it means by saying nothing.
+pub fn to_v1(request: &mut Value) {
+    let spec = &mut request["spec"];
+    if items(spec, "usages").is_empty() {
+        spec["usages"] = json!(["digital signature", "key encipherment"]);
+    }
+    if text(spec, "signerName").is_empty() {
+        let signer = kubelet_signer(spec).unwrap_or(LEGACY);
+        spec["signerName"] = json!(signer);
+    }
+    let conditions = request.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
+    for condition in conditions.into_iter().flatten() {
+        if text(condition, "status").is_empty() {
+            condition["status"] = json!("True");
+        }
+    }
+}
+
+/// The signer for kubelets that takes this request, if one does.
+fn kubelet_signer(spec: &Value) -> Option<&'static str> {
+    let asked = Asked::parse(&STANDARD.decode(text(spec, "request")).ok()?).ok()?;
+    let usages: Vec<String> =
+        items(spec, "usages").iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    [KUBELET_CLIENT, SERVING].into_iter().find(|signer| fault(signer, &asked, &usages).is_none())
+}
