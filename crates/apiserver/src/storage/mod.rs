@@ -354,22 +354,33 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
         return Err(broken("not a protobuf envelope".into()));
     };
     let (group, version) = gvk::split(api_version).map_err(|e| broken(e.to_string()))?;
-    let stored_type = if group == at.group && version == at.version {
-        at.object
+    let (stored_type, is_retired) = if group == at.group && version == at.version {
+        (at.object, false)
+    } else if let Some(ty) = retired::type_of((resource, at), api_version, kind) {
+        (ty, true)
     } else {
-        let known = api::object_type(group, version, kind);
-        known.or_else(|| retired::type_of((resource, at), api_version, kind)).ok_or_else(|| {
+        let known = api::object_type(group, version, kind).ok_or_else(|| {
             broken(format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))
-        })?
+        })?;
+        (known, false)
     };
     let raw = scan::raw(value).unwrap_or_default();
-    let mut object = codec::decode(stored_type, raw).map_err(broken)?;
+    let mut object = if is_retired {
+        retired::decode(stored_type, api_version, raw)
+    } else {
+        codec::decode(stored_type, raw)
+    }
+    .map_err(broken)?;
     if let Some(complete) = strategy::of(resource).complete {
         complete(&mut object);
     }
     conversion::of_retired(&mut object, kind, api_version);
+    if is_retired {
+        // Fields have come since, and their readers count on the defaults.
+        kinds::defaults::apply(at.object, &mut object);
+    }
     conversion::convert(&mut object, kind, (group, version), (&resource.group, &resource.version));
-    if stored_type != resource.object {
+    if is_retired || stored_type != resource.object {
         // Versions differ in which empty fields they show.
         codec::normalize(resource.object, &mut object).map_err(broken)?;
     }

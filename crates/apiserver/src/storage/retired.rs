@@ -2,13 +2,19 @@
 //! a cluster that has been upgraded for years has some.
 
 use apimachinery::schema::{Resource, Storage as Location, TypeId};
+use tree::Value;
 
-/// Those whose messages are, number for number, what `v1` has.
-const LIKE_V1: [&str; 12] = [
+use super::{codec, scan};
+
+/// Those whose messages are, number for number, what `v1` has. [`decode`] mends the one exception.
+const LIKE_V1: [&str; 16] = [
     "admissionregistration.k8s.io/v1beta1",
+    "apps/v1beta1",
+    "apps/v1beta2",
     "batch/v1beta1",
     "certificates.k8s.io/v1beta1",
     "coordination.k8s.io/v1beta1",
+    SLICES,
     "flowcontrol.apiserver.k8s.io/v1beta1",
     "flowcontrol.apiserver.k8s.io/v1beta2",
     "flowcontrol.apiserver.k8s.io/v1beta3",
@@ -16,18 +22,43 @@ const LIKE_V1: [&str; 12] = [
     "policy/v1beta1",
     "rbac.authorization.k8s.io/v1beta1",
     "scheduling.k8s.io/v1beta1",
+    "storage.k8s.io/v1alpha1",
     "storage.k8s.io/v1beta1",
 ];
+const SLICES: &str = "discovery.k8s.io/v1beta1";
+/// Where the kinds of `extensions/v1beta1` have gone, with their messages.
+const HEIRS: [&str; 2] = ["apps", "networking.k8s.io"];
 
 /// The type that reads what is stored for this resource in such a version.
 pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: &str) -> Option<TypeId> {
-    let (group, _) = api_version.split_once('/')?;
-    let fits = (group, "v1", kind) == (&*at.group, &*at.version, &*resource.kind);
-    (fits && LIKE_V1.contains(&api_version)).then_some(at.object)
+    let (group, version) = api_version.split_once('/')?;
+    let is_ours = match api_version {
+        "extensions/v1beta1" => HEIRS.contains(&&*at.group),
+        _ => group == at.group && LIKE_V1.contains(&api_version),
+    };
+    let fits = is_ours && ("v1", kind) == (&*at.version, &*resource.kind);
+    fits.then(|| api::object_type(&at.group, version, kind).unwrap_or(at.object))
+}
+
+/// A message of such a version, by the type of [`type_of`].
+pub fn decode(ty: TypeId, api_version: &str, raw: &[u8]) -> Result<Value, String> {
+    if api_version != SLICES {
+        return codec::decode(ty, raw);
+    }
+    // In each endpoint (2) the hints (7) get the number that they have in `v1`, where the zone has taken theirs.
+    let (mut renumbered, mut end) = (raw.to_vec(), 0);
+    while let Some((field, endpoint)) = scan::place(&raw[end..], |tag| tag == 2) {
+        end += field.end;
+        if let Some((hints, _)) = scan::place(endpoint, |tag| tag == 7) {
+            renumbered[end - endpoint.len() + hints.start] = (8 << 3) | 2;
+        }
+    }
+    codec::decode(ty, &renumbered)
 }
 
 #[cfg(test)]
 mod tests {
+    use apimachinery::codec::protobuf::{envelope, put_bytes};
     use base64::{Engine, engine::general_purpose::STANDARD};
     use tree::{Value, json};
 
@@ -35,7 +66,12 @@ mod tests {
 
     /// The object as it is read in `v1`, if it is stored with this spec in that version.
     fn read(api_version: &str, plural: &str, spec: Value) -> Option<Value> {
-        let (group, version) = api_version.split_once('/').unwrap();
+        read_as(api_version.split_once('/').unwrap().0, api_version, plural, spec)
+    }
+
+    /// The same for a kind that is in this group now.
+    fn read_as(group: &str, api_version: &str, plural: &str, spec: Value) -> Option<Value> {
+        let version = api_version.split_once('/').unwrap().1;
         let resource = api::resource(group, "v1", plural).unwrap();
         let ty = api::object_type(group, version, &resource.kind).unwrap_or(resource.object);
         let object = json!({"metadata": {"name": "a"}, "spec": spec});
@@ -48,17 +84,21 @@ mod tests {
         let job = read("batch/v1beta1", "cronjobs", json!({"schedule": "@daily"})).unwrap();
         assert_eq!(job["apiVersion"], "batch/v1");
         assert_eq!(job["spec"]["schedule"], "@daily");
+        assert_eq!(job["spec"]["failedJobsHistoryLimit"], json!(1));
         let spec = json!({"matchingPrecedence": 7});
         let schema = read("flowcontrol.apiserver.k8s.io/v1beta3", "flowschemas", spec).unwrap();
         assert_eq!(schema["spec"]["matchingPrecedence"], json!(7));
-        assert!(read("apps/v1beta1", "deployments", json!({})).is_none());
+        assert!(read("batch/v2alpha1", "cronjobs", json!({})).is_none());
+        assert!(read_as("batch", "extensions/v1beta1", "jobs", json!({})).is_none());
     }
 
     #[test]
     fn an_ingress_keeps_its_backends() {
         let paths = json!([{"path": "/", "backend": {"serviceName": "b", "servicePort": "web"}}]);
         let spec = json!({"backend": {"serviceName": "a", "servicePort": 80}, "rules": [{"http": {"paths": paths}}]});
+        let oldest = read_as("networking.k8s.io", "extensions/v1beta1", "ingresses", spec.clone()).unwrap();
         let ingress = read("networking.k8s.io/v1beta1", "ingresses", spec).unwrap();
+        assert_eq!(oldest, ingress);
         let backend = |name: &str, port: Value| json!({"service": {"name": name, "port": port}});
         assert_eq!(ingress["spec"]["defaultBackend"], backend("a", json!({"number": 80})));
         let path = &ingress["spec"]["rules"][0]["http"]["paths"][0];
@@ -108,6 +148,47 @@ mod tests {
         check(json!({"request": serving, "usages": server}), "kubernetes.io/kubelet-serving");
         check(json!({"request": serving, "usages": client}), "kubernetes.io/legacy-unknown");
         assert_eq!(check(json!({"request": node, "usages": client, "signerName": "a.b/c"}), "a.b/c"), client);
+    }
+
+    #[test]
+    fn workloads_and_policies_have_the_defaults_of_their_version() {
+        let old = "extensions/v1beta1";
+        for (group, api_version, plural, pointer, expect) in [
+            ("apps", old, "deployments", "/spec/revisionHistoryLimit", json!(i32::MAX)),
+            ("apps", old, "deployments", "/spec/progressDeadlineSeconds", json!(i32::MAX)),
+            ("apps", old, "daemonsets", "/spec/updateStrategy", json!({"type": "OnDelete"})),
+            ("apps", old, "replicasets", "/apiVersion", json!("apps/v1")),
+            ("apps", "apps/v1beta1", "statefulsets", "/spec/updateStrategy", json!({"type": "OnDelete"})),
+            ("networking.k8s.io", old, "networkpolicies", "/spec/policyTypes", json!(["Ingress"])),
+        ] {
+            let shown = read_as(group, api_version, plural, json!({})).unwrap();
+            assert_eq!(shown.pointer(pointer), Some(&expect), "{plural}");
+        }
+    }
+
+    #[test]
+    fn endpoints_keep_their_zones_and_hints() {
+        let field = |tag: u16, parts: &[&[u8]]| {
+            let mut out = Vec::new();
+            put_bytes(tag, &parts.concat(), &mut out);
+            out
+        };
+        let text = |tag: u16, text: &str| field(tag, &[text.as_bytes()]);
+        let topology = |key: &str, value: &str| field(5, &[&text(1, key), &text(2, value)]);
+        let endpoint = |host: &str| {
+            let zone = topology("topology.kubernetes.io/zone", "z");
+            let hints = field(7, &[&field(1, &[&text(1, "y")])]);
+            field(2, &[&topology("kubernetes.io/hostname", host), &zone, &text(6, "n"), &hints])
+        };
+        let raw = [field(1, &[&text(1, "a")]), endpoint("n"), endpoint("m")].concat();
+        let resource = api::resource("discovery.k8s.io", "v1", "endpointslices").unwrap();
+        let slice = decode(resource, &envelope::wrap(super::SLICES, "EndpointSlice", &raw)).unwrap();
+        for (at, left) in [Value::Null, json!({"kubernetes.io/hostname": "m"})].into_iter().enumerate() {
+            let endpoint = &slice["endpoints"][at];
+            assert_eq!(endpoint["zone"], "z");
+            assert_eq!(endpoint["hints"], json!({"forZones": [{"name": "y"}]}));
+            assert_eq!(endpoint["deprecatedTopology"], left);
+        }
     }
 
     /// Upstream's `TestEmptySelector`.

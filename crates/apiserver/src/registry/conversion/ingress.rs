@@ -1,8 +1,8 @@
-//! `networking.k8s.io/v1beta1` names the Service of a backend in two fields, and has another name for the default one.
+//! The betas of Ingress name the Service of a backend in two fields, and have another name for the default one.
 
 use tree::{Value, json};
 
-/// An Ingress that is stored in that version, as `v1` says it.
+/// An Ingress that is stored in one of them, as `v1` says it.
 pub fn to_v1(ingress: &mut Value) {
     let Some(spec) = ingress.get_mut("spec") else { return };
     if let Some(mut default) = spec.as_object_mut().and_then(|fields| fields.remove("backend")) {

@@ -3,10 +3,12 @@
 
 mod aliases;
 mod certificate_request;
+mod endpoint_slice;
 mod event;
 mod ingress;
 mod resource;
 mod webhook;
+mod workload;
 
 use kinds::autoscaling::conversion as autoscaling;
 use tree::Value;
@@ -36,7 +38,10 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
     match (kind, api_version) {
         ("PodDisruptionBudget", "policy/v1beta1") => aliases::budget_of_v1beta1(object),
         ("CertificateSigningRequest", "certificates.k8s.io/v1beta1") => certificate_request::to_v1(object),
-        ("Ingress", "networking.k8s.io/v1beta1") => ingress::to_v1(object),
+        ("Ingress", "extensions/v1beta1" | "networking.k8s.io/v1beta1") => ingress::to_v1(object),
+        ("EndpointSlice", "discovery.k8s.io/v1beta1") => endpoint_slice::to_v1(object),
+        ("Deployment", "extensions/v1beta1") => workload::unlimited(object),
+        ("DaemonSet", "extensions/v1beta1") | ("StatefulSet", "apps/v1beta1") => workload::on_delete(object),
         (
             "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration",
             "admissionregistration.k8s.io/v1beta1",
