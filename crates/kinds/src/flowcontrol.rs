@@ -290,8 +290,10 @@ fn url_fault(path: &str) -> Option<&'static str> {
     }
 }
 
+/// The annotation by which `v1beta3` tells no shares from none that are named.
+pub const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
+
 fn priority_level(level: &Value, errors: &mut ErrorList) {
-    const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
     if level["metadata"]["annotations"].get(ZERO_SHARES).is_some() {
         let metadata = Path::new("metadata");
         let why = format!("annotation '{ZERO_SHARES}' is forbidden");

@@ -50,6 +50,7 @@ mod webhook;
 mod workload;
 
 pub use columns::columns;
+pub use flowcontrol::ZERO_SHARES;
 pub use resource::selector as device_selector;
 pub use strategy::strategy;
 

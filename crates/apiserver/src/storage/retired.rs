@@ -191,6 +191,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_level_without_shares_loses_its_annotation() {
+        let group = "flowcontrol.apiserver.k8s.io";
+        let resource = api::resource(group, "v1", "prioritylevelconfigurations").unwrap();
+        let mut level = json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 0}}});
+        level["metadata"]["annotations"][kinds::ZERO_SHARES] = "".into();
+        let stored =
+            codec::encode(resource.object, &format!("{group}/v1beta3"), &resource.kind, &level).unwrap();
+        let shown = decode(resource, &stored).unwrap();
+        assert!(shown["metadata"]["annotations"].is_null());
+        assert_eq!(shown["spec"]["limited"]["nominalConcurrencyShares"], json!(0));
+    }
+
     /// Upstream's `TestEmptySelector`.
     #[test]
     fn a_budget_selects_the_pods_that_it_did() {

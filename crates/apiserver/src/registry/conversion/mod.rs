@@ -6,6 +6,7 @@ mod certificate_request;
 mod endpoint_slice;
 mod event;
 mod ingress;
+mod priority_level;
 mod resource;
 mod webhook;
 mod workload;
@@ -40,6 +41,9 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
         ("CertificateSigningRequest", "certificates.k8s.io/v1beta1") => certificate_request::to_v1(object),
         ("Ingress", "extensions/v1beta1" | "networking.k8s.io/v1beta1") => ingress::to_v1(object),
         ("EndpointSlice", "discovery.k8s.io/v1beta1") => endpoint_slice::to_v1(object),
+        ("PriorityLevelConfiguration", "flowcontrol.apiserver.k8s.io/v1beta3") => {
+            priority_level::of_v1beta3(object)
+        }
         ("Deployment", "extensions/v1beta1") => workload::unlimited(object),
         ("DaemonSet", "extensions/v1beta1") | ("StatefulSet", "apps/v1beta1") => workload::on_delete(object),
         (

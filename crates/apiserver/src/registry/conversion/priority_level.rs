@@ -1,0 +1,11 @@
+//! The betas of `flowcontrol.apiserver.k8s.io` have other ways to say the shares of a priority level.
+
+use kinds::ZERO_SHARES;
+use tree::Value;
+
+/// `v1` says zero by itself, and refuses the annotation: with it, the level could not be written again.
+pub fn of_v1beta3(level: &mut Value) {
+    if let Some(annotations) = level.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        annotations.remove(ZERO_SHARES);
+    }
+}
