@@ -1,27 +1,42 @@
 //! Built-in objects as JSON. Upstream stores two kinds so: APIServices, and CustomResourceDefinitions, these in version
 //! v1beta1, which it no longer serves. An etcd that it has written is read as it is; what is written here is protobuf and
-//! v1, which upstream reads too.
+//! v1, which upstream reads too. Other kinds are JSON in a cluster that began on etcd 2, or was told to store so.
 
 use apimachinery::codec::json;
-use apimachinery::managed_fields;
-use apimachinery::schema::TypeId;
+use apimachinery::schema::{Resource, Storage as Location};
+use apimachinery::{gvk, managed_fields};
 use tree::{Value, json};
 
-use super::codec;
+use super::{codec, retired};
+use crate::registry::conversion;
 
 /// What every such object begins with.
 pub fn is_json(value: &[u8]) -> bool {
     value.first() == Some(&b'{')
 }
 
-/// A stored object of this type in normal form.
-pub fn decode(ty: TypeId, value: &[u8]) -> Result<Value, String> {
+/// A stored object in normal form, in the version in which the resource is stored now.
+pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Value, String> {
     let (mut object, _) = json::parse(value).map_err(|error| error.to_string())?;
-    if object["apiVersion"] == "apiextensions.k8s.io/v1beta1" {
-        to_v1(&mut object["spec"]);
-    }
     managed_fields::fold(&mut object);
-    codec::normalize(ty, &mut object)?;
+    let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
+    let (kind, stored) = (&*resource.kind, (&*at.group, &*at.version));
+    let written = gvk::split(&api_version).map_err(|error| error.to_string())?;
+    let retired = retired::type_of((resource, at), &api_version, kind);
+    if api_version == "apiextensions.k8s.io/v1beta1" {
+        to_v1(&mut object["spec"]);
+    } else if written != stored
+        && let Some(ty) = retired.or_else(|| api::object_type(written.0, written.1, kind))
+    {
+        // Conversions count on the shape. A copy is judged, since the type may not know the old names.
+        codec::normalize(ty, &mut object.clone())?;
+        conversion::of_retired(&mut object, kind, &api_version);
+        conversion::convert(&mut object, kind, written, stored);
+        if retired.is_some() {
+            kinds::defaults::apply(at.object, &mut object);
+        }
+    }
+    codec::normalize(at.object, &mut object)?;
     Ok(object)
 }
 
@@ -113,11 +128,13 @@ mod tests {
     /// As upstream's v1.36 has stored it.
     #[test]
     fn an_api_service() {
-        let ty = api::object_type("apiregistration.k8s.io", "v1", "APIService").expect("a built-in type");
+        let resource =
+            api::resource("apiregistration.k8s.io", "v1", "apiservices").expect("a built-in resource");
+        let place = (resource, resource.storage.as_ref().expect("it is stored"));
         let stored = br#"{"kind":"APIService","apiVersion":"apiregistration.k8s.io/v1","metadata":{"name":"v1.","uid":"1","creationTimestamp":"2026-12-22T17:42:05Z","labels":{"kube-aggregator.kubernetes.io/automanaged":"onstart"}},"spec":{"version":"v1","groupPriorityMinimum":18000,"versionPriority":1},"status":{}}"#;
-        let object = decode(ty, stored).expect("sound");
+        let object = decode(place, stored).expect("sound");
         assert_eq!(object["spec"]["groupPriorityMinimum"], 18000);
         assert_eq!(object["metadata"]["name"], "v1.");
-        assert!(decode(ty, b"{").is_err() && is_json(stored) && !is_json(b"k8s\0"));
+        assert!(decode(place, b"{").is_err() && is_json(stored) && !is_json(b"k8s\0"));
     }
 }

@@ -344,7 +344,7 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     }
     let at = resource.storage.as_ref().ok_or_else(|| broken("nothing of this resource is stored".into()))?;
     if json::is_json(value) {
-        let mut object = json::decode(at.object, value).map_err(broken)?;
+        let mut object = json::decode((resource, at), value).map_err(broken)?;
         let stored = (&*at.group, &*at.version);
         conversion::convert(&mut object, &resource.kind, stored, (&resource.group, &resource.version));
         codec::set_type_meta(&mut object, &resource.api_version(), &resource.kind);

@@ -204,6 +204,30 @@ mod tests {
         assert_eq!(shown["spec"]["limited"]["nominalConcurrencyShares"], json!(0));
     }
 
+    #[test]
+    fn old_versions_in_json() {
+        let shown = |(group, version, plural): (&str, &str, &str), api_version: &str, spec: Value| {
+            let stored = json!({"apiVersion": api_version, "metadata": {"name": "a"}, "spec": spec});
+            decode(api::resource(group, version, plural).unwrap(), stored.to_string().as_bytes())
+        };
+        let ingresses = ("networking.k8s.io", "v1", "ingresses");
+        let spec = json!({"backend": {"serviceName": "a", "servicePort": 80}});
+        let ingress = shown(ingresses, "extensions/v1beta1", spec).unwrap();
+        assert_eq!(ingress["spec"]["defaultBackend"]["service"]["name"], "a");
+        let damaged = json!({"rules": [{"http": {"paths": ["/"]}}]});
+        assert!(shown(ingresses, "extensions/v1beta1", damaged).is_err());
+
+        let levels = ("flowcontrol.apiserver.k8s.io", "v1", "prioritylevelconfigurations");
+        let spec = json!({"type": "Limited", "limited": {"assuredConcurrencyShares": 7}});
+        let level = shown(levels, "flowcontrol.apiserver.k8s.io/v1beta2", spec).unwrap();
+        assert_eq!(level["spec"]["limited"]["nominalConcurrencyShares"], json!(7));
+
+        let autoscalers = ("autoscaling", "v2", "horizontalpodautoscalers");
+        let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 40});
+        let autoscaler = shown(autoscalers, "autoscaling/v1", spec).unwrap();
+        assert_eq!(autoscaler["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], json!(40));
+    }
+
     /// Upstream's `TestEmptySelector`.
     #[test]
     fn a_budget_selects_the_pods_that_it_did() {

@@ -41,6 +41,10 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
         ("CertificateSigningRequest", "certificates.k8s.io/v1beta1") => certificate_request::to_v1(object),
         ("Ingress", "extensions/v1beta1" | "networking.k8s.io/v1beta1") => ingress::to_v1(object),
         ("EndpointSlice", "discovery.k8s.io/v1beta1") => endpoint_slice::to_v1(object),
+        (
+            "PriorityLevelConfiguration",
+            "flowcontrol.apiserver.k8s.io/v1beta1" | "flowcontrol.apiserver.k8s.io/v1beta2",
+        ) => priority_level::of_assured(object),
         ("PriorityLevelConfiguration", "flowcontrol.apiserver.k8s.io/v1beta3") => {
             priority_level::of_v1beta3(object)
         }

@@ -3,6 +3,15 @@
 use kinds::ZERO_SHARES;
 use tree::Value;
 
+/// The first two call them assured. That shows only in JSON.
+pub fn of_assured(level: &mut Value) {
+    if let Some(limited) = level.pointer_mut("/spec/limited").and_then(Value::as_object_mut)
+        && let Some(shares) = limited.remove("assuredConcurrencyShares")
+    {
+        limited.insert("nominalConcurrencyShares".into(), shares);
+    }
+}
+
 /// `v1` says zero by itself, and refuses the annotation: with it, the level could not be written again.
 pub fn of_v1beta3(level: &mut Value) {
     if let Some(annotations) = level.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
