@@ -143,6 +143,8 @@ struct Program {
     state: Arc<Mutex<State>>,
     endpoint: String,
     listening: JoinHandle<()>,
+    /// How long servers wait for it while it is gone.
+    patience: Duration,
     _directory: tempfile::TempDir,
 }
 
@@ -161,17 +163,16 @@ impl Program {
         let own = state.clone();
         let methods = move |path: &str, asked: &[u8]| own.lock().unwrap().answer(path, asked);
         let listening = crate::plugin::serve(listener, Arc::new(methods));
-        Self { state, endpoint, listening, _directory: directory }
+        Self { state, endpoint, listening, patience: Duration::ZERO, _directory: directory }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 
-    /// A server that does not wait for a signer that is gone.
     async fn world(&self, longest: Option<i64>) -> Result<World, String> {
         let (mut w, mut config) = (World::with(config(true)), config(true));
-        let signer = Signer::start(&self.endpoint, Duration::ZERO, w.clock.clone()).await?;
+        let signer = Signer::start(&self.endpoint, self.patience, w.clock.clone()).await?;
         config.issuer = Some(Arc::new(Issuer::of_signer(ISSUER.into(), signer.clone(), longest)?));
         let verifier = Verifier::of_signer(vec![ISSUER.into()], vec![ISSUER.into()], signer, false);
         config.authentication.service_accounts = Some(Arc::new(verifier));
@@ -308,6 +309,22 @@ async fn a_signer_that_is_hostile_then_shut_then_gone() {
     assert_eq!(get(&w, "/api", &RSA.legacy_token()).await.code, 401);
     assert_eq!(get(&w, "/api", &good).await.code, 200);
     assert_eq!(published(&w).await, "ec");
+}
+
+#[tokio::test]
+async fn a_token_of_an_unknown_key_is_refused_before_the_fetch_gives_up() {
+    let mut program = Program::new();
+    program.patience = TIMEOUT;
+    let w = program.world(None).await.unwrap();
+    program.listening.abort();
+    assert!((&mut program.listening).await.is_err());
+    tokio::time::pause();
+    assert_eq!(get(&w, "/api", &RSA.legacy_token()).await.code, 401);
+    tokio::time::resume();
+    let metrics = w.get("/metrics").await.text;
+    let ended =
+        metrics.lines().filter(|line| line.starts_with("apiserver_externaljwt_fetch_keys_request_total"));
+    assert_eq!(ended.collect::<Vec<_>>(), ["apiserver_externaljwt_fetch_keys_request_total{code=\"OK\"} 1"]);
 }
 
 #[tokio::test]

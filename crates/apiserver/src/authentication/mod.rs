@@ -267,7 +267,7 @@ impl Authenticator {
     async fn fetch_keys(&self) -> bool {
         let Some(signer) = self.signer() else { return false };
         let _waiting = Waiting::begin(Wait::Authentication);
-        signer.refresh().await
+        tokio::time::timeout(signer::VERIFY_TIMEOUT, signer.refresh()).await.unwrap_or(false)
     }
 
     fn signer(&self) -> Option<&signer::Signer> {

@@ -32,6 +32,8 @@ const FETCH_KEYS: &str = "/v1.ExternalJWTSigner/FetchKeys";
 const METADATA: &str = "/v1.ExternalJWTSigner/Metadata";
 /// The longest that a call takes, with the wait for a signer that is not there.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest that a token of an unknown key waits for a fetch, which goes on without it.
+pub(super) const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// Until the socket is tried again, and until the keys are after a fetch has failed.
 const REDIAL: Duration = Duration::from_millis(250);
