@@ -420,6 +420,23 @@ async fn a_service_from_before_dual_stack_has_the_families_that_it_had() {
     }
 }
 
+#[tokio::test]
+async fn a_pod_asks_for_what_a_limit_range_gives_its_containers() {
+    let w = crate::access::cluster(true).await;
+    let limits = json!([{"type": "Container", "default": {"memory": "64Mi"}}]);
+    w.post(&format!("{CORE}/limitranges"), json!({"metadata": {"name": "r"}, "spec": {"limits": limits}}))
+        .await
+        .ok();
+    w.post(&format!("{CORE}/serviceaccounts"), json!({"metadata": {"name": "own"}})).await.ok();
+    let spec = json!({"serviceAccountName": "own", "resources": {"limits": {"cpu": "1"}},
+        "containers": [{"name": "c", "image": "i"}]});
+    let made = w.post(&format!("{CORE}/pods"), json!({"metadata": {"name": "p"}, "spec": spec})).await.ok();
+    assert_eq!(made["spec"]["resources"]["requests"], json!({"cpu": "1", "memory": "64Mi"}));
+    let labels = json!({"metadata": {"labels": {"a": "b"}}});
+    let changed = w.patch("merge", &format!("{CORE}/pods/p"), labels).await.ok();
+    assert_eq!((&changed["spec"], &changed["metadata"]["generation"]), (&made["spec"], &json!(1)));
+}
+
 /// Upstream's `Test_UpgradePVC`.
 #[tokio::test]
 async fn a_default_that_a_stored_object_lacks_is_no_change() {
