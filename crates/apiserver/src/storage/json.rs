@@ -3,41 +3,34 @@
 //! v1, which upstream reads too. Other kinds are JSON in a cluster that began on etcd 2, or was told to store so.
 
 use apimachinery::codec::json;
+use apimachinery::managed_fields;
 use apimachinery::schema::{Resource, Storage as Location};
-use apimachinery::{gvk, managed_fields};
 use tree::{Value, json};
 
-use super::{codec, retired};
-use crate::registry::conversion;
+use super::{codec, version::Written};
 
 /// What every such object begins with.
 pub fn is_json(value: &[u8]) -> bool {
     value.first() == Some(&b'{')
 }
 
-/// A stored object in normal form, in the version in which the resource is stored now.
+/// A stored object in normal form, in the resource's version.
 pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Value, String> {
     let (mut object, _) = json::parse(value).map_err(|error| error.to_string())?;
     managed_fields::fold(&mut object);
     let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
-    let (kind, stored) = (&*resource.kind, (&*at.group, &*at.version));
-    let written = gvk::split(&api_version).map_err(|error| error.to_string())?;
-    let retired = retired::type_of((resource, at), &api_version, kind);
     if api_version == "apiextensions.k8s.io/v1beta1" {
         to_v1(&mut object["spec"]);
-    } else if written != stored
-        && let Some(ty) = retired.or_else(|| api::object_type(written.0, written.1, kind))
-    {
-        // Conversions count on the shape. A copy is judged, since the type may not know the old names.
-        codec::normalize(ty, &mut object.clone())?;
-        conversion::of_retired(&mut object, kind, &api_version);
-        conversion::convert(&mut object, kind, written, stored);
-        if retired.is_some() {
-            kinds::defaults::apply(at.object, &mut object);
-        }
     }
-    codec::normalize(at.object, &mut object)?;
-    Ok(object)
+    let written =
+        Written::named((resource, at), &api_version, &resource.kind).unwrap_or_else(|| Written::today(at));
+    if written.is_of_today() {
+        codec::normalize(written.ty, &mut object)?;
+    } else {
+        // Conversions count on the shape. A copy is judged, since the type may not know the old names.
+        codec::normalize(written.ty, &mut object.clone())?;
+    }
+    written.shown_as(resource, object)
 }
 
 /// The spec of a CustomResourceDefinition: in v1beta1, what all versions have in common stands beside them.

@@ -18,6 +18,7 @@ pub mod scan;
 mod seen;
 mod selection;
 pub mod splice;
+mod version;
 mod writes;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -33,7 +34,7 @@ use bytes::Bytes;
 use etcd::{KeyValue, Store};
 use tree::{List, Value};
 
-use self::{encoding::Encodings, keys::prefix_string};
+use self::{encoding::Encodings, keys::prefix_string, version::Written};
 use crate::{
     custom,
     encryption::{self, Encryption},
@@ -344,48 +345,16 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     }
     let at = resource.storage.as_ref().ok_or_else(|| broken("nothing of this resource is stored".into()))?;
     if json::is_json(value) {
-        let mut object = json::decode((resource, at), value).map_err(broken)?;
-        let stored = (&*at.group, &*at.version);
-        conversion::convert(&mut object, &resource.kind, stored, (&resource.group, &resource.version));
-        codec::set_type_meta(&mut object, &resource.api_version(), &resource.kind);
-        return Ok(object);
+        return json::decode((resource, at), value).map_err(broken);
     }
     let Some((api_version, kind)) = scan::type_meta(value) else {
         return Err(broken("not a protobuf envelope".into()));
     };
-    let (group, version) = gvk::split(api_version).map_err(|e| broken(e.to_string()))?;
-    let (stored_type, is_retired) = if group == at.group && version == at.version {
-        (at.object, false)
-    } else if let Some(ty) = retired::type_of((resource, at), api_version, kind) {
-        (ty, true)
-    } else {
-        let known = api::object_type(group, version, kind).ok_or_else(|| {
-            broken(format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))
-        })?;
-        (known, false)
-    };
-    let raw = scan::raw(value).unwrap_or_default();
-    let mut object = if is_retired {
-        retired::decode(stored_type, api_version, raw)
-    } else {
-        codec::decode(stored_type, raw)
-    }
-    .map_err(broken)?;
-    if let Some(complete) = strategy::of(resource).complete {
-        complete(&mut object);
-    }
-    conversion::of_retired(&mut object, kind, api_version);
-    if is_retired {
-        // Fields have come since, and their readers count on the defaults.
-        kinds::defaults::apply(at.object, &mut object);
-    }
-    conversion::convert(&mut object, kind, (group, version), (&resource.group, &resource.version));
-    if is_retired || stored_type != resource.object {
-        // Versions differ in which empty fields they show.
-        codec::normalize(resource.object, &mut object).map_err(broken)?;
-    }
-    codec::set_type_meta(&mut object, &resource.api_version(), &resource.kind);
-    Ok(object)
+    let written = Written::named((resource, at), api_version, kind).ok_or_else(|| {
+        broken(format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))
+    })?;
+    let object = written.decode(kind, scan::raw(value).unwrap_or_default()).map_err(broken)?;
+    written.shown_as(resource, object).map_err(broken)
 }
 
 /// A value in the resource's version as bytes to store. Its resourceVersion is taken out: what is stored knows

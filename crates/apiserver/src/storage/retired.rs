@@ -6,9 +6,10 @@ use tree::Value;
 
 use super::{codec, scan};
 
-/// Those whose messages are, number for number, what `v1` has. [`decode`] mends the one exception.
-const LIKE_V1: [&str; 16] = [
+/// Those whose messages are, number for number, what `v1` has. [`decode`] mends the exceptions.
+const LIKE_V1: [&str; 19] = [
     "admissionregistration.k8s.io/v1beta1",
+    "apiregistration.k8s.io/v1beta1",
     "apps/v1beta1",
     "apps/v1beta2",
     "batch/v1beta1",
@@ -18,14 +19,18 @@ const LIKE_V1: [&str; 16] = [
     "flowcontrol.apiserver.k8s.io/v1beta1",
     "flowcontrol.apiserver.k8s.io/v1beta2",
     "flowcontrol.apiserver.k8s.io/v1beta3",
+    CLASSES,
     "node.k8s.io/v1beta1",
     "policy/v1beta1",
+    ROLES,
     "rbac.authorization.k8s.io/v1beta1",
     "scheduling.k8s.io/v1beta1",
     "storage.k8s.io/v1alpha1",
     "storage.k8s.io/v1beta1",
 ];
 const SLICES: &str = "discovery.k8s.io/v1beta1";
+const CLASSES: &str = "node.k8s.io/v1alpha1";
+const ROLES: &str = "rbac.authorization.k8s.io/v1alpha1";
 /// Where the kinds of `extensions/v1beta1` have gone, with their messages.
 const HEIRS: [&str; 2] = ["apps", "networking.k8s.io"];
 
@@ -34,26 +39,48 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
     let (group, version) = api_version.split_once('/')?;
     let is_ours = match api_version {
         "extensions/v1beta1" => HEIRS.contains(&&*at.group),
+        "events.k8s.io/v1beta1" if resource.kind == "Event" => return api::object_type(group, "v1", kind),
         _ => group == at.group && LIKE_V1.contains(&api_version),
     };
     let fits = is_ours && ("v1", kind) == (&*at.version, &*resource.kind);
     fits.then(|| api::object_type(&at.group, version, kind).unwrap_or(at.object))
 }
 
-/// A message of such a version, by the type of [`type_of`].
-pub fn decode(ty: TypeId, api_version: &str, raw: &[u8]) -> Result<Value, String> {
-    if api_version != SLICES {
-        return codec::decode(ty, raw);
+/// A message of an older version, by the type of [`type_of`].
+pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
+    // All that has other numbers in `v1` lies in field 2.
+    let moves: &[(u8, u8)] = match (api_version, kind) {
+        // An endpoint's hints, whose number the zone has taken.
+        (SLICES, _) => &[(7, 8)],
+        // A rule once had restrictions of attributes. They get a number that nothing has, or they would be its API groups.
+        (ROLES, "Role" | "ClusterRole") => &[(2, 15), (3, 2), (4, 3), (5, 4), (6, 5)],
+        (CLASSES, _) => &[(1, 2), (2, 3), (3, 4)],
+        _ => return codec::decode(ty, raw),
+    };
+    let (mut message, mut rest) = (Vec::with_capacity(raw.len()), raw);
+    while let Some((field, inside)) = scan::place(rest, |tag| tag == 2) {
+        // What is in the spec of a class takes the spec's place.
+        let kept = if api_version == CLASSES { field.start } else { field.end - inside.len() };
+        message.extend_from_slice(&rest[..kept]);
+        message.extend(renumbered(inside, moves));
+        rest = &rest[field.end..];
     }
-    // In each endpoint (2) the hints (7) get the number that they have in `v1`, where the zone has taken theirs.
-    let (mut renumbered, mut end) = (raw.to_vec(), 0);
-    while let Some((field, endpoint)) = scan::place(&raw[end..], |tag| tag == 2) {
-        end += field.end;
-        if let Some((hints, _)) = scan::place(endpoint, |tag| tag == 7) {
-            renumbered[end - endpoint.len() + hints.start] = (8 << 3) | 2;
+    message.extend_from_slice(rest);
+    codec::decode(ty, &message)
+}
+
+/// A message with other numbers for some fields, `(from, to)`. All are below 16, and so within the first byte of a key.
+fn renumbered(message: &[u8], moves: &[(u8, u8)]) -> Vec<u8> {
+    const NUMBER: u8 = 0b0111_1000;
+    let (mut out, mut end) = (message.to_vec(), 0);
+    while let Some((field, _)) = scan::place(&message[end..], |tag| tag < 16) {
+        let key = &mut out[end + field.start];
+        if let Some(&(_, to)) = moves.iter().find(|&&(from, _)| (from << 3) == (*key & NUMBER)) {
+            *key = (*key & !NUMBER) | (to << 3);
         }
+        end += field.end;
     }
-    codec::decode(ty, &renumbered)
+    out
 }
 
 #[cfg(test)]
@@ -77,6 +104,113 @@ mod tests {
         let object = json!({"metadata": {"name": "a"}, "spec": spec});
         let stored = codec::encode(ty, api_version, &resource.kind, &object).unwrap();
         decode(resource, &stored).ok()
+    }
+
+    fn field(tag: u16, parts: &[&[u8]]) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_bytes(tag, &parts.concat(), &mut out);
+        out
+    }
+
+    fn text(tag: u16, text: &str) -> Vec<u8> {
+        field(tag, &[text.as_bytes()])
+    }
+
+    /// The object as it is read in `v1`, which is the same whether it is stored as these fields or as that JSON.
+    fn read_both(api_version: &str, plural: &str, fields: &[&[u8]], mut object: Value) -> Value {
+        let resource = api::resource(api_version.split_once('/').unwrap().0, "v1", plural).unwrap();
+        let raw = [field(1, &[&text(1, "a")]), fields.concat()].concat();
+        let shown = decode(resource, &envelope::wrap(api_version, &resource.kind, &raw)).unwrap();
+        object["apiVersion"] = api_version.into();
+        object["metadata"] = json!({"name": "a"});
+        assert_eq!(decode(resource, object.to_string().as_bytes()).unwrap(), shown);
+        shown
+    }
+
+    #[test]
+    fn a_role_of_v1alpha1_allows_what_it_did() {
+        let rules = json!([
+            {"verbs": ["get"], "apiGroups": ["", "apps"], "resources": ["pods"], "resourceNames": ["p"]},
+            {"verbs": ["put"], "nonResourceURLs": ["/a"]},
+        ]);
+        let restrictions = field(2, &[&text(1, "{}")]);
+        let first = field(
+            2,
+            &[
+                &text(1, "get"),
+                &restrictions,
+                &text(3, ""),
+                &text(3, "apps"),
+                &text(4, "pods"),
+                &text(5, "p"),
+            ],
+        );
+        let second = field(2, &[&text(1, "put"), &text(6, "/a")]);
+        for plural in ["roles", "clusterroles"] {
+            assert_eq!(
+                read_both(super::ROLES, plural, &[&first, &second], json!({"rules": rules}))["rules"],
+                rules
+            );
+        }
+    }
+
+    #[test]
+    fn subjects_of_v1alpha1_get_their_groups() {
+        let rbac = "rbac.authorization.k8s.io";
+        for (kind, version, name, expect) in [
+            ("User", "v1", "u", json!({"kind": "User", "apiGroup": rbac, "name": "u"})),
+            ("User", "", "*", json!({"kind": "Group", "apiGroup": rbac, "name": "system:authenticated"})),
+            ("Group", "a/v1", "*", json!({"kind": "Group", "apiGroup": rbac, "name": "*"})),
+            ("ServiceAccount", "a/v1", "s", json!({"kind": "ServiceAccount", "name": "s"})),
+            ("Robot", "a/v1", "r", json!({"kind": "Robot", "apiGroup": "a", "name": "r"})),
+            ("Robot", "v1", "r", json!({"kind": "Robot", "name": "r"})),
+        ] {
+            let subject = field(2, &[&text(1, kind), &text(2, version), &text(3, name)]);
+            let role = field(3, &[&text(2, "ClusterRole"), &text(3, "r")]);
+            let object = json!({"subjects": [{"kind": kind, "apiVersion": version, "name": name}],
+                "roleRef": {"kind": "ClusterRole", "name": "r"}});
+            for plural in ["rolebindings", "clusterrolebindings"] {
+                let shown = read_both(super::ROLES, plural, &[&subject, &role], object.clone());
+                assert_eq!(shown["subjects"][0], expect);
+                assert_eq!(shown["roleRef"]["apiGroup"], rbac);
+            }
+        }
+    }
+
+    #[test]
+    fn a_runtime_class_of_v1alpha1_has_what_its_spec_had() {
+        let overhead = field(2, &[&field(1, &[&text(1, "cpu"), &field(2, &[&text(1, "1")])])]);
+        let scheduling = field(3, &[&field(1, &[&text(1, "a"), &text(2, "b")])]);
+        let message = field(2, &[&text(1, "h"), &overhead, &scheduling]);
+        let spec = json!({"runtimeHandler": "h", "overhead": {"podFixed": {"cpu": "1"}},
+            "scheduling": {"nodeSelector": {"a": "b"}}});
+        let shown = read_both(super::CLASSES, "runtimeclasses", &[&message], json!({"spec": spec}));
+        assert_eq!(shown["handler"], "h");
+        assert_eq!((&shown["overhead"], &shown["scheduling"]), (&spec["overhead"], &spec["scheduling"]));
+    }
+
+    #[test]
+    fn api_services_and_events_of_v1beta1() {
+        let spec = field(2, &[&field(1, &[&text(2, "s")])]);
+        let object = json!({"spec": {"service": {"name": "s"}}});
+        let shown = read_both("apiregistration.k8s.io/v1beta1", "apiservices", &[&spec], object);
+        assert_eq!(shown["spec"]["service"]["port"], json!(443));
+        let event = envelope::wrap("events.k8s.io/v1beta1", "Event", &text(10, "n"));
+        assert_eq!(decode(api::resource("", "v1", "events").unwrap(), &event).unwrap()["message"], "n");
+    }
+
+    /// `v1` has none for this field.
+    #[test]
+    fn the_defaults_are_those_of_the_written_version() {
+        let spec = field(2, &[&field(2, &[&text(1, "p")])]);
+        let object = json!({"spec": {"paramRef": {"name": "p"}}});
+        let shown = read_both(
+            "admissionregistration.k8s.io/v1alpha1",
+            "validatingadmissionpolicybindings",
+            &[&spec],
+            object,
+        );
+        assert_eq!(shown["spec"]["paramRef"]["parameterNotFoundAction"], "Deny");
     }
 
     #[test]
@@ -156,6 +290,8 @@ mod tests {
         for (group, api_version, plural, pointer, expect) in [
             ("apps", old, "deployments", "/spec/revisionHistoryLimit", json!(i32::MAX)),
             ("apps", old, "deployments", "/spec/progressDeadlineSeconds", json!(i32::MAX)),
+            ("apps", old, "deployments", "/spec/strategy/rollingUpdate/maxSurge", json!(1)),
+            ("apps", "apps/v1beta1", "deployments", "/spec/revisionHistoryLimit", json!(2)),
             ("apps", old, "daemonsets", "/spec/updateStrategy", json!({"type": "OnDelete"})),
             ("apps", old, "replicasets", "/apiVersion", json!("apps/v1")),
             ("apps", "apps/v1beta1", "statefulsets", "/spec/updateStrategy", json!({"type": "OnDelete"})),
@@ -168,12 +304,6 @@ mod tests {
 
     #[test]
     fn endpoints_keep_their_zones_and_hints() {
-        let field = |tag: u16, parts: &[&[u8]]| {
-            let mut out = Vec::new();
-            put_bytes(tag, &parts.concat(), &mut out);
-            out
-        };
-        let text = |tag: u16, text: &str| field(tag, &[text.as_bytes()]);
         let topology = |key: &str, value: &str| field(5, &[&text(1, key), &text(2, value)]);
         let endpoint = |host: &str| {
             let zone = topology("topology.kubernetes.io/zone", "z");

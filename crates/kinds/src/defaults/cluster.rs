@@ -35,6 +35,7 @@ pub const RULES: &[(&str, Rule)] = &[
     ("admissionregistration.v1beta1.NamedRuleWithOperations", |map| set(map, "scope", "*")),
     ("admissionregistration.v1alpha1.MatchResources", match_resources),
     ("admissionregistration.v1alpha1.MutatingAdmissionPolicySpec", |map| set(map, "failurePolicy", "Fail")),
+    ("admissionregistration.v1alpha1.ValidatingAdmissionPolicySpec", |map| set(map, "failurePolicy", "Fail")),
     ("admissionregistration.v1alpha1.NamedRuleWithOperations", |map| set(map, "scope", "*")),
     ("admissionregistration.v1alpha1.ParamRef", |map| set(map, "parameterNotFoundAction", "Deny")),
     ("resource.v1beta2.ExactDeviceRequest", device_request),

@@ -8,6 +8,8 @@ mod event;
 mod ingress;
 mod priority_level;
 mod resource;
+mod role_binding;
+mod runtime_class;
 mod webhook;
 mod workload;
 
@@ -48,7 +50,12 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
         ("PriorityLevelConfiguration", "flowcontrol.apiserver.k8s.io/v1beta3") => {
             priority_level::of_v1beta3(object)
         }
+        ("RoleBinding" | "ClusterRoleBinding", "rbac.authorization.k8s.io/v1alpha1") => {
+            role_binding::to_v1(object)
+        }
+        ("RuntimeClass", "node.k8s.io/v1alpha1") => runtime_class::to_v1(object),
         ("Deployment", "extensions/v1beta1") => workload::unlimited(object),
+        ("Deployment", "apps/v1beta1") => workload::short_history(object),
         ("DaemonSet", "extensions/v1beta1") | ("StatefulSet", "apps/v1beta1") => workload::on_delete(object),
         (
             "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration",

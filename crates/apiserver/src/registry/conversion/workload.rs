@@ -2,18 +2,31 @@
 
 use tree::Value;
 
-/// A Deployment of `extensions/v1beta1` keeps all its history, and has all the time that it needs.
+/// A Deployment of `extensions/v1beta1` keeps all its history, has all the time that it needs, and goes pod by pod.
 pub fn unlimited(deployment: &mut Value) {
+    let spec = &mut deployment["spec"];
     for field in ["progressDeadlineSeconds", "revisionHistoryLimit"] {
-        if deployment["spec"][field].is_null() {
-            deployment["spec"][field] = i32::MAX.into();
+        fill(&mut spec[field], i32::MAX);
+    }
+    if spec["strategy"]["type"] != "Recreate" {
+        for field in ["maxSurge", "maxUnavailable"] {
+            fill(&mut spec["strategy"]["rollingUpdate"][field], 1);
         }
     }
 }
 
+/// One of `apps/v1beta1` keeps two revisions.
+pub fn short_history(deployment: &mut Value) {
+    fill(&mut deployment["spec"]["revisionHistoryLimit"], 2);
+}
+
 /// A set from before rolling updates does not replace its pods.
 pub fn on_delete(set: &mut Value) {
-    if set["spec"]["updateStrategy"]["type"].is_null() {
-        set["spec"]["updateStrategy"]["type"] = "OnDelete".into();
+    fill(&mut set["spec"]["updateStrategy"]["type"], "OnDelete");
+}
+
+fn fill(field: &mut Value, default: impl Into<Value>) {
+    if field.is_null() {
+        *field = default.into();
     }
 }
