@@ -403,6 +403,52 @@ async fn any_write_stores_the_defaults_that_an_object_lacks_without_generation_o
 }
 
 #[tokio::test]
+async fn the_mark_of_an_eviction_stores_the_defaults_too() {
+    let w = World::new().await;
+    let path = format!("{CORE}/pods/p");
+    let mut pod = template();
+    pod["metadata"] = json!({"name": "p", "finalizers": ["example.com/held"]});
+    w.post(&format!("{CORE}/pods"), pod).await.ok();
+    // It is going already, so that the mark is all that is written.
+    w.delete(&path).await.ok();
+    store_without(&w, ("", "pods"), w.get(&path).await.ok(), &["enableServiceLinks"]).await;
+    let eviction = json!({"kind": "Eviction", "apiVersion": "policy/v1", "metadata": {"name": "p"}});
+    w.post(&format!("{path}/eviction"), eviction).await.ok();
+    assert_eq!(w.get(&path).await.ok()["spec"]["enableServiceLinks"], json!(true));
+}
+
+#[tokio::test]
+async fn the_charge_of_a_quota_stores_the_defaults_too() {
+    let w = World::new().await;
+    let quota = json!({"metadata": {"name": "q", "namespace": "default"}, "spec": {"hard": {"cpu": "100u"}},
+        "status": {"hard": {"secrets": "1"}, "used": {"secrets": "0"}}});
+    store_without(&w, ("", "resourcequotas"), quota, &[]).await;
+    w.post(&format!("{CORE}/secrets"), json!({"metadata": {"name": "s"}})).await.ok();
+    let now = w.get(&format!("{CORE}/resourcequotas/q")).await.ok();
+    assert_eq!(now["status"]["used"]["secrets"], "1");
+    assert_eq!(now["spec"]["hard"]["cpu"], "1m");
+}
+
+#[tokio::test]
+async fn a_status_that_comes_without_a_spec_leaves_a_job_the_labels_of_its_pods() {
+    let w = World::new().await;
+    let made = w.post(JOBS, job(json!({"name": "j"}))).await.ok();
+    let now = w.put(&format!("{JOBS}/j/status"), json!({"metadata": {"name": "j"}})).await.ok();
+    assert_eq!(now["metadata"]["labels"], made["spec"]["template"]["metadata"]["labels"]);
+}
+
+#[tokio::test]
+async fn the_overhead_of_a_class_is_rounded_in_a_pod() {
+    let w = World::new().await;
+    let class = json!({"metadata": {"name": "c"}, "handler": "h", "overhead": {"podFixed": {"cpu": "100u"}}});
+    w.post("/apis/node.k8s.io/v1/runtimeclasses", class).await.ok();
+    let mut pod = template();
+    pod["metadata"]["name"] = "p".into();
+    pod["spec"]["runtimeClassName"] = "c".into();
+    assert_eq!(w.post(&format!("{CORE}/pods"), pod).await.ok()["spec"]["overhead"]["cpu"], "1m");
+}
+
+#[tokio::test]
 async fn a_service_from_before_dual_stack_has_the_families_that_it_had() {
     let w = World::new().await;
     let services = format!("{CORE}/services");

@@ -34,7 +34,8 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) 
         for range in (view.list)("", "limitranges", a.namespace) {
             set_defaults(&range, object);
         }
-        // What the pod as a whole asks for follows from its containers. Upstream adds that when it reads the pod back.
+        // What the pod as a whole asks for follows from its containers. Upstream adds that when it reads the pod back;
+        // here reads show what is stored, and the next write takes a new pod to have its defaults.
         if let (Some(_), Some(pod)) = (object["spec"].get("resources"), api::object_type("", "v1", "Pod")) {
             kinds::defaults::apply(pod, object);
         }

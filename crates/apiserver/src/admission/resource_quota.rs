@@ -321,7 +321,7 @@ impl Book {
             .collect()
     }
 
-    async fn write(&self, kv: &KeyValue, quota: &Quota) -> Result<(), Status> {
+    async fn write(&self, kv: &Arc<KeyValue>, quota: &Quota) -> Result<(), Status> {
         write_used(&self.server, self.quotas, &self.namespace, (kv, &quota.name), quota.used_value()).await
     }
 }

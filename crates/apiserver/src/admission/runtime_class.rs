@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 use apimachinery::status::Status;
-use tree::{Text, Value};
+use tree::{Map, Text, Value};
 
 use super::tolerations::merged;
 use super::{AdmissionAttributes, Operation, View, forbidden, is_pod, map_mut};
@@ -21,11 +21,18 @@ fn overhead(class: Option<&Value>) -> Option<&Value> {
     class?.pointer("/overhead").filter(|overhead| !overhead.is_null()).map(|overhead| &overhead["podFixed"])
 }
 
+/// An amount as the defaults of a pod leave it: in whole thousandths. A class's may be finer.
+fn rounded(amount: &Value) -> Option<Quantity> {
+    let mut amount = Quantity::from_value(amount).ok()?;
+    amount.round_up(-3);
+    Some(amount)
+}
+
 /// The same amounts, however they are written.
 fn same(a: &Value, b: &Value) -> bool {
     fn amounts(value: &Value) -> Vec<(&Text, Option<Quantity>)> {
         let all = value.as_object().into_iter().flatten();
-        all.map(|(name, amount)| (name, Quantity::from_value(amount).ok())).collect()
+        all.map(|(name, amount)| (name, rounded(amount))).collect()
     }
     amounts(a) == amounts(b)
 }
@@ -42,6 +49,11 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
             return Err(forbidden(a, pod, why));
         }
         pod["spec"]["overhead"] = overhead.clone();
+        for amount in pod["spec"]["overhead"].as_object_mut().into_iter().flat_map(Map::values_mut) {
+            if let Some(whole) = rounded(amount) {
+                *amount = whole.canonical().into();
+            }
+        }
     }
     let scheduling = &class["scheduling"];
     for (key, value) in scheduling["nodeSelector"].as_object().into_iter().flatten() {

@@ -85,13 +85,7 @@ impl Scope<'_> {
                     let value = self.server.encode(self.resource, &mut object, Some((&kv, &stored))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
                         Ok(written) => {
-                            self.server.storage.note_written(
-                                self.resource,
-                                &written,
-                                object.clone(),
-                                Some(&kv),
-                                Default::default(),
-                            );
+                            self.note_written(&written, object.clone(), Some(&kv), Default::default());
                             revision = written.mod_revision;
                             kv_now = Some(written);
                         }

@@ -508,7 +508,7 @@ impl Scope<'_> {
         let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
         match written {
             Ok(kv) => {
-                self.server.storage.note_written(self.resource, &kv, object, None, found);
+                self.note_written(&kv, object, None, found);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
@@ -593,20 +593,7 @@ impl Scope<'_> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else { return Err(self.not_found()) };
-            let Old { object: old, stored } = self.old(&kv).await?;
-            let mut new = change(Some(&old))?;
-            // Upstream writes a status through its own client, and a binding past all that.
-            if self.subresource == "status" {
-                let own = Scope { user_agent: "kube-apiserver", ..*self };
-                own.manage_fields(Some(&old), &mut new, &WriteOptions::default());
-            }
-            if dry_run {
-                return Ok(());
-            }
-            let value = self.encode(&mut new, Some((&kv, &stored))).await?;
-            let written = self.server.storage.put(self.resource, key.clone(), value, kv.mod_revision).await?;
-            if let Ok(written) = written {
-                self.server.storage.note_written(self.resource, &written, new, Some(&kv), Known::default());
+            if self.amend(&kv, dry_run, change).await?.is_some() {
                 return Ok(());
             }
         }
@@ -721,7 +708,7 @@ impl Scope<'_> {
         let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
         match written {
             Ok(written) => {
-                self.server.storage.note_written(self.resource, &written, new, Some(kv), found);
+                self.note_written(&written, new, Some(kv), found);
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }

@@ -32,6 +32,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tree::Value;
 
+pub(crate) use self::old::Defaulted;
 use self::{
     core::service::Reservation,
     deletion::Deletion,

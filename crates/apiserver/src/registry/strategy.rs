@@ -134,6 +134,11 @@ pub fn prepare_for_update(
         (strategy.prepare_for_update)(new, &before, subresource);
         (strategy.stamp)(new, &before, subresource, now);
     });
+    // A Job or ReplicationController without labels has its pods'. The request's defaults knew only the spec that came with it.
+    if subresource == "status" && new["metadata"]["labels"].is_null() && !old["metadata"]["labels"].is_null()
+    {
+        kinds::defaults::apply(resource.object, new);
+    }
     // Without a subresource for it, a status is a field like others.
     if strategy.generation && (changed(new, old) || !has_status && new["status"] != old["status"]) {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use apimachinery::{codec::json, managed_fields::Configured};
 use tree::Value;
 
-/// It goes from each lately written version to the next, and ends with [`super::Storage::note_written`]'s object. All of it
+/// It goes from each lately written version to the next, and ends with `Storage::note_written`'s object. All of it
 /// is true whatever has become of the object: it saves work, and changes no answer.
 ///
 /// Only built-in kinds have it (`keeps_written`). [`Configured`] holds under one schema, and a custom kind's changes.

@@ -39,7 +39,7 @@ use crate::{
     custom,
     encryption::{self, Encryption},
     metrics::StoreTimes,
-    registry::{conversion, meta, strategy},
+    registry::{Defaulted, conversion, meta, strategy},
 };
 
 pub use self::{
@@ -227,16 +227,17 @@ impl Storage {
 
     /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `found` is
     /// what the write has worked out.
-    pub fn note_written(
+    pub(crate) fn note_written(
         &self,
         resource: &Resource,
         kv: &KeyValue,
-        object: Value,
+        object: Defaulted,
         replaced: Option<&Arc<KeyValue>>,
         found: Known,
     ) {
         let known = found.or(replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default());
         if keeps_written(resource) {
+            let object = object.into_value();
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
                 Ok(&object),

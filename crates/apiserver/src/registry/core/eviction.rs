@@ -19,7 +19,6 @@ use crate::{
     handlers::options::{DeleteOptions, WriteOptions},
     registry::{generic::Scope, meta},
     request::Operation,
-    storage,
 };
 
 /// How long a client should wait before it tries again, in seconds.
@@ -139,12 +138,8 @@ async fn end(scope: &Scope<'_>, options: &DeleteOptions) -> Result<(), Status> {
 
 /// Puts the condition DisruptionTarget on the pod (KEP-3329). The revision of the pod with it.
 async fn mark(scope: &Scope<'_>, options: &DeleteOptions) -> Result<i64, Status> {
-    let storage = &scope.server.storage;
-    let key = storage::key(scope.resource, scope.namespace, scope.name)?;
-    loop {
-        let kv = storage.get(scope.resource, scope.namespace, scope.name)?;
-        let kv = kv.ok_or_else(|| scope.not_found())?;
-        let mut pod = storage.decode(scope.resource, &kv)?;
+    let change = |pod: Option<&Value>| -> Result<Value, Status> {
+        let mut pod = pod.ok_or_else(|| scope.not_found())?.clone();
         let (uid, version) = (options.uid.as_deref(), options.resource_version.as_deref());
         meta::preconditions(&pod, "", "Pod", uid, version)?;
         let condition = json!({
@@ -154,12 +149,13 @@ async fn mark(scope: &Scope<'_>, options: &DeleteOptions) -> Result<i64, Status>
             "message": "Eviction API: evicting",
         });
         set_condition(&mut pod, condition, scope.server.clock.now());
-        let value = storage::encode(scope.resource, &mut pod)?;
-        if value == kv.value {
-            return Ok(kv.mod_revision);
-        }
-        if let Ok(kv) = storage.put(scope.resource, key.clone(), value, kv.mod_revision).await? {
-            return Ok(kv.mod_revision);
+        Ok(pod)
+    };
+    loop {
+        let kv = scope.server.storage.get(scope.resource, scope.namespace, scope.name)?;
+        let kv = kv.ok_or_else(|| scope.not_found())?;
+        if let Some(revision) = scope.amend(&kv, false, &change).await? {
+            return Ok(revision);
         }
     }
 }

@@ -7,14 +7,12 @@ use etcd::KeyValue;
 use tree::Value;
 
 use crate::{
-    handlers::options::WriteOptions,
     registry::{
         generic::{Scope, Warnings},
         owners_versions::Versions,
     },
     request::UserInfo,
     server::ApiServer,
-    storage,
 };
 
 /// Writes what is used into the status of a quota, as the API server's own client would, if the quota is still what
@@ -26,7 +24,7 @@ pub async fn write_used(
     server: &Arc<ApiServer>,
     quotas: &'static Resource,
     namespace: &str,
-    (kv, name): (&KeyValue, &str),
+    (kv, name): (&Arc<KeyValue>, &str),
     used: Value,
 ) -> Result<(), Status> {
     let user = UserInfo::loopback();
@@ -46,14 +44,13 @@ pub async fn write_used(
         trail: None,
         deadline: None,
     };
-    let old = server.storage.decode(quotas, kv)?;
-    let mut new = old.clone();
-    new["status"]["used"] = used;
-    own.manage_fields(Some(&old), &mut new, &WriteOptions::default());
-    let value = storage::encode(quotas, &mut new)?;
-    let key = storage::key(quotas, namespace, name)?;
-    match server.storage.put(quotas, key, value, kv.mod_revision).await? {
-        Ok(_) => Ok(()),
-        Err(_) => Err(Status::modified(&quotas.group, &quotas.plural, name)),
+    let change = |quota: Option<&Value>| -> Result<Value, Status> {
+        let mut quota = quota.ok_or_else(|| own.not_found())?.clone();
+        quota["status"]["used"] = used.clone();
+        Ok(quota)
+    };
+    match own.amend(kv, false, &change).await? {
+        Some(_) => Ok(()),
+        None => Err(Status::modified(&quotas.group, &quotas.plural, name)),
     }
 }
