@@ -19,6 +19,7 @@ mod custom_apply;
 mod delete;
 mod discovery;
 mod encryption;
+mod ending;
 mod gates;
 mod hooks;
 mod kubectl;

@@ -61,13 +61,13 @@ impl Authority {
     }
 }
 
-async fn connect(authority: &Authority, address: SocketAddr, alpn: &str) -> TlsStream<TcpStream> {
+pub async fn connect(authority: &Authority, address: SocketAddr, alpn: &str) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(address).await.unwrap();
     let name = ServerName::try_from("127.0.0.1").unwrap();
     TlsConnector::from(Arc::new(authority.client(&[alpn]))).connect(name, stream).await.unwrap()
 }
 
-fn request(method: &str, path: &str) -> http::request::Builder {
+pub fn request(method: &str, path: &str) -> http::request::Builder {
     Request::builder()
         .method(method)
         .uri(format!("https://127.0.0.1{path}"))
@@ -150,7 +150,7 @@ async fn prepare(w: &World, kubelet: SocketAddr) {
     w.post(&format!("{pods}/p/binding"), binding).await.ok();
 }
 
-async fn listen(
+pub async fn listen(
     w: &World,
     authority: &Authority,
     shutdown: &CancellationToken,

@@ -33,7 +33,7 @@ use crate::{
     negotiation::{self, Format},
     registry::strategy,
     response,
-    server::{Body, BoxError, flow},
+    server::{Body, BoxError, Place, flow},
     storage::{
         self,
         encoding::{LONG, holding},
@@ -109,6 +109,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         start,
         sent: start,
         idle: Idle::new(lifetime, options.allow_bookmarks, end_of(call)),
+        place: call.server.ending.place(),
         unbroken: 0,
         events: call.server.metrics.watch_events(call.resource),
     };
@@ -258,6 +259,8 @@ struct WatchBody {
     /// The newest version that the client knows of.
     sent: i64,
     idle: Idle,
+    /// Looked at only when all is sent.
+    place: Option<Place>,
     /// Sent since anything but the stream was looked at.
     unbroken: u32,
     /// How many went out, of all watches of the resource.
@@ -388,6 +391,9 @@ impl http_body::Body for WatchBody {
         while this.out.is_empty() {
             if this.follow(cx).is_ready() {
                 if this.out.is_empty() && this.stream.is_none() {
+                    if let Some(place) = &mut this.place {
+                        ready!(place.poll_turn(cx));
+                    }
                     return Poll::Ready(None);
                 }
             } else if this.look_up(cx).is_pending() {

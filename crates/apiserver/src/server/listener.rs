@@ -48,8 +48,10 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// After the end was asked for, what stays open has this long; other requests have their time.
 const DRAIN: Duration = Duration::from_secs(10);
+/// In place of that, where requests in flight were waited for before the connections were told to go.
+const LAST_WORDS: Duration = Duration::from_secs(2);
 
-/// Serves connections, and looks after the store, until `shutdown`, then lets requests in flight end (watches end at once) and returns.
+/// Serves connections, and looks after the store, until `shutdown`, then lets requests in flight and watches end (`ending`) and returns.
 #[inline(never)]
 pub fn serve(
     server: Arc<ApiServer>,
@@ -70,10 +72,21 @@ async fn accept(
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
     connections.spawn(super::upkeep::metrics(server.clone(), shutdown.clone()));
     connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
+    let sends_retry_after = server.ending.sends_retry_after;
+    // Tells the connections to go.
+    let closing = if sends_retry_after { CancellationToken::new() } else { shutdown.clone() };
+    let mut has_listened_enough = pin!(async {
+        shutdown.cancelled().await;
+        // Watches would hold their connections until the drain is over.
+        server.stop();
+        if sends_retry_after {
+            tokio::join!(server.ending.watches_are_over(), at_rest(&server, server.settings.request_timeout));
+        }
+    });
     loop {
         let accepted = tokio::select! {
             biased;
-            () = shutdown.cancelled() => break,
+            () = &mut has_listened_enough => break,
             accepted = listener.accept() => accepted,
         };
         match accepted {
@@ -83,7 +96,7 @@ async fn accept(
                     tls.naming(server.authenticator.authorities()),
                     stream,
                     address,
-                    shutdown.clone(),
+                    closing.clone(),
                 ));
             }
             Err(error) => {
@@ -94,22 +107,31 @@ async fn accept(
         }
     }
     drop(listener);
-    // Watches would hold their connections until the drain is over.
-    server.stop();
+    closing.cancel();
     connections.close();
+    server.ending.watches_are_over().await;
     let is_over = async {
-        sleep(DRAIN).await;
-        let last = Instant::now() + server.settings.request_timeout.saturating_sub(DRAIN);
-        while server.flow.is_busy() && Instant::now() < last {
-            sleep(Duration::from_millis(100)).await;
+        if sends_retry_after {
+            sleep(LAST_WORDS).await;
+        } else {
+            sleep(DRAIN).await;
+            at_rest(&server, server.settings.request_timeout.saturating_sub(DRAIN)).await;
+            // The last answer is still on its way.
+            sleep(Duration::from_secs(1)).await;
         }
-        // The last answer is still on its way.
-        sleep(Duration::from_secs(1)).await;
     };
     tokio::select! {
         biased;
         () = connections.wait() => {}
         () = is_over => tracing::warn!(connections = connections.len(), "connections still open at the end of the drain"),
+    }
+}
+
+/// Until no request is at work, or `patience` is over.
+async fn at_rest(server: &ApiServer, patience: Duration) {
+    let last = Instant::now() + patience;
+    while server.flow.is_busy() && Instant::now() < last {
+        sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod conduct;
 mod drain;
+mod ending;
 pub mod features;
 pub mod flow;
 pub mod headers;
@@ -38,6 +39,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::drained;
+pub(crate) use self::ending::Place;
 pub use self::listener::serve;
 pub use self::served::{Error as ServedError, Served};
 pub(crate) use self::upgrade::{Connection, Upgrade};
@@ -101,6 +103,10 @@ pub struct Config {
     pub request_timeout: Duration,
     /// `--min-request-timeout`: watches last this long or up to twice as long, unless they say otherwise.
     pub min_watch: Duration,
+    /// `--shutdown-watch-termination-grace-period`; zero: watches end at once.
+    pub watch_grace: Duration,
+    /// `--shutdown-send-retry-after`.
+    pub sends_retry_after: bool,
     /// Request bodies up to this many bytes.
     pub max_body: usize,
     /// JSON of stored objects kept in memory, in bytes.
@@ -164,6 +170,8 @@ impl Config {
             event_ttl: Duration::from_secs(3600),
             request_timeout: Duration::from_secs(60),
             min_watch: Duration::from_secs(1800),
+            watch_grace: Duration::ZERO,
+            sends_retry_after: false,
             max_body: 3 << 20,
             encoding_bytes: 16 << 20,
             hostname: "localhost".into(),
@@ -203,6 +211,7 @@ pub struct ApiServer {
     pub kubelets: Backend,
     /// Ends watches.
     pub shutdown: CancellationToken,
+    pub(crate) ending: Arc<ending::Ending>,
     /// Set once what must exist before the first request exists.
     pub ready: AtomicBool,
     /// The `kubernetes` Service has been given this server's port, which is done once.
@@ -290,6 +299,7 @@ impl ApiServer {
             allocators,
             kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
             shutdown,
+            ending: ending::Ending::new(config.watch_grace, config.sends_retry_after),
             ready: AtomicBool::new(false),
             has_told_its_port: AtomicBool::new(false),
             owes_versions: AtomicBool::new(config.gates.enabled(crate::bootstrap::storage_versions::GATE)),
@@ -378,9 +388,10 @@ impl ApiServer {
         f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX) < chance
     }
 
-    /// Ends every watch and tells the listener's connections to go. Further requests are still answered.
+    /// Ends every watch. Further requests are still answered, but for those that `ending` turns away.
     pub fn stop(&self) {
         self.begin_shutdown();
+        self.ending.begin();
         self.shutdown.cancel();
     }
 }

@@ -64,6 +64,7 @@ impl ApiServer {
         let query = Query::parse(request.uri().query());
         let output = negotiation::for_error(request.headers(), &query);
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
+            Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => to_a_stranger(late),
             Ok(info) => {
                 let mut measured = metrics::start(self, &info, &query, request.headers());
                 let (answer, waited) = {

@@ -213,6 +213,8 @@ mod tests {
             (server, "--request-timeout=2562047h", ""),
             (server, "--request-timeout=2562048h", "292 years"),
             (server, "--secure-port=0", "invalid value"),
+            (server, "--shutdown-watch-termination-grace-period=-1s", "invalid value"),
+            (server, "--shutdown-send-retry-after", ""),
             (server, "--service-account-issuer=", "a value is required"),
             (controllers, "--node-monitor-period=0s", "longer than 0s"),
             (controllers, "--horizontal-pod-autoscaler-sync-period=0s", "longer than 0s"),

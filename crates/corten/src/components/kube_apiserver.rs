@@ -187,6 +187,12 @@ struct LoadFlags {
     /// For how long after the end was asked for requests are still served, while /readyz says no
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     shutdown_delay_duration: Duration,
+    /// After that delay, spread the ends of watches over at most this time, 200 a second or more; 0s: all at once
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    shutdown_watch_termination_grace_period: Duration,
+    /// After that delay, keep listening until what is in flight is over, and answer new requests with 429
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    shutdown_send_retry_after: bool,
     #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = positive_duration)]
     request_timeout: Duration,
     /// Watches last this many seconds, or up to twice as many; 0: no limit
@@ -471,6 +477,8 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     config.livez_grace = load.livez_grace_period;
     config.request_timeout = load.request_timeout;
     config.min_watch = Duration::from_secs(load.min_request_timeout);
+    config.watch_grace = load.shutdown_watch_termination_grace_period;
+    config.sends_retry_after = load.shutdown_send_retry_after;
     config.event_ttl = load.event_ttl;
     config.compaction = load.etcd_compaction_interval;
     config.jwks_uri = jwks_uri(flags);

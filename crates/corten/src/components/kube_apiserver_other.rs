@@ -81,8 +81,6 @@ const TABLE: Rules = &[
     ("profiling", Only(&["false"], "profiling is not built, and off")),
     ("runtime-config-emulation-forward-compatible", Only(&["false"], EMULATION)),
     ("show-hidden-metrics-for-version", Idle(Text, "no metrics are hidden")),
-    ("shutdown-send-retry-after", Only(&["false"], "requests that come late are answered")),
-    ("shutdown-watch-termination-grace-period", Idle(Duration, "watches end at once, in order")),
     ("storage-backend", Only(&["etcd3", ""], "the store keeps etcd3's data model")),
     ("storage-initialization-timeout", Idle(Duration, "the store is in this process")),
     (

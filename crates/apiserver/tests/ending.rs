@@ -1,0 +1,64 @@
+//! The end of a server with `--shutdown-watch-termination-grace-period` and `--shutdown-send-retry-after`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::header;
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::TokioIo;
+use tokio_util::sync::CancellationToken;
+
+use crate::access;
+use crate::tls::{Authority, connect, listen, request};
+use crate::world::World;
+
+const WATCH: &str = "/api/v1/configmaps?watch=true";
+
+fn world(sends_retry_after: bool) -> World {
+    let mut config = access::config(false);
+    config.watch_grace = Duration::from_secs(3600);
+    config.sends_retry_after = sends_retry_after;
+    World::with(config)
+}
+
+#[tokio::test]
+async fn watches_end_one_after_the_other() {
+    let w = world(false);
+    let mut first = w.raw("GET", WATCH, &[], Vec::new()).await.into_body();
+    let mut second = w.raw("GET", WATCH, &[], Vec::new()).await.into_body();
+    tokio::time::pause();
+    w.server.stop();
+    assert!(first.frame().await.is_none());
+    assert!(second.frame().now_or_never().is_none());
+    assert!(second.frame().await.is_none());
+    tokio::time::resume();
+
+    let late = w.get(WATCH).await;
+    assert_eq!(late.fault(), (503, "ServiceUnavailable".into(), "apiserver is shutting down".into()));
+    assert_eq!(late.headers[header::RETRY_AFTER], "1");
+    w.get("/api/v1/configmaps").await.ok();
+}
+
+#[tokio::test]
+async fn who_comes_late_is_sent_away_while_a_watch_is_left() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = world(true);
+    let (address, serving) = listen(&w, &authority, &shutdown).await;
+    // Nobody reads it, so it does not end.
+    let watch = w.raw("GET", WATCH, &[], Vec::new()).await;
+    shutdown.cancel();
+    w.server.shutdown.cancelled().await;
+    for (path, code, retry) in [(WATCH, 429, Some("5")), ("/api", 429, Some("5")), ("/livez/ping", 200, None)]
+    {
+        let stream = TokioIo::new(connect(&authority, address, "http/1.1").await);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let asked = request("GET", path).body(Full::<Bytes>::default()).unwrap();
+        let answer = sender.send_request(asked).await.unwrap();
+        let told = answer.headers().get(header::RETRY_AFTER).map(|seconds| seconds.to_str().unwrap());
+        assert_eq!((answer.status().as_u16(), told), (code, retry), "{path}");
+    }
+    drop(watch);
+    serving.await.unwrap();
+}
