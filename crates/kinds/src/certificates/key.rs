@@ -87,10 +87,11 @@ pub fn is_self_signed(request: &X509CertificationRequest<'_>) -> bool {
 
 fn by_p521(point: &[u8], hash: &'static digest::Algorithm, message: &[u8], signature: &[u8]) -> Option<()> {
     let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(point).ok()?;
-    // The same number in more bytes: the library takes no hash that is much shorter than the curve.
-    let mut number = vec![0; 64 - hash.output_len()];
-    number.extend(digest::digest(hash, message).as_ref());
-    key.verify_prehash(&number, &p521::ecdsa::Signature::from_der(signature).ok()?).ok()
+    key.verify_prehash(
+        digest::digest(hash, message).as_ref(),
+        &p521::ecdsa::Signature::from_der(signature).ok()?,
+    )
+    .ok()
 }
 
 fn by_pss(modulus: &[u8], exponent: &[u8], message: &[u8], signature: &[u8]) -> Option<()> {
