@@ -34,7 +34,7 @@ use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
 
 use crate::access;
-use crate::hooks::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
+use crate::frames::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
 use crate::world::{Answer, Events, World};
 
 const V1: &str = "/apis/ext.test/v1";
@@ -754,7 +754,7 @@ async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>,
             stream.set_nodelay(true).unwrap();
             let stream = acceptor.accept(stream).await.unwrap();
             if let Some(frame) = frames.pop() {
-                tokio::spawn(async move { say_only(stream, &frame).await });
+                tokio::spawn(say_only(stream, frame, false));
                 continue;
             }
             let stream = TokioIo::new(stream);
@@ -798,8 +798,8 @@ async fn endpoints_that_take_turns_keep_their_connections() {
 #[tokio::test]
 async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
     for (frames, content, is_answered, tries) in [
-        (vec![goaway(), reset(REFUSED_STREAM)], "", true, 3),
-        (vec![goaway(); 20], "", false, 11),
+        (vec![goaway(0), reset(REFUSED_STREAM)], "", true, 3),
+        (vec![goaway(0); 20], "", false, 11),
         // The server may have acted on this one.
         (vec![reset(INTERNAL_ERROR)], "", false, 1),
         (vec![reset(REFUSED_STREAM)], "{}", false, 1),

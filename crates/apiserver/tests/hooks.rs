@@ -18,10 +18,11 @@ use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{CertificateParams, CertifiedIssuer, KeyPair};
 use rustls::{ServerConfig, pki_types::PrivateKeyDer};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
+
+use crate::frames::say_only;
 
 /// What a path answers to a review: a `response` without its uid, or something else altogether.
 pub enum Reply {
@@ -99,7 +100,7 @@ impl Hooks {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     count.fetch_add(1, Ordering::Relaxed);
                     if let Some(frame) = frame {
-                        let _ = say_only(stream, &frame).await;
+                        let _ = say_only(stream, frame, false).await;
                         return;
                     }
                     let service = service_fn(move |request: Request<Incoming>| {
@@ -131,36 +132,6 @@ impl Hooks {
     pub fn url(&self, path: &str) -> Value {
         json!({"url": format!("https://127.0.0.1:{}/{path}", self.port), "caBundle": self.bundle})
     }
-}
-
-pub const INTERNAL_ERROR: u8 = 2;
-pub const REFUSED_STREAM: u8 = 7;
-
-/// The frame that turns all requests away.
-pub fn goaway() -> Vec<u8> {
-    vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
-}
-
-/// The frame that ends the first request.
-pub fn reset(code: u8) -> Vec<u8> {
-    vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code]
-}
-
-pub async fn say_only(mut stream: TlsStream<TcpStream>, frame: &[u8]) -> std::io::Result<u64> {
-    const HEADERS: u8 = 1;
-    const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    stream.write_all(&NO_SETTINGS).await?;
-    stream.flush().await?;
-    let (mut preface, mut head) = ([0u8; 24], [0u8; 9]);
-    stream.read_exact(&mut preface).await?;
-    while head[3] != HEADERS {
-        stream.read_exact(&mut head).await?;
-        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-        stream.read_exact(&mut payload).await?;
-    }
-    stream.write_all(frame).await?;
-    stream.flush().await?;
-    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
 type Out = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, std::io::Error>>;

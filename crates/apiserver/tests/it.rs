@@ -20,6 +20,8 @@ mod delete;
 mod discovery;
 mod encryption;
 mod ending;
+#[path = "../../client/tests/it/frames.rs"]
+mod frames;
 mod gates;
 mod hooks;
 mod kubectl;

@@ -1041,15 +1041,15 @@ async fn the_end_of_a_registration_leaves_its_successor_alone() {
 
 #[tokio::test]
 async fn what_a_hook_has_turned_away_unread_is_sent_again() {
-    use crate::hooks::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset};
+    use crate::frames::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset};
     let hooks = Hooks::new(|_, _| allow()).await;
     let w = World::new().await;
     ask_about(&w, &hooks, "validating", "CREATE", "configmaps").await;
     for (frames, code, tries) in [
         // The hook may have acted on this one.
         (vec![reset(INTERNAL_ERROR)], 500, 1),
-        (vec![goaway(); 20], 500, 11),
-        (vec![goaway(), reset(REFUSED_STREAM)], 201, 3),
+        (vec![goaway(0); 20], 500, 11),
+        (vec![goaway(0), reset(REFUSED_STREAM)], 201, 3),
     ] {
         let before = hooks.connections();
         hooks.meet_with(frames);

@@ -18,6 +18,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tree::{Value, json};
 
+use crate::frames::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
+
 pub struct Authority {
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
     pub pem: String,
@@ -199,30 +201,8 @@ async fn watches_get_more_connections_where_a_server_allows_few_streams() {
     }
 }
 
-/// Says one frame of HTTP/2 to the first request, and no more.
-async fn say_only(mut stream: impl AsyncRead + AsyncWrite + Unpin, frame: Vec<u8>) -> std::io::Result<u64> {
-    const HEADERS: u8 = 1;
-    const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    stream.write_all(&NO_SETTINGS).await?;
-    stream.flush().await?;
-    let (mut preface, mut head) = ([0u8; 24], [0u8; 9]);
-    stream.read_exact(&mut preface).await?;
-    while head[3] != HEADERS {
-        stream.read_exact(&mut head).await?;
-        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-        stream.read_exact(&mut payload).await?;
-    }
-    stream.write_all(&frame).await?;
-    stream.shutdown().await?;
-    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-}
-
 #[tokio::test]
 async fn what_was_turned_away_unread_is_sent_again() {
-    const INTERNAL_ERROR: u8 = 2;
-    const REFUSED_STREAM: u8 = 7;
-    let goaway = |last: u8| vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last, 0, 0, 0, 0];
-    let reset = |code: u8| vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code];
     let authority = Authority::new();
     for (mut frames, is_answered, tries) in [
         (vec![goaway(0), reset(REFUSED_STREAM)], true, 3),
@@ -241,7 +221,7 @@ async fn what_was_turned_away_unread_is_sent_again() {
                 count.fetch_add(1, Ordering::SeqCst);
                 let stream = acceptor.accept(stream).await.unwrap();
                 if let Some(frame) = frames.pop() {
-                    tokio::spawn(say_only(stream, frame));
+                    tokio::spawn(say_only(stream, frame, true));
                     continue;
                 }
                 let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -2,6 +2,7 @@
 //! order, and real HTTP and TLS on loopback for the transport.
 
 mod elections;
+mod frames;
 mod http;
 mod informers;
 mod plugins;
