@@ -37,6 +37,13 @@ pub enum Error {
     Code(u16, String),
 }
 
+impl Error {
+    /// The answer did not come in time, here or at a gateway.
+    pub fn is_late(&self) -> bool {
+        matches!(self, Self::Code(504, _)) || matches!(self, Self::Transport(text) if text.ends_with(LATE))
+    }
+}
+
 /// How servers are reached that are known only by their URLs.
 #[derive(Clone, Debug, Default)]
 pub struct Reach {

@@ -1,8 +1,9 @@
 //! `/metrics`.
 
+use apiserver::server::Config;
 use tree::json;
 
-use crate::access::{cluster, get};
+use crate::access::{cluster, config, get};
 use crate::custom::{WIDGETS, serving, widget, widgets};
 use crate::hooks::{Hooks, Reply};
 use crate::world::{World, config_map};
@@ -127,6 +128,47 @@ async fn requests_have_upstreams_labels() {
     ] {
         assert_eq!(count(&world, "apiserver_request_total", labels).await, 1, "{labels}");
     }
+}
+
+#[tokio::test]
+async fn addresses_and_node_ports() {
+    let service_cidrs = vec!["10.96.0.0/29".parse().unwrap()];
+    let world = World::with(Config { service_cidrs, node_ports: (30000, 30002), ..config(true) });
+    world.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    for (name, query, address, port, code) in [
+        ("a", "", "10.96.0.2", 30000, 201),
+        ("b", "?dryRun=All", "10.96.0.3", 30001, 201),
+        ("b", "?dryRun=All", "", 0, 201),
+        ("b", "", "10.96.0.2", 0, 422),
+        ("b", "", "10.97.0.2", 0, 422),
+        ("b", "", "", 30000, 422),
+        ("b", "", "", 0, 201),
+        ("c", "", "", 0, 201),
+        ("d", "", "", 0, 500),
+    ] {
+        let spec =
+            json!({"type": "NodePort", "clusterIP": address, "ports": [{"port": 80, "nodePort": port}]});
+        let service = json!({"metadata": {"name": name}, "spec": spec});
+        let answer = world.post(&format!("/api/v1/namespaces/default/services{query}"), service).await;
+        assert_eq!(answer.code, code, "{}", answer.text);
+    }
+    world.delete("/api/v1/namespaces/default/services/c").await.ok();
+    let text = world.get("/metrics").await.text;
+    let found: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("kube_apiserver_")).collect();
+    let expect = [
+        r#"clusterip_allocator_allocation_total{cidr="10.96.0.0/29",scope="dynamic"} 4"#,
+        r#"clusterip_allocator_allocation_total{cidr="10.96.0.0/29",scope="static"} 1"#,
+        r#"nodeport_allocator_allocation_total{scope="dynamic"} 2"#,
+        r#"nodeport_allocator_allocation_total{scope="static"} 1"#,
+        r#"clusterip_allocator_allocation_errors_total{cidr="10.96.0.0/29",scope="static"} 1"#,
+        r#"nodeport_allocator_allocation_errors_total{scope="dynamic"} 1"#,
+        r#"nodeport_allocator_allocation_errors_total{scope="static"} 1"#,
+        r#"clusterip_allocator_allocated_ips{cidr="10.96.0.0/29"} 2"#,
+        r#"clusterip_allocator_available_ips{cidr="10.96.0.0/29"} 4"#,
+        "nodeport_allocator_allocated_ports 2",
+        "nodeport_allocator_available_ports 1",
+    ];
+    assert_eq!(found, expect);
 }
 
 #[tokio::test]

@@ -16,12 +16,15 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio_rustls::TlsAcceptor;
 use tree::{List, Value, json};
 
+use crate::metrics::sum;
 use crate::tls::Authority;
 use crate::world::{Answer, World};
 
@@ -313,6 +316,29 @@ async fn issuers() {
     }
 }
 
+#[tokio::test]
+async fn the_fetching_of_keys_is_shown() {
+    const FAMILY: &str = "apiserver_authentication_jwt_authenticator_jwks_fetch_last";
+    let outside = Outside::new().await;
+    let issuers = believing(ISSUER, &outside, &[]).unwrap();
+    let world =
+        World::with(Config::new(authentication::Config { issuers, ..authentication::Config::default() }));
+    let token = key().sign(&json!({"iss": outside.url, "aud": "us", "exp": 1_700_003_600})).unwrap();
+    assert_eq!(who(&world, &token).await, None);
+    world.advance(5);
+    outside.said.lock().unwrap().keys = vec![json!("no key")].into();
+    assert_eq!(who(&world, &token).await, None);
+    let issuer = format!("jwt_issuer_hash=sha256:{:x}", Sha256::digest(&outside.url));
+    for (end, label, expect) in [
+        ("timestamp_seconds", "result=success".to_owned(), 1_700_000_000),
+        ("timestamp_seconds", "result=failure".to_owned(), 1_700_000_005),
+        ("key_set_info", format!("hash=sha256:{:x}", Sha256::digest(r#"{"keys":[]}"#)), 1),
+    ] {
+        let found = sum(&world, &format!("{FAMILY}_{end}"), &format!("{issuer} {label}")).await;
+        assert_eq!(found as u64, expect, "{label}");
+    }
+}
+
 /// A proxy at `socket` as the way of the control plane, and how many tunnels it has made.
 fn proxied(socket: &std::path::Path) -> (Egress, Arc<Mutex<usize>>) {
     let (listener, made) = (UnixListener::bind(socket).unwrap(), Arc::new(Mutex::new(0)));
@@ -345,10 +371,10 @@ async fn issuers_and_webhooks_are_reached_by_the_selected_way() {
         let config = ISSUER.replace("url: URL", &format!("url: URL\n    egressSelectorType: '{selected}'"));
         believing_through(&config, &outside, &[], &egress).map(|mut all| all.remove(0))
     };
-    issuer("").unwrap().reach().await.unwrap();
+    issuer("").unwrap().reach(Timestamp::UNIX_EPOCH).await.unwrap();
     assert_eq!(tunnels(), 0);
     // For the issuer's description, and for its keys.
-    issuer("controlplane").unwrap().reach().await.unwrap();
+    issuer("controlplane").unwrap().reach(Timestamp::UNIX_EPOCH).await.unwrap();
     assert_eq!(tunnels(), 2);
     assert!(issuer("cluster").err().unwrap().contains("is not configured"));
     assert!(issuer("etcd").err().unwrap().contains("either controlplane or cluster"));
@@ -640,6 +666,18 @@ async fn rights_that_a_webhook_knows() {
             "{policy} {condition}: {}",
             answer.text
         );
+    }
+    // Through all these configurations.
+    for (end, label, expect) in [
+        ("webhook_evaluations_total", "result=error", 3),
+        ("webhook_duration_seconds_count", "result=error", 3),
+        ("webhook_evaluations_fail_open_total", "result=error", 2),
+        ("match_condition_evaluation_seconds_count", "type=Webhook", 5),
+        ("match_condition_exclusions_total", "type=Webhook", 2),
+        ("match_condition_evaluation_errors_total", "type=Webhook", 2),
+    ] {
+        let found = sum(&world, &format!("apiserver_authorization_{end}"), &format!("name=w {label}")).await;
+        assert_eq!(found as u64, expect, "{end}");
     }
     for (source, why) in [
         ("request.user", "must evaluate to bool but got string"),

@@ -391,6 +391,12 @@ async fn the_wire() {
     plain.read_to_string(&mut told).await.unwrap();
     assert!(told.starts_with("HTTP/1.0 400 ") && told.ends_with("to an HTTPS server.\n"), "{told}");
     drop(plain);
+    let counted = async {
+        while !w.get("/metrics").await.text.contains("\napiserver_tls_handshake_errors_total 1\n") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), counted).await.unwrap();
 
     // HTTP/1.1: logs, and a tunnel to the kubelet.
     let open = || async {

@@ -37,7 +37,7 @@ use sha2::{Digest, Sha256};
 use tree::Value;
 
 pub use self::remarks::Remark;
-use crate::metrics::{Wait, Waiting};
+use crate::metrics::{KeyFetches, Wait, Waiting};
 pub use crate::request::UserInfo;
 use crate::server::Peer;
 
@@ -388,8 +388,11 @@ impl Authenticator {
         clients.chain(self.config.request_header.iter().flat_map(|verifier| verifier.subjects())).collect()
     }
 
-    /// In Prometheus' text form.
-    pub fn write_metrics(&self, out: &mut String) {
+    /// In Prometheus' text form. `server`: the name of the server's Lease.
+    pub fn write_metrics(&self, server: &str, out: &mut String) {
+        let issuers = self.issuers.load_full();
+        let fetches: Vec<_> = issuers.iter().map(|issuer| issuer.fetches()).collect();
+        KeyFetches::write(&fetches, server, out);
         if let Some(verifier) = &self.config.x509 {
             verifier.write_metrics(out);
         }

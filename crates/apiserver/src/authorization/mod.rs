@@ -8,6 +8,7 @@
 pub mod abac;
 pub mod configuration;
 mod follow;
+pub mod metrics;
 pub mod node;
 pub mod rbac;
 pub mod webhook;
@@ -198,11 +199,18 @@ pub struct Authorizer {
     pub rbac: Arc<rbac::Rbac>,
     pub node: Arc<node::Node>,
     followed: OnceLock<follow::Followed>,
+    pub counts: metrics::Counts,
 }
 
 impl Authorizer {
     pub fn new(asked: Vec<Asked>, rbac: Arc<rbac::Rbac>, node: Arc<node::Node>) -> Self {
-        Self { asked: ArcSwap::from_pointee(asked), rbac, node, followed: OnceLock::new() }
+        Self {
+            asked: ArcSwap::from_pointee(asked),
+            rbac,
+            node,
+            followed: OnceLock::new(),
+            counts: metrics::Counts::default(),
+        }
     }
 
     /// Asks others from now on. What the store must be followed for stays what it was at first.
@@ -374,7 +382,7 @@ impl Asking {
             let decision = match one {
                 Asked::Mode(mode) => authorizer.by_mode(mode, user, a),
                 Asked::Policies(policies) => policies.authorize(user, a),
-                Asked::Webhook(webhook) => webhook.authorize(user, a).await,
+                Asked::Webhook(webhook) => webhook.authorize(user, a, &authorizer.counts).await,
             };
             if let Some(decision) = self.said.take(decision) {
                 return decision;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tree::{List, Map, Value, json};
 
 use super::configuration::WebhookSettings;
+use super::metrics::Counts;
 use super::{Attributes, Decision, Reason};
 use crate::metrics::{Wait, Waiting};
 use crate::remote::{Endpoint, Error};
@@ -161,8 +162,8 @@ impl Webhook {
         Self { name, endpoint, settings, conditions, cache: Mutex::default() }
     }
 
-    pub async fn authorize(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
-        match self.matches(user, a) {
+    pub async fn authorize(&self, user: &UserInfo, a: &Attributes<'_>, counts: &Counts) -> Decision {
+        match self.matches(user, a, counts) {
             Ok(true) => {}
             Ok(false) => return Decision::NoOpinion(Reason::None),
             Err(why) => return self.failed(why),
@@ -173,7 +174,10 @@ impl Webhook {
         if let Some(known) = self.known(&key) {
             return known.decision();
         }
-        match self.ask(&spec).await {
+        let mut call = counts.call(&self.name);
+        let answer = self.ask(&spec).await;
+        call.end(answer.as_ref().err(), self.failure_denies());
+        match answer {
             Ok(answer) => {
                 let holds = self.settings.holds(answer.allowed);
                 if !holds.is_zero() && length(a) < LONGEST {
@@ -189,11 +193,11 @@ impl Webhook {
     }
 
     /// Whether it is to be asked: all conditions hold. One that does not settles it, whatever is wrong with others.
-    fn matches(&self, user: &UserInfo, a: &Attributes<'_>) -> Result<bool, String> {
+    fn matches(&self, user: &UserInfo, a: &Attributes<'_>, counts: &Counts) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
         }
-        let mut faults = Vec::new();
+        let (began, mut faults, mut excluded) = (Instant::now(), Vec::new(), false);
         let uses = self.conditions.iter().fold(Uses::default(), |all, one| Uses {
             field_selector: all.field_selector | one.uses.field_selector,
             label_selector: all.label_selector | one.uses.label_selector,
@@ -202,22 +206,27 @@ impl Webhook {
         for condition in &self.conditions {
             match condition.holds(&seen) {
                 Ok(true) => {}
-                Ok(false) => return Ok(false),
+                Ok(false) => {
+                    excluded = true;
+                    break;
+                }
                 Err(why) => faults.push(why),
             }
         }
+        counts.conditions(&self.name, began.elapsed(), excluded, !faults.is_empty());
         match apimachinery::field::aggregate_messages(faults) {
-            None => Ok(true),
-            Some(why) => Err(why),
+            Some(why) if !excluded => Err(why),
+            _ => Ok(!excluded),
         }
     }
 
     fn failed(&self, why: String) -> Decision {
         let reason = Reason::Failed(String::new(), why);
-        match self.settings.failure_policy.as_str() {
-            "Deny" => Decision::Deny(reason),
-            _ => Decision::NoOpinion(reason),
-        }
+        if self.failure_denies() { Decision::Deny(reason) } else { Decision::NoOpinion(reason) }
+    }
+
+    fn failure_denies(&self) -> bool {
+        self.settings.failure_policy == "Deny"
     }
 
     async fn ask(&self, spec: &Value) -> Result<Answer, Error> {

@@ -3,6 +3,7 @@
 //! What is a state and not an event (objects stored, the process) is read when somebody asks.
 
 pub mod conversions;
+mod key_fetches;
 mod pod_security;
 pub mod process;
 mod reloads;
@@ -27,6 +28,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+pub use self::key_fetches::KeyFetches;
 pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
 pub use self::requests::{Measured, NotLetIn, Terminated, finish, in_flight, start};
@@ -71,6 +73,7 @@ pub struct Metrics {
     users: Family<Labels, Counter>,
     authorizations: [Counter; 2],
     store: StoreTimes,
+    pub failed_handshakes: Counter,
     /// Seconds that the rules of a definition took for an object.
     pub rules: Histogram,
     pub policies: crate::admission::policy::metrics::Metrics,
@@ -150,6 +153,12 @@ impl Default for Metrics {
         );
         let store = StoreTimes::default();
         store.register(&mut registry);
+        let failed_handshakes: Counter = Counter::default();
+        registry.register(
+            "apiserver_tls_handshake_errors",
+            "Connections that ended before TLS was set up",
+            failed_handshakes.clone(),
+        );
         let rules = Histogram::new(RULES);
         registry.register(
             "apiserver_cel_evaluation_duration_seconds",
@@ -173,6 +182,7 @@ impl Default for Metrics {
             users,
             authorizations,
             store,
+            failed_handshakes,
             rules,
             policies,
             webhooks,
@@ -331,18 +341,20 @@ pub fn handle(
         out = out.replace(&format!("{name}_total"), name);
     }
     server.metrics.pod_security.write(&mut out);
-    server.authenticator.write_metrics(&mut out);
     server.metrics.webhooks.write(&mut out);
     if let Some(auditor) = &server.auditor {
         auditor.write_metrics(&mut out);
     }
     let identity = crate::bootstrap::presence::identity(&server.settings.hostname);
+    server.authenticator.write_metrics(&identity, &mut out);
+    server.authorizer.counts.write(&mut out);
     server.metrics.authentication_config.write("authentication", &identity, &mut out);
     server.metrics.authorization_config.write("authorization", &identity, &mut out);
     if let Some(encryption) = &server.storage.encryption {
         encryption.write_metrics(&identity, &mut out);
     }
     stored(server, &mut out);
+    crate::registry::core::service::metrics::write(server, &mut out);
     let help = "Encodings made of stored objects; readers share those that are kept.";
     Samples::counter(&mut out, "corten_object_encodings_total", help)
         .sample(&[], server.storage.encodings_made());

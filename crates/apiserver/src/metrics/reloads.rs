@@ -19,7 +19,7 @@ struct State {
     tries: [(u64, i64); 2],
 }
 
-fn hash(text: &str) -> String {
+pub(super) fn hash(text: impl AsRef<[u8]>) -> String {
     format!("sha256:{:x}", Sha256::digest(text))
 }
 

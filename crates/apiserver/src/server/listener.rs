@@ -160,13 +160,14 @@ async fn connection(
     shutdown: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let stream = match timeout(HANDSHAKE, handshake(&acceptor, stream)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
+    let shaken = timeout(HANDSHAKE, handshake(&acceptor, stream));
+    let stream = match shaken.await.unwrap_or_else(|late| Err(io::Error::from(late))) {
+        Ok(stream) => stream,
+        Err(error) => {
+            server.metrics.failed_handshakes.inc();
             tracing::debug!(%address, %error, "TLS handshake");
             return;
         }
-        Err(_) => return,
     };
     let certificates: Arc<[Vec<u8>]> = stream
         .get_ref()

@@ -390,7 +390,7 @@ fn follow_authentication(
             let server = server.clone();
             let take: BoxFuture<'static, Result<()>> = Box::pin(async move {
                 for issuer in &issuers {
-                    issuer.reach().await.map_err(anyhow::Error::msg)?;
+                    issuer.reach(server.clock.now()).await.map_err(anyhow::Error::msg)?;
                 }
                 server.authenticator.reconfigure(issuers, anonymous);
                 anyhow::Ok(())

@@ -280,7 +280,8 @@ impl AccessFlags {
                 );
                 let endpoint =
                     Endpoint::from_kubeconfig(file, way).context("--authorization-webhook-config-file")?;
-                let webhook = Webhook::new("webhook".into(), endpoint, settings, Vec::new());
+                // Upstream's name for it, a label in `/metrics`.
+                let webhook = Webhook::new("default".into(), endpoint, settings, Vec::new());
                 Ok(Asked::Webhook(Arc::new(webhook)))
             }
             (mode, _) => {

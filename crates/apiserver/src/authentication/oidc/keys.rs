@@ -8,11 +8,13 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::metrics::KeyFetches;
 use crate::remote::{Endpoint, Reach};
 
 /// How long the issuer may take to answer.
@@ -183,6 +185,7 @@ pub struct Keys {
     fetching: Arc<Mutex<Fetching>>,
     /// How many fetches have ended, well or not.
     ended: AtomicU64,
+    pub(super) fetches: KeyFetches,
 }
 
 type Fetched = Result<Arc<Vec<Key>>, String>;
@@ -206,19 +209,27 @@ impl Keys {
         };
         let discovery = Endpoint::of(&url, reach).map_err(|e| e.to_string())?;
         let (known, fetching, ended) = (ArcSwapOption::empty(), Arc::default(), AtomicU64::new(0));
-        Ok(Self { issuer: issuer.into(), discovery, reach: reach.clone(), known, fetching, ended })
+        Ok(Self {
+            issuer: issuer.into(),
+            discovery,
+            reach: reach.clone(),
+            known,
+            fetching,
+            ended,
+            fetches: KeyFetches::default(),
+        })
     }
 
     /// Whether one of the issuer's keys signed this. Keys are fetched if none of those known did.
     ///
     /// # Errors
     /// Why it is not believed.
-    pub async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<(), String> {
+    pub async fn verify(self: &Arc<Self>, token: &Token<'_>, now: Timestamp) -> Result<(), String> {
         let ended = self.ended.load(Ordering::Acquire);
         if self.known.load_full().is_some_and(|keys| token.is_signed_by(&keys)) {
             return Ok(());
         }
-        let keys = self.fetched_after(ended).await?;
+        let keys = self.fetched_after(ended, now).await?;
         match token.is_signed_by(&keys) {
             true => Ok(()),
             false => Err("failed to verify signature: failed to verify id token signature".into()),
@@ -226,13 +237,13 @@ impl Keys {
     }
 
     /// Fetches them without a token that asks for it.
-    pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), String> {
-        self.fetched_after(self.ended.load(Ordering::Acquire)).await.map(drop)
+    pub(super) async fn refresh(self: &Arc<Self>, now: Timestamp) -> Result<(), String> {
+        self.fetched_after(self.ended.load(Ordering::Acquire), now).await.map(drop)
     }
 
     /// What a fetch has brought that was not among the first `ended`. All who wait for one share it, also if it fails:
     /// anybody can make up tokens, and a try for each would keep all others waiting.
-    async fn fetched_after(self: &Arc<Self>, ended: u64) -> Fetched {
+    async fn fetched_after(self: &Arc<Self>, ended: u64, now: Timestamp) -> Fetched {
         let mut state = self.fetching.clone().lock_owned().await;
         if let Some(last) = &state.last
             && self.ended.load(Ordering::Acquire) != ended
@@ -242,9 +253,10 @@ impl Keys {
         // A task of its own, or whoever began it could break it off for all by giving up.
         let own = self.clone();
         let fetch = tokio::spawn(async move {
-            let found = own.fetch(&mut state).await.map(Arc::new);
-            if let Ok(keys) = &found {
-                own.known.store(Some(keys.clone()));
+            let found = own.fetch(&mut state, now).await.map(Arc::new);
+            match &found {
+                Ok(keys) => own.known.store(Some(keys.clone())),
+                Err(_) => own.fetches.failed(now),
             }
             state.last = Some(found.clone());
             own.ended.fetch_add(1, Ordering::Release);
@@ -253,7 +265,7 @@ impl Keys {
         fetch.await.map_err(|e| format!("fetching keys: {e}"))?
     }
 
-    async fn fetch(&self, state: &mut Fetching) -> Result<Vec<Key>, String> {
+    async fn fetch(&self, state: &mut Fetching, now: Timestamp) -> Result<Vec<Key>, String> {
         if let Some((when, why)) = &state.failed
             && when.elapsed() < PAUSE
         {
@@ -262,7 +274,7 @@ impl Keys {
         let found = match self.endpoint(state).await {
             Ok(endpoint) => {
                 let bytes = endpoint.get(None, PATIENCE).await.map_err(|e| format!("fetching keys: {e}"));
-                bytes.and_then(|bytes| parse(&bytes))
+                bytes.and_then(|bytes| parse(&bytes).inspect(|_| self.fetches.succeeded(&bytes, now)))
             }
             Err(why) => {
                 tracing::error!(issuer = self.issuer, error = why, "discovering an issuer of tokens");

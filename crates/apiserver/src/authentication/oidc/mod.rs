@@ -14,7 +14,7 @@ use tree::{Map, Value};
 
 use super::configuration;
 use super::{UserInfo, authenticated};
-use crate::{connection::egress::Egress, remote::Reach};
+use crate::{connection::egress::Egress, metrics::KeyFetches, remote::Reach};
 
 /// How far ahead of this machine's the clock of an issuer may be.
 const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
@@ -76,8 +76,13 @@ impl Issuer {
     ///
     /// # Errors
     /// When it does not give them.
-    pub async fn reach(&self) -> Result<(), String> {
-        self.keys.refresh().await.map_err(|why| format!("issuer {}: {why}", self.url))
+    pub async fn reach(&self, now: Timestamp) -> Result<(), String> {
+        self.keys.refresh(now).await.map_err(|why| format!("issuer {}: {why}", self.url))
+    }
+
+    /// Its URL, and how the fetching of its keys went.
+    pub(super) fn fetches(&self) -> (&str, &KeyFetches) {
+        (self.url.as_str(), &self.keys.fetches)
     }
 
     /// `None` if the token is not this issuer's.
@@ -130,7 +135,7 @@ impl Rules {
             );
             return Err(why);
         }
-        keys.verify(token).await?;
+        keys.verify(token, now).await?;
         Ok(expires)
     }
 

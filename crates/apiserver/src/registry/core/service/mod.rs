@@ -12,6 +12,7 @@
 pub mod addresses;
 mod families;
 mod kept;
+pub mod metrics;
 pub mod node_ports;
 mod range;
 pub mod repair;
@@ -31,10 +32,11 @@ use apimachinery::{
 use tokio::sync::Notify;
 use tree::{Value, json};
 
+use self::metrics::{Counts, DYNAMIC, STATIC};
 use self::range::{Range, static_band};
 
 /// A block of addresses, `10.96.0.0/12`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cidr {
     pub address: IpAddr,
     pub prefix: u8,
@@ -122,6 +124,7 @@ struct State {
     /// The same of node ports.
     reserved_ports: BTreeSet<u16>,
     unlisted_ports: BTreeSet<u16>,
+    counts: Counts,
 }
 
 /// What all Services of the cluster hold.
@@ -177,6 +180,7 @@ impl Allocators {
         let mut state = self.lock();
         state.unlisted.retain(|address| !(known.listed)(address));
         state.unlisted_ports.retain(|port| !(known.port_listed)(*port));
+        state.counts.retain(&known.ranges);
     }
 
     /// Gives a stored Service from before v1.20, which has only `clusterIP`, the fields of dual stack.
@@ -281,7 +285,8 @@ impl Allocators {
                 if index < kept.len() {
                     continue;
                 }
-                let taken = match known.ranges.iter().find(|cidr| cidr.contains(&address)) {
+                let range = known.ranges.iter().find(|cidr| cidr.contains(&address));
+                let taken = match range {
                     None => Err("the provided network does not match the current range".to_owned()),
                     Some(cidr) if !cidr.range().contains(number(address)) => Err(format!(
                         "the provided IP ({address}) is not in the valid range. The range of valid IPs is {cidr}"
@@ -292,6 +297,9 @@ impl Allocators {
                     }
                     Some(_) => Ok(()),
                 };
+                if let Some(range) = range.filter(|_| !reservation.dry_run) {
+                    state.counts.address(range, STATIC, taken.is_ok());
+                }
                 taken.map_err(|why| {
                     invalid_addresses(service, &shown, format!("failed to allocate IP {wanted}: {why}"))
                 })?;
@@ -307,7 +315,9 @@ impl Allocators {
                 true => ranges.next().map(|cidr| cidr.address),
                 false => ranges.find_map(|cidr| {
                     let taken = |number| state.is_taken(&address_of(number, v6), known);
-                    Some(address_of(cidr.range().free(&*self.entropy, taken)?, v6))
+                    let free = cidr.range().free(&*self.entropy, taken);
+                    state.counts.address(cidr, DYNAMIC, free.is_some());
+                    Some(address_of(free?, v6))
                 }),
             };
             let address = found.ok_or_else(|| {
@@ -434,11 +444,15 @@ impl Allocators {
         reservation: &mut Reservation,
         known: &Addresses<'_>,
     ) -> Result<(), String> {
+        let (within, taken) = (self.ports.contains(port.into()), state.is_port_taken(port, known));
         // Upstream's dry run only asks whether somebody has the port.
-        if !reservation.dry_run && !self.ports.contains(port.into()) {
-            return Err(self.out_of_range());
+        if !reservation.dry_run {
+            state.counts.port(STATIC, within && !taken);
+            if !within {
+                return Err(self.out_of_range());
+            }
         }
-        if state.is_port_taken(port, known) {
+        if taken {
             return Err(PORT_TAKEN.into());
         }
         reservation.hold_port(state, port);
@@ -459,6 +473,9 @@ impl Allocators {
         let free = self.ports.free(&*self.entropy, |port| {
             reservation.shown.contains(&(port as u16)) || state.is_port_taken(port as u16, known)
         });
+        if !reservation.dry_run {
+            state.counts.port(DYNAMIC, free.is_some());
+        }
         let port = free.ok_or("range is full")? as u16;
         reservation.hold_port(state, port);
         Ok(port)

@@ -24,6 +24,11 @@ impl Range {
         number >= self.base && number - self.base < self.size
     }
 
+    /// How many are free beside those that are held. Upstream tells no more than 63 bits hold.
+    pub fn left(&self, held: usize) -> u128 {
+        self.size.min(u128::from(u64::MAX >> 1)).saturating_sub(held as u128)
+    }
+
     /// A number that is not taken: from a random place in the upper part on, then likewise in the lower.
     pub fn free(&self, entropy: &dyn Entropy, taken: impl Fn(u128) -> bool) -> Option<u128> {
         let middle = self.base + self.offset;

@@ -1,0 +1,100 @@
+//! What `/metrics` tells of addresses and node ports, under upstream's names. What is held is read from the store when somebody
+//! asks, so all servers tell the same.
+
+use std::{collections::BTreeMap, net::IpAddr, str::FromStr, sync::Arc};
+
+use client::exposition::Samples;
+use etcd::KeyValue;
+
+use super::{Cidr, addresses, node_ports};
+use crate::server::ApiServer;
+
+/// The number was asked for by name, or left to the server.
+pub(super) const STATIC: &str = "static";
+pub(super) const DYNAMIC: &str = "dynamic";
+
+/// By scope, and whether a number was given.
+type Tries = BTreeMap<(&'static str, bool), u64>;
+
+/// This server's tries to allocate.
+#[derive(Clone, Default)]
+pub(super) struct Counts {
+    addresses: BTreeMap<Cidr, Tries>,
+    ports: Tries,
+}
+
+impl Counts {
+    pub(super) fn address(&mut self, range: &Cidr, scope: &'static str, given: bool) {
+        *self.addresses.entry(*range).or_default().entry((scope, given)).or_default() += 1;
+    }
+
+    pub(super) fn port(&mut self, scope: &'static str, given: bool) {
+        *self.ports.entry((scope, given)).or_default() += 1;
+    }
+
+    /// ServiceCIDRs come and go.
+    pub(super) fn retain(&mut self, ranges: &[Cidr]) {
+        self.addresses.retain(|range, _| ranges.contains(range));
+    }
+
+    fn write(&self, out: &mut String) {
+        for (end, help, given) in [
+            ("total", "Times that this server has given one to a Service.", true),
+            ("errors_total", "Times that it could not.", false),
+        ] {
+            let name = format!("kube_apiserver_clusterip_allocator_allocation_{end}");
+            let mut family = Samples::counter(out, &name, help);
+            for (range, tries) in &self.addresses {
+                for ((scope, _), count) in tries.iter().filter(|(of, _)| of.1 == given) {
+                    family.sample(&[("cidr", range.to_string().as_str()), ("scope", *scope)], count);
+                }
+            }
+            let name = format!("kube_apiserver_nodeport_allocator_allocation_{end}");
+            let mut family = Samples::counter(out, &name, help);
+            for ((scope, _), count) in self.ports.iter().filter(|(of, _)| of.1 == given) {
+                family.sample(&[("scope", *scope)], count);
+            }
+        }
+    }
+}
+
+/// In Prometheus' text form.
+pub fn write(server: &ApiServer, out: &mut String) {
+    let counts = server.allocators.lock().counts.clone();
+    counts.write(out);
+    write_addresses(server, out);
+    let Ok(keys) = node_ports::listed(server) else { return };
+    let range = &server.allocators.ports;
+    let held = names::<u16>(&keys).filter(|port| range.contains(u128::from(*port))).count();
+    Samples::gauge(out, "kube_apiserver_nodeport_allocator_allocated_ports", "Node ports that are held.")
+        .sample(&[], held);
+    Samples::gauge(out, "kube_apiserver_nodeport_allocator_available_ports", "Node ports that are free.")
+        .sample(&[], range.left(held));
+}
+
+fn write_addresses(server: &ApiServer, out: &mut String) {
+    let Some((resource, _)) = addresses::resources() else { return };
+    let mut listed: Vec<_> = names::<IpAddr>(&server.storage.all(resource, "")).collect();
+    listed.sort_unstable();
+    let within = |range: Cidr| {
+        let rest = &listed[listed.partition_point(|address| *address < range.address)..];
+        (range, rest.partition_point(|address| range.contains(address)))
+    };
+    // Two ServiceCIDRs may have the same range.
+    let held: BTreeMap<Cidr, usize> = addresses::ranges(server).into_iter().map(within).collect();
+    let name = "kube_apiserver_clusterip_allocator_allocated_ips";
+    let mut family = Samples::gauge(out, name, "Addresses of a range that are held.");
+    for (range, count) in &held {
+        family.sample(&[("cidr", range.to_string().as_str())], count);
+    }
+    let name = "kube_apiserver_clusterip_allocator_available_ips";
+    let mut family = Samples::gauge(out, name, "Addresses of a range that are free.");
+    for (range, count) in &held {
+        family.sample(&[("cidr", range.to_string().as_str())], range.range().left(*count));
+    }
+}
+
+/// A key ends in what it holds, so no value is decoded.
+fn names<T: FromStr>(keys: &[Arc<KeyValue>]) -> impl Iterator<Item = T> {
+    keys.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.rsplit('/').next()?.parse().ok())
+}
