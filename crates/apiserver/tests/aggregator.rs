@@ -85,14 +85,14 @@ struct Extension {
 }
 
 /// Signs certificates.
-struct Signer {
+pub struct Signer {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
-    pem: String,
+    pub pem: String,
 }
 
 impl Signer {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -101,7 +101,7 @@ impl Signer {
         Self { issuer: Issuer::new(params, key), certificate, pem }
     }
 
-    fn sign(&self, common_name: &str, names: &[&str]) -> CertifiedKey {
+    pub fn sign(&self, common_name: &str, names: &[&str]) -> CertifiedKey {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
         let mut params = CertificateParams::new(names).unwrap();

@@ -62,13 +62,13 @@ async fn summed_up_rules_are_the_controllers_whatever_the_roles_name() {
     }
 }
 
-/// A second start finds everything as it was, and writes nothing but that it is there: its address and its Lease.
+/// A second start finds everything as it was, and writes nothing but that it is there: its two addresses and its Lease.
 #[tokio::test]
 async fn a_second_start_writes_that_it_is_there() {
     let world = cluster(true).await;
     let before = world.store.revision();
     apiserver::bootstrap::run(&world.server).await.unwrap();
-    assert_eq!(world.store.revision(), before + 2);
+    assert_eq!(world.store.revision(), before + 3);
 }
 
 /// Two servers on one store: the `kubernetes` Service leads to both, until one leaves.

@@ -32,6 +32,7 @@ mod metrics_api;
 mod model;
 mod optional_plugins;
 mod outside;
+mod peers;
 mod plugin;
 mod pod_certificates;
 mod pods;

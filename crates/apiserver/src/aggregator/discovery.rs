@@ -186,7 +186,7 @@ pub(super) fn entry(list: &Value, group: &str, version: &str) -> Value {
     out
 }
 
-fn resource(of: &Value) -> Option<Value> {
+pub(super) fn resource(of: &Value) -> Option<Value> {
     let name = of["resource"].as_str()?;
     let mut out = json!({"resource": name, "responseKind": kind(&of["responseKind"]),
         "scope": text(&of["scope"]), "singularResource": text(&of["singularResource"]),

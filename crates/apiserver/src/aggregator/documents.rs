@@ -11,15 +11,16 @@ use tokio::time::timeout;
 use tree::Value;
 
 use super::{Remote, Service, discovery, openapi};
+use crate::connection::{Address, Server};
 use crate::request::UserInfo;
 use crate::response;
 use crate::server::{ApiServer, body};
 
 /// How long one document may take.
-const DISCOVERY: Duration = Duration::from_secs(5);
+pub(super) const DISCOVERY: Duration = Duration::from_secs(5);
 const SPECIFICATION: Duration = Duration::from_secs(60);
 /// Documents are no longer than this, in bytes.
-const LARGEST_DISCOVERY: usize = 8 << 20;
+pub(super) const LARGEST_DISCOVERY: usize = 8 << 20;
 const LARGEST_SPECIFICATION: usize = 64 << 20;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
@@ -44,7 +45,7 @@ pub(crate) struct Documents {
 pub(super) struct Got {
     pub code: u16,
     headers: HeaderMap,
-    body: Bytes,
+    pub body: Bytes,
 }
 
 impl Got {
@@ -75,6 +76,17 @@ pub(super) async fn ask(
     patience: Duration,
 ) -> Result<Got, String> {
     let address = server.aggregator.resolve(server, &remote.reference)?;
+    ask_at(&remote.server, &address, user, question, patience).await
+}
+
+/// [`ask`] of any server that believes this one.
+pub(super) async fn ask_at(
+    there: &Arc<Server>,
+    address: &Address,
+    user: &UserInfo,
+    question: Question<'_>,
+    patience: Duration,
+) -> Result<Got, String> {
     let mut request = Request::get(question.path).body(body(Bytes::new())).map_err(|e| e.to_string())?;
     let headers = request.headers_mut();
     headers.insert(header::USER_AGENT, HeaderValue::from_static(apimachinery::version::API_SERVER_AGENT));
@@ -85,7 +97,7 @@ pub(super) async fn ask(
     }
     super::forward::identify(headers, user).map_err(|e| e.to_string())?;
     let whole = async {
-        let answer = remote.server.send(&address, &|| Ok(address.clone()), request).await?;
+        let answer = there.send(address, &|| Ok(address.clone()), request).await?;
         let (parts, content) = answer.into_parts();
         let body = match question.longest {
             0 => Bytes::new(),

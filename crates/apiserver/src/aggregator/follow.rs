@@ -75,7 +75,7 @@ fn watch(server: &ApiServer) -> Option<WatchStream> {
 }
 
 /// The next event. Without a stream, or when it breaks, false after a while.
-async fn woken(stream: &mut Option<WatchStream>) -> bool {
+pub(super) async fn woken(stream: &mut Option<WatchStream>) -> bool {
     let next = match stream {
         Some(stream) => stream.next().await,
         None => None,

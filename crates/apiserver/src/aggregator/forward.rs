@@ -13,8 +13,8 @@ use tree::Value;
 
 use super::resolve;
 use super::service::Reference;
-use super::{Aggregator, Remote, Service};
-use crate::connection::Address;
+use super::{Aggregator, Service};
+use crate::connection::{Address, Server};
 use crate::proxy::backend::{clean_request, clean_response, is_upgrade};
 use crate::proxy::location::escape;
 use crate::proxy::service::locate;
@@ -94,7 +94,7 @@ pub(crate) async fn forward(
     user: &UserInfo,
     info: &RequestInfo,
     query: &Query,
-    mut request: Request<Body>,
+    request: Request<Body>,
 ) -> Response<Body> {
     let Some(remote) = &service.remote else { return response::not_found() };
     if !service.description.available {
@@ -111,11 +111,23 @@ pub(crate) async fn forward(
             return response::text(503, "service unavailable");
         }
     };
+    to(server, (&remote.server, &address), user, info, query, request).await
+}
+
+/// Lets another server answer, at this address of it.
+pub(super) async fn to(
+    server: &Arc<ApiServer>,
+    (there, address): (&Arc<Server>, &Address),
+    user: &UserInfo,
+    info: &RequestInfo,
+    query: &Query,
+    mut request: Request<Body>,
+) -> Response<Body> {
     *request.uri_mut() = match as_authorized(info, query) {
         Ok(uri) => uri,
         Err(error) => return response::text(400, &error.to_string()),
     };
-    match passed_on(server, remote, &address, user, info, request).await {
+    match passed_on(server, there, address, user, info, request).await {
         Ok(answer) => answer,
         Err((code, why)) => response::text(code, &why),
     }
@@ -132,7 +144,7 @@ fn as_authorized(info: &RequestInfo, query: &Query) -> Result<http::Uri, http::u
 
 async fn passed_on(
     server: &Arc<ApiServer>,
-    remote: &Remote,
+    there: &Arc<Server>,
     address: &Address,
     user: &UserInfo,
     info: &RequestInfo,
@@ -154,13 +166,13 @@ async fn passed_on(
     headers.insert(header::HOST, host);
     let request = Request::from_parts(parts, content);
     if let Some(upgrade) = upgrade {
-        let answer = remote.server.upgrade(address, request).await;
+        let answer = there.upgrade(address, request).await;
         let answer = answer.map_err(|why| (503, format!("error dialing backend: {why}")))?;
         return switched(answer, upgrade);
     }
     let unreachable = |why: &str| (503, format!("error trying to reach service: {why}"));
     let locate = || Ok(address.clone());
-    let sent = remote.server.send(address, &locate, request);
+    let sent = there.send(address, &locate, request);
     let is_discovery = !info.is_resource_request && info.path.trim_matches('/').split('/').count() == 3;
     let answer = match is_discovery {
         true => timeout(DISCOVERY, sent).await.map_err(|_| unreachable("context deadline exceeded"))?,

@@ -4,7 +4,8 @@
 //! Every group and version has an APIService. Those of what is served here are registered by [`registration`]; one
 //! with a Service leads elsewhere: [`follow`] watches whether that server can be asked and writes it into the
 //! status, [`forward`] carries requests there in the name of who asks, [`documents`] keeps its discovery and OpenAPI
-//! at hand, which [`discovery`] and [`openapi`] merge into our own.
+//! at hand, which [`discovery`] and [`openapi`] merge into our own. [`peers`] are the cluster's other API servers, which
+//! are asked in the same way.
 //!
 //! What is known of APIServices follows the store by watch and is taken in when a request comes. Without extension
 //! servers nothing runs and a request costs one comparison.
@@ -17,7 +18,9 @@ pub(crate) mod discovery;
 mod documents;
 pub(crate) mod follow;
 mod forward;
+mod merge;
 pub(crate) mod openapi;
+pub mod peers;
 pub mod registration;
 pub(crate) mod resolve;
 pub mod service;

@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tree::{List, Value, json};
 
 use self::reconcile::Change;
+use crate::aggregator::peers;
 use crate::registry::core::service::{addresses, repair};
 use crate::request::UserInfo;
 use crate::server::{ApiServer, features::Gates};
@@ -43,7 +44,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in its order, each with the duty that ends it (`None`: it ends with the start) and the
 /// feature without which it is not there.
-const HOOKS: [(&str, Option<Duty>, Option<&str>); 30] = [
+const HOOKS: [(&str, Option<Duty>, Option<&str>); 31] = [
     ("start-apiserver-admission-initializer", Some(Duty::Catalog), None),
     ("generic-apiserver-start-informers", Some(Duty::Catalog), None),
     ("priority-and-fairness-filter", Some(Duty::Catalog), None),
@@ -52,6 +53,7 @@ const HOOKS: [(&str, Option<Duty>, Option<&str>); 30] = [
     ("start-apiextensions-controllers", None, None),
     ("crd-informer-synced", Some(Duty::Catalog), None),
     ("start-system-namespaces-controller", Some(Duty::Namespaces), None),
+    ("peer-endpoint-reconciler-controller", Some(Duty::Objects), Some(peers::GATE)),
     ("start-cluster-authentication-info-controller", Some(Duty::Objects), None),
     ("start-kube-apiserver-coordinated-leader-election-controller", None, Some(elections::GATE)),
     ("start-kube-apiserver-identity-lease-controller", None, None),
@@ -131,6 +133,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         done(Some(duty));
     }
     tokio::spawn(aggregator);
+    tokio::spawn(peers::keep(server.clone()));
     tokio::spawn(crate::custom::controller::keep(server.clone()));
     if server.gates.enabled(elections::GATE) {
         tokio::spawn(elections::keep(server.clone()));

@@ -1,9 +1,10 @@
 //! This server among others on the same store: under `/registry/masterleases` each keeps its address alive
 //! (upstream's lease endpoint reconciler), and the endpoints of the `kubernetes` Service are the addresses there.
-//! In `kube-system` each keeps a Lease that names it (KEP-4020).
+//! In `kube-system` each keeps a Lease that names it, and under `/registry/peerserverleases` where the others reach it (KEP-4020).
 //!
 //! The address goes with its lease in the store, 15 seconds after its server ended without a word.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,12 +19,15 @@ use tree::{Value, json};
 
 use super::{ensure, reconcile, write};
 use crate::authentication::legacy_token;
+use crate::connection::Address;
 use crate::registry::meta;
 use crate::server::ApiServer;
 use crate::storage;
 
 /// Keys are this and the address.
 const ADDRESSES: &str = "/registry/masterleases/";
+/// Keys are this and the name of a server's Lease.
+const PEERS: &str = "/registry/peerserverleases/";
 /// Seconds after which an address is gone that nobody keeps.
 const TTL: i64 = 15;
 const BEAT: Duration = Duration::from_secs(10);
@@ -36,6 +40,8 @@ const PUBLISH: u64 = 60;
 const COLLECT: u64 = 360;
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
+/// How the name of a server's Lease begins.
+const NAME: &str = "apiserver-";
 
 /// Where other servers' addresses come and go.
 pub fn range() -> KeyRange {
@@ -53,6 +59,34 @@ pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     out.sort_by_key(IpAddr::to_string);
     out.dedup();
     out
+}
+
+/// Where the servers' Leases are, without those of others, which are renewed far more often.
+pub fn leases() -> Option<KeyRange> {
+    let all = storage::prefix(api::resource("coordination.k8s.io", "v1", "leases")?, "kube-system").ok()?;
+    Some(KeyRange::prefix([&all[..], NAME.as_bytes()].concat()))
+}
+
+/// The other servers that have a Lease: its name, and the process that holds it.
+pub fn others(server: &ApiServer) -> BTreeMap<String, String> {
+    let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return BTreeMap::new() };
+    let own = identity(&server.settings.hostname);
+    let other = |lease: Value| {
+        let (name, holder) = (lease["metadata"]["name"].as_str()?, lease["spec"]["holderIdentity"].as_str()?);
+        let is_other = lease["metadata"]["labels"][IDENTITY_LABEL] == IDENTITY && name != own;
+        is_other.then(|| (name.to_owned(), holder.to_owned()))
+    };
+    server.storage.read_all(resource, "kube-system").into_iter().filter_map(other).collect()
+}
+
+/// Where the server with a Lease of this name is, if it lives. Not by the Lease's annotation: who may write a Lease must not get
+/// others' requests.
+pub fn peer(server: &ApiServer, name: &str) -> Option<Address> {
+    let kv = server.storage.store().get(format!("{PEERS}{name}").as_bytes())?;
+    let object = storage::decode(api::resource("", "v1", "endpoints")?, &kv.value).ok()?;
+    let subset = &object["subsets"][0];
+    let port = u16::try_from(subset["ports"][0]["port"].as_i64()?).ok()?;
+    Some(Address { host: subset["addresses"][0]["ip"].as_str()?.to_owned(), port })
 }
 
 /// What keeps a server among those that live.
@@ -120,13 +154,12 @@ impl Presence {
     }
 
     async fn keep_address(&mut self, server: &ApiServer) -> Result<(), Status> {
-        let Some((address, _)) = server.settings.advertise.filter(|_| server.settings.publish_endpoints)
-        else {
+        let entries = entries(server);
+        if entries.is_empty() {
             return Ok(());
-        };
+        }
         let store = server.storage.store();
-        let key = format!("{ADDRESSES}{address}");
-        if self.lease != 0 && store.get(key.as_bytes()).is_some() {
+        if self.lease != 0 && entries.iter().all(|(key, _)| store.get(key.as_bytes()).is_some()) {
             match store.lease_keep_alive(self.lease).await {
                 Ok(_) => return Ok(()),
                 Err(error) => tracing::info!(%error, "the lease of this server's address was lost"),
@@ -136,13 +169,34 @@ impl Presence {
         self.lease = store.lease_grant(0, TTL).await.map_err(failed)?.id;
         let resource =
             api::resource("", "v1", "endpoints").ok_or_else(|| Status::internal("no endpoints"))?;
-        let mut object = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {},
-            "subsets": [{"addresses": [{"ip": address.to_string()}]}]});
-        let value = storage::encode(resource, &mut object)?;
-        let put = Put::new(key, value).lease(self.lease);
-        store.put(put).await.map_err(failed)?;
+        for (key, mut object) in entries {
+            let value = storage::encode(resource, &mut object)?;
+            let put = Put::new(key, value).lease(self.lease);
+            store.put(put).await.map_err(failed)?;
+        }
         Ok(())
     }
+}
+
+/// The keys that say where this server is, with their Endpoints. They share one lease, which is all that is renewed.
+fn entries(server: &ApiServer) -> Vec<(String, Value)> {
+    let settings = &server.settings;
+    let endpoints = |metadata: Value, subset: Value| json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": [subset]});
+    let mut entries = Vec::new();
+    if let Some((address, _)) = settings.advertise.filter(|_| settings.publish_endpoints) {
+        let subset = json!({"addresses": [{"ip": address.to_string()}]});
+        entries.push((format!("{ADDRESSES}{address}"), endpoints(json!({}), subset)));
+    }
+    if let Some(address) = &settings.peer_address {
+        let name = identity(&settings.hostname);
+        let subset = json!({"addresses": [{"ip": address.host}],
+            "ports": [{"name": "https", "port": address.port, "protocol": "TCP"}]});
+        entries.push((
+            format!("{PEERS}{name}"),
+            endpoints(json!({"labels": {"apiserverIdentity": name}}), subset),
+        ));
+    }
+    entries
 }
 
 /// False when the server ends.
@@ -158,7 +212,12 @@ fn warn(done: Result<(), Status>) {
 }
 
 async fn renew(server: &Arc<ApiServer>, holder: &str) -> Result<(), Status> {
-    ensure(server, &lease(&server.settings.hostname, holder, server.clock.now()), reconcile::contain).await
+    let mut lease = lease(&server.settings.hostname, holder, server.clock.now());
+    if let Some(address) = &server.settings.peer_address {
+        lease["metadata"]["annotations"] =
+            json!({"kubernetes.io/peer-advertise-address": address.authority()});
+    }
+    ensure(server, &lease, reconcile::contain).await
 }
 
 /// `apiserver-` and the hash of the host's name and of what the server is, each after its length, as upstream makes it.
@@ -170,7 +229,7 @@ pub(crate) fn identity(hostname: &str) -> String {
         hash.update(part);
     }
     let sum = hash.finalize();
-    let mut out = String::from("apiserver-");
+    let mut out = String::from(NAME);
     let (mut bits, mut count) = (0_u32, 0);
     for byte in &sum[..16] {
         bits = bits << 8 | u32::from(*byte);
@@ -250,11 +309,17 @@ async fn note_legacy_token(server: &Arc<ApiServer>, namespace: &str, name: &str)
 
 /// Takes this server's address away, before it stops to answer.
 pub async fn disappear(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let Some((address, _)) = server.settings.advertise.filter(|_| server.settings.publish_endpoints) else {
+    for (key, _) in entries(server) {
+        server
+            .storage
+            .store()
+            .delete(KeyRange::key(key))
+            .await
+            .map_err(|error| storage::store_error(&error))?;
+    }
+    if server.settings.advertise.is_none() || !server.settings.publish_endpoints {
         return Ok(());
-    };
-    let key = KeyRange::key(format!("{ADDRESSES}{address}"));
-    server.storage.store().delete(key).await.map_err(|error| storage::store_error(&error))?;
+    }
     super::keep_endpoints(server).await
 }
 

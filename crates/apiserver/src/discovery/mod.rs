@@ -49,11 +49,16 @@ pub fn handle(
         ["api"] | ["apis"] => {
             let core = parts == ["api"];
             match wanted(headers) {
-                Form::Aggregated(_) if core && !is_get => return refused(&response::wrong_method()),
-                Form::Aggregated(format) => {
+                Form::Aggregated(_) | Form::Own(_) if core && !is_get => {
+                    return refused(&response::wrong_method());
+                }
+                form @ (Form::Aggregated(format) | Form::Own(format)) => {
                     let mut document = aggregated::document(core, served);
                     if !core {
                         server.aggregator.add_to_aggregated(server.storage.store(), &mut document);
+                        if let (Form::Aggregated(_), Some(peers)) = (form, &server.peers) {
+                            peers.add_to_aggregated(server, &mut document);
+                        }
                     }
                     return Some(aggregated::answer(&document, format, headers));
                 }
@@ -203,6 +208,8 @@ enum Form {
     Legacy,
     /// `apidiscovery.k8s.io/v2`, the only version since v1.36.
     Aggregated(Format),
+    /// The same without what only other API servers serve: `profile=nopeer`.
+    Own(Format),
 }
 
 /// The aggregated form if `Accept` has it, in whatever place.
@@ -216,17 +223,18 @@ fn wanted(headers: &HeaderMap) -> Form {
             Some(other) if other == Format::Protobuf.media_type() => Format::Protobuf,
             _ => continue,
         };
-        let (mut kind, mut group, mut version) = ("", "", "");
+        let (mut kind, mut group, mut version, mut profile) = ("", "", "", "");
         for parameter in parts {
             match parameter.split_once('=') {
                 Some(("as", v)) => kind = v,
                 Some(("g", v)) => group = v,
                 Some(("v", v)) => version = v,
+                Some(("profile", v)) => profile = v,
                 _ => {}
             }
         }
         if (kind, group, version) == ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") {
-            return Form::Aggregated(format);
+            return if profile == "nopeer" { Form::Own(format) } else { Form::Aggregated(format) };
         }
     }
     Form::Legacy

@@ -121,7 +121,7 @@ fn negotiated_form() {
         ),
         (
             "application/json;as=APIGroupDiscoveryList;v=v2;g=apidiscovery.k8s.io;profile=nopeer",
-            Form::Aggregated(Format::Json),
+            Form::Own(Format::Json),
         ),
         (
             "application/json;g=apidiscovery.k8s.io;v=v3;as=APIGroupDiscoveryList,application/json",

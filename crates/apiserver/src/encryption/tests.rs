@@ -118,6 +118,7 @@ fn who_stores_what() {
         ("example.com/gadgets/n/a", "k8s:enc:aesgcm:v1:k32:", None),
         ("apiextensions.k8s.io/customresourcedefinitions/a", "k8s:enc:aesgcm:v1:k32:", None),
         ("masterleases/192.0.2.1", "k8s\0", Some(false)),
+        ("peerserverleases/apiserver-a", "k8s\0", Some(false)),
         ("ranges/nodeports/30000", "k8s\0", Some(false)),
     ] {
         let key = format!("/registry/{key}").into_bytes();

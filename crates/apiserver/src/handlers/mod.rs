@@ -122,25 +122,31 @@ impl Call<'_> {
     }
 }
 
-/// Finds the resource and lets the verb's handler answer.
+/// The resource that a request is about, if it is served here.
+pub(crate) fn find(server: &ApiServer, info: &RequestInfo) -> Option<ResourceRef> {
+    let found = api::resource(&info.api_group, &info.api_version, &info.resource);
+    let found = found.filter(|r| server.served.has(r)).map(ResourceRef::from);
+    found.or_else(|| server.catalog.find(&info.api_group, &info.api_version, &info.resource))
+}
+
+/// The answer if nobody serves it.
+pub(crate) fn unknown(server: &ApiServer, info: &RequestInfo) -> Result<Response<Body>, Status> {
+    // Only built-in groups have routes to look for.
+    let group = &info.api_group;
+    let known = group.is_empty() || server.served.iter().any(|r| *r.group == **group);
+    if known { Err(response::no_route()) } else { Ok(response::not_found()) }
+}
+
+/// Lets the verb's handler answer.
 pub(crate) async fn resource(
     server: &Arc<ApiServer>,
+    resource: &ResourceRef,
     user: &Arc<UserInfo>,
     info: &RequestInfo,
     query: &Query,
     request: Request<Body>,
     deadline: Option<Instant>,
 ) -> Result<Response<Body>, Status> {
-    let found = api::resource(&info.api_group, &info.api_version, &info.resource);
-    let found = found.filter(|r| server.served.has(r)).map(ResourceRef::from);
-    let custom = || server.catalog.find(&info.api_group, &info.api_version, &info.resource);
-    let Some(resource) = found.or_else(custom) else {
-        // Only built-in groups have routes to look for.
-        let group = &info.api_group;
-        let known = group.is_empty() || server.served.iter().any(|r| *r.group == **group);
-        return if known { Err(response::no_route()) } else { Ok(response::not_found()) };
-    };
-    let resource = &resource;
     let subresource = match custom::of(resource) {
         None => route::built_in(resource, info, &request)?,
         Some(_) if route::is_in_scope(resource, info) => route::custom(resource, info)?,

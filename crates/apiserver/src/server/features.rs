@@ -11,7 +11,7 @@ const TABLE: &str = include_str!("features.txt");
 /// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
 /// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
 /// which fields pods keep, which roles there are, and what the server sees to by itself (`bootstrap`).
-const CHANGEABLE: [&str; 13] = [
+const CHANGEABLE: [&str; 14] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
     "ComponentFlagz",
@@ -25,6 +25,7 @@ const CHANGEABLE: [&str; 13] = [
     "PodCertificateRequest",
     "StorageVersionAPI",
     "StorageVersionMigrator",
+    "UnknownVersionInteroperabilityProxy",
 ];
 
 /// Gates that only choose how upstream's watch cache does its work. Here the store is that cache, and clients are promised

@@ -44,8 +44,10 @@ pub use self::listener::serve;
 pub use self::served::{Error as ServedError, Served};
 pub(crate) use self::upgrade::{Connection, Upgrade};
 use crate::{
-    admission, audit, authentication, authorization,
-    connection::egress::Egress,
+    admission,
+    aggregator::peers::{self, Peers},
+    audit, authentication, authorization,
+    connection::{Address, egress::Egress},
     encryption::Encryption,
     proxy::Backend,
     registry::core::service::{Allocators, Cidr},
@@ -139,6 +141,8 @@ pub struct Config {
     pub allow_privileged: bool,
     /// The way to extension servers.
     pub aggregator: crate::aggregator::Config,
+    /// The other API servers of the cluster. They are shown what extension servers are.
+    pub peers: peers::Config,
     /// `--egress-selector-config-file`: how others are reached.
     pub egress: Egress,
     /// The controller manager and the scheduler run in this process, too, so that it need not ask how they are.
@@ -188,6 +192,7 @@ impl Config {
             headers: headers::Extra::default(),
             allow_privileged: true,
             aggregator: crate::aggregator::Config::default(),
+            peers: peers::Config::default(),
             egress: Egress::default(),
             whole: false,
             auditor: None,
@@ -232,6 +237,8 @@ pub struct ApiServer {
     pub openapi: crate::openapi::Documents,
     /// Who answers for what is not served here.
     pub aggregator: crate::aggregator::Aggregator,
+    /// The other API servers, if they are to be asked.
+    pub peers: Option<Peers>,
     /// What kubelets said last of what is used.
     pub scrapes: crate::metrics_api::Scrapes,
     /// The custom resources.
@@ -245,6 +252,8 @@ pub struct ApiServer {
 pub struct Settings {
     pub service_cidrs: Vec<Cidr>,
     pub advertise: Option<(IpAddr, u16)>,
+    /// Where other API servers reach this one; `None`: they are not told.
+    pub peer_address: Option<Address>,
     pub kubelet_address_types: Vec<String>,
     pub kubelet_port: u16,
     pub event_ttl: Duration,
@@ -274,6 +283,7 @@ impl ApiServer {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Arc<Self> {
+        let (peers, peer_address) = (Peers::new(&config), peers::own_address(&config));
         let allocators = Arc::new(Allocators::new(&config.service_cidrs, config.node_ports, entropy.clone()));
         let rbac = Arc::<authorization::rbac::Rbac>::default();
         let node =
@@ -313,12 +323,14 @@ impl ApiServer {
                 config.egress.cluster.clone(),
                 has_metrics,
             ),
+            peers,
             scrapes: crate::metrics_api::Scrapes::default(),
             served: config.served,
             gates: config.gates,
             settings: Settings {
                 service_cidrs: config.service_cidrs,
                 advertise: config.advertise,
+                peer_address,
                 kubelet_address_types: config.kubelet_address_types,
                 kubelet_port: config.kubelet_port,
                 event_ttl: config.event_ttl,

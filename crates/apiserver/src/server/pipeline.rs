@@ -213,19 +213,20 @@ impl ApiServer {
         // Not what audit was told on arrival: that was before the queue, and before the store had caught up.
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
-            self.sign_over(request.headers_mut(), arrived);
-            // So that both servers' audit events of it have one name.
-            request.headers_mut().insert(audit::ids::HEADER, arrived.audit_id.clone());
+            self.hand_over(request.headers_mut(), arrived);
             return Ok(apart(|| aggregator::forward(self, &service, user, info, query, request)).await);
         }
         if metrics_api::serves(self, &info.path) {
             return apart(|| metrics_api::handle(self, info, query, request)).await;
         }
         if info.is_resource_request {
+            let Some(resource) = handlers::find(self, info) else {
+                return apart(|| self.not_served(user, info, query, request, arrived)).await;
+            };
             if info.is_long_running() && !info.subresource.is_empty() {
                 self.sign_over(request.headers_mut(), arrived);
             }
-            return handlers::resource(self, user, info, query, request, arrived.deadline).await;
+            return handlers::resource(self, &resource, user, info, query, request, arrived.deadline).await;
         }
         let _turn = if info.path.starts_with("/openapi/") { Some(self.openapi.turn().await) } else { None };
         let special = apart(|| health::handle(self, info, query))
@@ -241,6 +242,28 @@ impl ApiServer {
             None if self.has_routes(&info.path) => Err(response::no_route()),
             None => Ok(response::not_found()),
         }
+    }
+
+    /// For a resource that is not served here: a peer may have it.
+    async fn not_served(
+        self: &Arc<Self>,
+        user: &UserInfo,
+        info: &RequestInfo,
+        query: &Query,
+        mut request: Request<Body>,
+        arrived: &Arrived<'_>,
+    ) -> Result<Response<Body>, Status> {
+        let Some(peers) = &self.peers else { return handlers::unknown(self, info) };
+        let found = peers.locate(self, info, request.headers())?;
+        let Some(address) = found else { return handlers::unknown(self, info) };
+        self.hand_over(request.headers_mut(), arrived);
+        Ok(peers.forward(self, &address, user, info, query, request).await)
+    }
+
+    /// [`Self::sign_over`] to another API server, whose audit events of the request get the same name.
+    fn hand_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
+        self.sign_over(headers, arrived);
+        headers.insert(audit::ids::HEADER, arrived.audit_id.clone());
     }
 
     /// For a request that goes on to another server: what only a proxy may say is gone, as is what was meant for this hop, and where it came from is added.

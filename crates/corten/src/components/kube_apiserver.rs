@@ -23,6 +23,7 @@ use super::kube_apiserver_audit::AuditFlags;
 use super::kube_apiserver_etcd::EtcdFlags;
 use super::kube_apiserver_keys::KeyFlags;
 use super::kube_apiserver_other::Other;
+use super::kube_apiserver_peers::PeerFlags;
 use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::reload::{Watched, follow, follow_patiently};
 use super::request_header::RequestHeaderFlags;
@@ -96,6 +97,8 @@ pub struct Flags {
     /// Through which proxies nodes, extension servers and webhooks are reached
     #[arg(long, value_name = "FILE")]
     egress_selector_config_file: Option<PathBuf>,
+    #[command(flatten)]
+    peers: PeerFlags,
     #[command(flatten)]
     load: LoadFlags,
     #[arg(long, value_name = "RANGE", default_value = "10.96.0.0/12")]
@@ -332,6 +335,7 @@ fn watched(
     {
         all.push(Watched::new(vec![file], move |texts| authorities.set(&texts.concat())));
     }
+    all.extend(flags.peers.watched(server));
     let who = &flags.authentication;
     if let Some(file) = &who.client_ca_file {
         let server = server.clone();
@@ -434,6 +438,7 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     super::absent::note_gates(&gates);
+    config.peers = flags.peers.config(&gates)?;
     config.gates = gates;
     config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;
     config.coordinator.renew_deadline = flags.coordinated_leadership_renew_deadline;

@@ -17,6 +17,7 @@ mod kube_apiserver_audit;
 pub mod kube_apiserver_etcd;
 mod kube_apiserver_keys;
 mod kube_apiserver_other;
+mod kube_apiserver_peers;
 mod kube_apiserver_tls;
 pub mod kube_controller_manager;
 mod kube_controller_manager_flags;

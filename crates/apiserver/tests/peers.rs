@@ -1,0 +1,163 @@
+//! Two servers over one store, of which only one serves LeaseCandidates: the other passes on what is asked of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver::aggregator::peers::GATE;
+use apiserver::authentication::request_header::{Names, Verifier};
+use apiserver::connection::Address;
+use apiserver::server::{ApiServer, Config, Peer, Served, body, features::Gates, serve, tls};
+use http::Request;
+use rustls::sign::SingleCertAndKey;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tree::{Value, json};
+
+use crate::access::config;
+use crate::aggregator::Signer;
+use crate::world::World;
+
+const CANDIDATES: &str = "/apis/coordination.k8s.io/v1beta1/namespaces/default/leasecandidates";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// Signs for both servers, and for their way to each other.
+struct Cluster {
+    authority: Signer,
+    front_proxy: Signer,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        Self { authority: Signer::new(), front_proxy: Signer::new() }
+    }
+
+    fn config(&self) -> Config {
+        let mut config = config(true);
+        let identity = SingleCertAndKey::from(self.front_proxy.sign("front-proxy-client", &[]));
+        config.aggregator.identity = Some(Arc::new(identity));
+        config.peers.authority = Some(self.authority.pem.clone());
+        let names = Names {
+            username: vec!["X-Remote-User".into()],
+            group: vec!["X-Remote-Group".into()],
+            ..Names::default()
+        };
+        config.authentication.request_header =
+            Some(Verifier::new(names, Vec::new(), self.front_proxy.pem.as_bytes()).unwrap());
+        config
+    }
+
+    /// The server that lacks them.
+    async fn first(&self) -> World {
+        let world = World::with(self.config());
+        Box::pin(apiserver::bootstrap::run(&world.server)).await.unwrap();
+        world
+    }
+
+    /// The one that has them, once the first knows it.
+    async fn second(&self, world: &World) -> Arc<ApiServer> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut config = self.config();
+        config.hostname = "second".into();
+        config.served = Served::parse("coordination.k8s.io/v1beta1=true", &config.gates).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        config.peers.advertise = Some(Address { host: "127.0.0.1".into(), port });
+        let server = world.another(config);
+        let shown = SingleCertAndKey::from(self.authority.sign("second", &["kubernetes.default.svc"]));
+        let acceptor = tls::Acceptor::new(Arc::new(shown), &tls::Agreement::default()).unwrap();
+        tokio::spawn(serve(server.clone(), listener, acceptor, CancellationToken::new()));
+        Box::pin(apiserver::bootstrap::run(&server)).await.unwrap();
+        until(world, 200).await;
+        server
+    }
+}
+
+/// Waits until the first server answers so for the candidates.
+async fn until(world: &World, code: u16) {
+    for _ in 0..1000 {
+        if world.get(CANDIDATES).await.code == code {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("not {code}: {}", world.get(CANDIDATES).await.text);
+}
+
+async fn discovery(world: &World, accept: &str) -> String {
+    world.send("GET", "/apis", &[("accept", accept)], Vec::new()).await.text
+}
+
+async fn lease_of(world: &World, host: &str) -> Value {
+    let leases = world.get(&format!("{LEASES}?labelSelector=kubernetes.io/hostname%3D{host}")).await.ok();
+    leases["items"][0].clone()
+}
+
+#[tokio::test]
+async fn what_only_a_peer_serves() {
+    let cluster = Cluster::new();
+    let world = cluster.first().await;
+    assert_eq!(world.get(CANDIDATES).await.code, 404);
+    let second = Box::pin(cluster.second(&world)).await;
+
+    assert!(discovery(&world, AGGREGATED).await.contains("leasecandidates"));
+    let own = discovery(&world, &format!("{AGGREGATED};profile=nopeer")).await;
+    assert!(own.contains("\"leases\"") && !own.contains("leasecandidates"));
+    assert_eq!(world.get("/apis/coordination.k8s.io/v1beta1").await.code, 404);
+
+    let mut events = world.watch(&format!("{CANDIDATES}?watch=1")).await;
+    let spec = json!({"leaseName": "l", "binaryVersion": "1.36.0", "emulationVersion": "1.36.0",
+        "strategy": "OldestEmulationVersion"});
+    world.post(CANDIDATES, json!({"metadata": {"name": "a"}, "spec": spec})).await.ok();
+    assert_eq!(events.brief().await, ("ADDED".to_owned(), "a".to_owned()));
+
+    let again = [("x-kubernetes-peer-proxied", "true")];
+    assert_eq!(world.send("GET", CANDIDATES, &again, Vec::new()).await.code, 404);
+    // What a client says of itself does not get there: this user may do nothing.
+    let forged = [("x-remote-user", "nobody")];
+    assert_eq!(world.send("GET", CANDIDATES, &forged, Vec::new()).await.code, 200);
+
+    Box::pin(apiserver::bootstrap::leave(&second)).await.unwrap();
+    assert_eq!(world.get(CANDIDATES).await.code, 503);
+    // Refused here, or it would be 503 too.
+    let request = Request::get(CANDIDATES).header("authorization", "Bearer jane-token");
+    assert_eq!(world.server.handle(Peer::Plain, request.body(body("")).unwrap()).await.status(), 403);
+
+    let lease = lease_of(&world, "second").await;
+    world.delete(&format!("{LEASES}/{}", lease["metadata"]["name"].as_str().unwrap())).await.ok();
+    until(&world, 404).await;
+    assert!(!discovery(&world, AGGREGATED).await.contains("leasecandidates"));
+}
+
+#[tokio::test]
+async fn a_peer_does_not_keep_a_custom_kind_alive() {
+    let cluster = Cluster::new();
+    let world = cluster.first().await;
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com",
+        "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"}, "versions": [version]}});
+    world.post(DEFINITIONS, definition).await.ok();
+    crate::bootstrap::until(&world, "/apis/example.com/v1", |_| true).await;
+    Box::pin(cluster.second(&world)).await;
+    world.delete(&format!("{DEFINITIONS}/widgets.example.com")).await.ok();
+    crate::bootstrap::until(&world, DEFINITIONS, |list| list["items"][0].is_null()).await;
+    assert!(!discovery(&world, AGGREGATED).await.contains("widgets"));
+}
+
+#[tokio::test]
+async fn a_server_says_where_it_is_unless_the_gate_is_off() {
+    for on in [true, false] {
+        let mut config = config(true);
+        config.gates = Gates::parse(&format!("{GATE}={on}")).unwrap();
+        let world = World::with(config);
+        Box::pin(apiserver::bootstrap::run(&world.server)).await.unwrap();
+        let lease = lease_of(&world, "localhost").await;
+        let said = lease["metadata"]["annotations"]["kubernetes.io/peer-advertise-address"].as_str();
+        assert_eq!(said, on.then_some("192.0.2.7:6443"));
+        let key = format!("/registry/peerserverleases/{}", lease["metadata"]["name"].as_str().unwrap());
+        // One lease of the store for both addresses, so that there is no more to renew.
+        let both = world.store.get(b"/registry/masterleases/192.0.2.7").unwrap().lease;
+        assert_eq!(world.store.get(key.as_bytes()).map(|kv| kv.lease), on.then_some(both));
+    }
+}
