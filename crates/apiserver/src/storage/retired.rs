@@ -39,7 +39,7 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
     let (group, version) = api_version.split_once('/')?;
     let is_ours = match api_version {
         "extensions/v1beta1" => HEIRS.contains(&&*at.group),
-        "events.k8s.io/v1beta1" if resource.kind == "Event" => return api::object_type(group, "v1", kind),
+        "networking.k8s.io/v1beta1" => kind == "Ingress",
         _ => group == at.group && LIKE_V1.contains(&api_version),
     };
     let fits = is_ours && ("v1", kind) == (&*at.version, &*resource.kind);
@@ -300,6 +300,17 @@ mod tests {
             let shown = read_as(group, api_version, plural, json!({})).unwrap();
             assert_eq!(shown.pointer(pointer), Some(&expect), "{plural}");
         }
+    }
+
+    #[test]
+    fn a_workload_of_the_first_betas_is_labelled_as_its_pods() {
+        let spec = json!({"template": {"metadata": {"labels": {"a": "b"}}}});
+        let stored = json!({"apiVersion": "extensions/v1beta1", "spec": spec}).to_string();
+        let set = decode(api::resource("apps", "v1", "daemonsets").unwrap(), stored.as_bytes()).unwrap();
+        assert_eq!(set["metadata"]["labels"], json!({"a": "b"}));
+        assert_eq!(set["spec"]["selector"], json!({"matchLabels": {"a": "b"}}));
+        assert_eq!(set["metadata"]["annotations"][kinds::apps::TEMPLATE_GENERATION], "0");
+        assert_eq!(set["spec"]["template"]["spec"]["dnsPolicy"], "ClusterFirst");
     }
 
     #[test]

@@ -35,7 +35,11 @@ impl<'a> Written<'a> {
         }
         let (ty, defaults) = match retired::type_of((resource, at), api_version, kind) {
             Some(ty) => (ty, at.object),
-            None => api::object_type(group, version, kind).map(|ty| (ty, ty))?,
+            None => {
+                // The beta of this group has the messages of its `v1`, not those of core, in which events are stored.
+                let like = if api_version == "events.k8s.io/v1beta1" { "v1" } else { version };
+                api::object_type(group, like, kind).map(|ty| (ty, ty))?
+            }
         };
         Some(Self { api_version, group_version: (group, version), ty, defaults: Some(defaults) })
     }
@@ -61,6 +65,9 @@ impl<'a> Written<'a> {
         if let Some(defaults) = self.defaults {
             // A retired version has those of `v1`, but for what this has filled in before.
             conversion::of_retired(&mut object, &resource.kind, self.api_version);
+            conversion::agree(&resource.group, &resource.kind, &mut object);
+            // Defaults go only into parts that are there, and JSON may leave the empty ones out.
+            codec::normalize(defaults, &mut object)?;
             kinds::defaults::apply(defaults, &mut object);
         }
         conversion::convert(

@@ -38,6 +38,11 @@ pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &s
 
 /// Rewrites what a stored object says otherwise than `v1`, if its version is served no more. Nothing goes the other way.
 pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
+    if matches!(kind, "DaemonSet" | "Deployment" | "ReplicaSet" | "StatefulSet")
+        && matches!(api_version, "extensions/v1beta1" | "apps/v1beta1")
+    {
+        workload::labelled_as_its_pods(object);
+    }
     match (kind, api_version) {
         ("PodDisruptionBudget", "policy/v1beta1") => aliases::budget_of_v1beta1(object),
         ("CertificateSigningRequest", "certificates.k8s.io/v1beta1") => certificate_request::to_v1(object),

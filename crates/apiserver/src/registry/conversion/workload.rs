@@ -1,6 +1,15 @@
 //! The first betas of workloads meant otherwise than `apps/v1` by saying nothing, and an object may be older than a field.
 
-use tree::Value;
+use tree::{Value, json};
+
+/// Without labels or a selector of its own, a workload has the labels of its pods for them.
+pub fn labelled_as_its_pods(workload: &mut Value) {
+    let labels = workload["spec"]["template"]["metadata"]["labels"].clone();
+    if labels.is_object() {
+        fill(&mut workload["spec"]["selector"], json!({"matchLabels": labels}));
+        fill(&mut workload["metadata"]["labels"], labels);
+    }
+}
 
 /// A Deployment of `extensions/v1beta1` keeps all its history, has all the time that it needs, and goes pod by pod.
 pub fn unlimited(deployment: &mut Value) {
