@@ -297,7 +297,9 @@ impl Allocators {
                     }
                     Some(_) => Ok(()),
                 };
-                if let Some(range) = range.filter(|_| !reservation.dry_run) {
+                // The first and last address are of no range, as far as upstream counts.
+                let counted = range.filter(|cidr| cidr.range().contains(number(address)));
+                if let Some(range) = counted.filter(|_| !reservation.dry_run) {
                     state.counts.address(range, STATIC, taken.is_ok());
                 }
                 taken.map_err(|why| {
