@@ -117,14 +117,15 @@ async fn what_only_a_peer_serves() {
     let forged = [("x-remote-user", "nobody")];
     assert_eq!(world.send("GET", CANDIDATES, &forged, Vec::new()).await.code, 200);
 
-    Box::pin(apiserver::bootstrap::leave(&second)).await.unwrap();
+    // As if it were killed: its address runs out, its Lease stays.
+    second.begin_shutdown();
+    world.store.delete(etcd::KeyRange::prefix("/registry/peerserverleases/")).await.unwrap();
     assert_eq!(world.get(CANDIDATES).await.code, 503);
     // Refused here, or it would be 503 too.
     let request = Request::get(CANDIDATES).header("authorization", "Bearer jane-token");
     assert_eq!(world.server.handle(Peer::Plain, request.body(body("")).unwrap()).await.status(), 403);
 
-    let lease = lease_of(&world, "second").await;
-    world.delete(&format!("{LEASES}/{}", lease["metadata"]["name"].as_str().unwrap())).await.ok();
+    Box::pin(apiserver::bootstrap::leave(&second)).await.unwrap();
     until(&world, 404).await;
     assert!(!discovery(&world, AGGREGATED).await.contains("leasecandidates"));
 }

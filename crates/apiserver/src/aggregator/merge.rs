@@ -1,5 +1,4 @@
-//! The aggregated discovery of several API servers as one, which is the same whichever of them is asked (upstream's
-//! `peer_aggregated_handler.go`). Pure.
+//! The aggregated discovery of several API servers as one (upstream's `peer_aggregated_handler.go`). Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

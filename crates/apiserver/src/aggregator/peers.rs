@@ -202,7 +202,7 @@ async fn learn(server: Arc<ApiServer>, name: String) {
                 FRESH
             }
             Err(why) => {
-                // The Lease of a server that has gone stays for an hour or two.
+                // The Lease of a server that was killed stays for an hour or two.
                 if why != told {
                     tracing::warn!(peer = %name, %why, "reading another API server's discovery");
                     told = why;

@@ -146,7 +146,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Before the server ends: nobody finds it any more through the `kubernetes` Service.
+/// Before the server ends: nobody finds it any more through the `kubernetes` Service, nor as a peer.
 ///
 /// # Errors
 /// What the store or the chain refused.

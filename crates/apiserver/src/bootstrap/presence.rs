@@ -307,7 +307,7 @@ async fn note_legacy_token(server: &Arc<ApiServer>, namespace: &str, name: &str)
     }
 }
 
-/// Takes this server's address away, before it stops to answer.
+/// Takes this server's addresses and its Lease away, before it stops to answer.
 pub async fn disappear(server: &Arc<ApiServer>) -> Result<(), Status> {
     for (key, _) in entries(server) {
         server
@@ -318,9 +318,18 @@ pub async fn disappear(server: &Arc<ApiServer>) -> Result<(), Status> {
             .map_err(|error| storage::store_error(&error))?;
     }
     if server.settings.advertise.is_none() || !server.settings.publish_endpoints {
-        return Ok(());
+        return resign(server).await;
     }
-    super::keep_endpoints(server).await
+    let (endpoints, lease) = tokio::join!(super::keep_endpoints(server), resign(server));
+    endpoints.and(lease)
+}
+
+/// As long as its Lease is there, peers take this server for one that comes back, and answer 503 for what only it served.
+async fn resign(server: &Arc<ApiServer>) -> Result<(), Status> {
+    let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return Ok(()) };
+    let own = server.storage.read(resource, "kube-system", &identity(&server.settings.hostname))?;
+    let Some(own) = own else { return Ok(()) };
+    write(server, resource, Method::DELETE, &own).await
 }
 
 #[cfg(test)]
