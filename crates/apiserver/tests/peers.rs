@@ -6,6 +6,7 @@ use std::time::Duration;
 use apiserver::aggregator::peers::GATE;
 use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::connection::Address;
+use apiserver::request::UserInfo;
 use apiserver::server::{ApiServer, Config, Peer, Served, body, features::Gates, serve, tls};
 use http::Request;
 use rustls::sign::SingleCertAndKey;
@@ -128,6 +129,30 @@ async fn what_only_a_peer_serves() {
     Box::pin(apiserver::bootstrap::leave(&second)).await.unwrap();
     until(&world, 404).await;
     assert!(!discovery(&world, AGGREGATED).await.contains("leasecandidates"));
+}
+
+#[tokio::test]
+async fn a_server_knows_its_peers_when_it_is_ready() {
+    let cluster = Cluster::new();
+    let world = cluster.first().await;
+    Box::pin(cluster.second(&world)).await;
+    let third = world.another(Config { hostname: "third".into(), ..cluster.config() });
+    Box::pin(apiserver::bootstrap::run(&third)).await.unwrap();
+    let request = Request::get(CANDIDATES).body(body("")).unwrap();
+    assert_eq!(third.handle(Peer::Identity(UserInfo::loopback().into()), request).await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_server_leaves_the_lease_to_the_next_on_its_host() {
+    let world = World::with(config(true));
+    let next = world.another(config(true));
+    for server in [&world.server, &next] {
+        Box::pin(apiserver::bootstrap::run(server)).await.unwrap();
+    }
+    for (server, is_gone) in [(&world.server, false), (&next, true)] {
+        Box::pin(apiserver::bootstrap::leave(server)).await.unwrap();
+        assert_eq!(lease_of(&world, "localhost").await.is_null(), is_gone);
+    }
 }
 
 #[tokio::test]

@@ -157,6 +157,17 @@ fn has(groups: &[Value], info: &RequestInfo) -> bool {
     version.flat_map(|version| items(&version["resources"])).any(|one| one["resource"] == info.resource)
 }
 
+/// Asks each peer once, before this server is ready: until then it would say 404 for what only they serve.
+pub(crate) async fn meet(server: &ApiServer) {
+    let Some(peers) = &server.peers else { return };
+    let first = presence::others(server).into_keys().map(|name| async move {
+        if let Ok(groups) = fetch(server, peers, &name).await {
+            peers.served().insert(name, groups);
+        }
+    });
+    let _ = tokio::time::timeout(documents::DISCOVERY, futures::future::join_all(first)).await;
+}
+
 /// Follows who the peers are, until the server ends.
 pub(crate) async fn keep(server: Arc<ApiServer>) {
     let Some(peers) = &server.peers else { return };

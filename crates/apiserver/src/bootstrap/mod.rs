@@ -117,7 +117,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let mut presence = presence::Presence::default();
     for duty in START {
         if duty == Duty::StorageVersions && server.gates.enabled(storage_versions::GATE) {
-            presence.introduce(server).await;
+            presence::introduce(server).await;
         }
         if duty == Duty::Objects {
             // Before the endpoints lead here, or another server would take this one out of them.
@@ -133,6 +133,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         done(Some(duty));
     }
     tokio::spawn(aggregator);
+    peers::meet(server).await;
     tokio::spawn(peers::keep(server.clone()));
     tokio::spawn(crate::custom::controller::keep(server.clone()));
     if server.gates.enabled(elections::GATE) {

@@ -38,6 +38,8 @@ const IDENTITY_SECONDS: i64 = 3600;
 const PUBLISH: u64 = 60;
 /// Leases of servers that are gone are taken away every so many beats: once an hour.
 const COLLECT: u64 = 360;
+/// How long the end of a server waits for its Lease to go, if the store or a webhook does not answer.
+const RESIGN: Duration = Duration::from_secs(3);
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
 /// How the name of a server's Lease begins.
@@ -94,8 +96,6 @@ pub fn peer(server: &ApiServer, name: &str) -> Option<Address> {
 pub struct Presence {
     /// Of the store; 0: none yet.
     lease: i64,
-    /// This process.
-    holder: String,
 }
 
 impl Presence {
@@ -108,23 +108,12 @@ impl Presence {
             }
             tracing::warn!(error = %status, "writing this server's address");
         }
-        self.introduce(server).await;
+        introduce(server).await;
         Ok(())
-    }
-
-    /// Writes the Lease alone.
-    pub async fn introduce(&mut self, server: &Arc<ApiServer>) {
-        if self.holder.is_empty() {
-            self.holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
-        }
-        if let Err(status) = renew(server, &self.holder).await {
-            tracing::warn!(error = %status, "writing this server's Lease");
-        }
     }
 
     /// Until the server ends. The address does not wait for the rest, which a webhook may hold up for longer than it lasts.
     pub async fn keep(mut self, server: Arc<ApiServer>) {
-        let holder = self.holder.clone();
         let address = async {
             while next_beat(&server).await {
                 warn(self.keep_address(&server).await);
@@ -136,7 +125,7 @@ impl Presence {
                 beat += 1;
                 note_legacy_tokens(&server).await;
                 if beat.is_multiple_of(RENEW) {
-                    warn(renew(&server, &holder).await);
+                    warn(renew(&server).await);
                     // An authority may have been read again, or have expired.
                     warn(super::keep_trust(&server).await);
                     // Not at each change: servers of two versions would never end.
@@ -211,8 +200,22 @@ fn warn(done: Result<(), Status>) {
     }
 }
 
-async fn renew(server: &Arc<ApiServer>, holder: &str) -> Result<(), Status> {
-    let mut lease = lease(&server.settings.hostname, holder, server.clock.now());
+/// Writes the Lease alone.
+pub async fn introduce(server: &Arc<ApiServer>) {
+    if let Err(status) = renew(server).await {
+        tracing::warn!(error = %status, "writing this server's Lease");
+    }
+}
+
+async fn renew(server: &Arc<ApiServer>) -> Result<(), Status> {
+    let mut holder = server.lease_holder.lock().await;
+    if server.terminating.load(Ordering::Acquire) {
+        return Ok(());
+    }
+    if holder.is_empty() {
+        *holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
+    }
+    let mut lease = lease(&server.settings.hostname, &holder, server.clock.now());
     if let Some(address) = &server.settings.peer_address {
         lease["metadata"]["annotations"] =
             json!({"kubernetes.io/peer-advertise-address": address.authority()});
@@ -309,27 +312,37 @@ async fn note_legacy_token(server: &Arc<ApiServer>, namespace: &str, name: &str)
 
 /// Takes this server's addresses and its Lease away, before it stops to answer.
 pub async fn disappear(server: &Arc<ApiServer>) -> Result<(), Status> {
-    for (key, _) in entries(server) {
-        server
-            .storage
-            .store()
-            .delete(KeyRange::key(key))
-            .await
-            .map_err(|error| storage::store_error(&error))?;
-    }
-    if server.settings.advertise.is_none() || !server.settings.publish_endpoints {
-        return resign(server).await;
-    }
-    let (endpoints, lease) = tokio::join!(super::keep_endpoints(server), resign(server));
-    endpoints.and(lease)
+    let (for_clients, for_peers) =
+        tokio::join!(withdraw(server), tokio::time::timeout(RESIGN, resign(server)));
+    for_clients.and(for_peers.unwrap_or(Ok(())))
+}
+
+async fn withdraw(server: &Arc<ApiServer>) -> Result<(), Status> {
+    let Some((address, _)) = server.settings.advertise.filter(|_| server.settings.publish_endpoints) else {
+        return Ok(());
+    };
+    forget(server, format!("{ADDRESSES}{address}")).await?;
+    super::keep_endpoints(server).await
 }
 
 /// As long as its Lease is there, peers take this server for one that comes back, and answer 503 for what only it served.
 async fn resign(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return Ok(()) };
-    let own = server.storage.read(resource, "kube-system", &identity(&server.settings.hostname))?;
-    let Some(own) = own else { return Ok(()) };
+    let (name, holder) = (identity(&server.settings.hostname), server.lease_holder.lock().await);
+    let lease = server.storage.read(resource, "kube-system", &name)?;
+    // The next server on this host may have begun already.
+    let Some(own) = lease.filter(|lease| lease["spec"]["holderIdentity"] == holder.as_str()) else {
+        return Ok(());
+    };
+    if server.settings.peer_address.is_some() {
+        forget(server, format!("{PEERS}{name}")).await?;
+    }
     write(server, resource, Method::DELETE, &own).await
+}
+
+async fn forget(server: &ApiServer, key: String) -> Result<(), Status> {
+    let deleted = server.storage.store().delete(KeyRange::key(key)).await;
+    deleted.map(drop).map_err(|error| storage::store_error(&error))
 }
 
 #[cfg(test)]

@@ -219,6 +219,8 @@ pub struct ApiServer {
     pub(crate) ending: Arc<ending::Ending>,
     /// Set once what must exist before the first request exists.
     pub ready: AtomicBool,
+    /// This process, as its Lease names it. Locked while that is written, so that no renewal undoes its deletion.
+    pub(crate) lease_holder: tokio::sync::Mutex<String>,
     /// The `kubernetes` Service has been given this server's port, which is done once.
     pub(crate) has_told_its_port: AtomicBool,
     /// It has yet to say in which versions it writes (`bootstrap::storage_versions`).
@@ -311,6 +313,7 @@ impl ApiServer {
             shutdown,
             ending: ending::Ending::new(config.watch_grace, config.sends_retry_after),
             ready: AtomicBool::new(false),
+            lease_holder: tokio::sync::Mutex::default(),
             has_told_its_port: AtomicBool::new(false),
             owes_versions: AtomicBool::new(config.gates.enabled(crate::bootstrap::storage_versions::GATE)),
             terminating: AtomicBool::new(false),
