@@ -445,7 +445,10 @@ async fn the_overhead_of_a_class_is_rounded_in_a_pod() {
     let mut pod = template();
     pod["metadata"]["name"] = "p".into();
     pod["spec"]["runtimeClassName"] = "c".into();
-    assert_eq!(w.post(&format!("{CORE}/pods"), pod).await.ok()["spec"]["overhead"]["cpu"], "1m");
+    assert_eq!(w.post(&format!("{CORE}/pods"), pod.clone()).await.ok()["spec"]["overhead"]["cpu"], "1m");
+    // What a pod says itself is rounded before it is compared.
+    pod["spec"]["overhead"] = json!({"cpu": "100u"});
+    assert_eq!(w.post(&format!("{CORE}/pods"), pod).await.code, 403);
 }
 
 #[tokio::test]

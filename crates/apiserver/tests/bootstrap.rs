@@ -67,7 +67,7 @@ async fn summed_up_rules_are_the_controllers_whatever_the_roles_name() {
 async fn a_second_start_writes_that_it_is_there() {
     let world = cluster(true).await;
     let before = world.store.revision();
-    apiserver::bootstrap::run(&world.server).await.unwrap();
+    apiserver::bootstrap::run(&world.another(config(true))).await.unwrap();
     assert_eq!(world.store.revision(), before + 3);
 }
 

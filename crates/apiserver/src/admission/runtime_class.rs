@@ -21,18 +21,23 @@ fn overhead(class: Option<&Value>) -> Option<&Value> {
     class?.pointer("/overhead").filter(|overhead| !overhead.is_null()).map(|overhead| &overhead["podFixed"])
 }
 
-/// An amount as the defaults of a pod leave it: in whole thousandths. A class's may be finer.
-fn rounded(amount: &Value) -> Option<Quantity> {
-    let mut amount = Quantity::from_value(amount).ok()?;
-    amount.round_up(-3);
-    Some(amount)
+/// The overhead as the defaults of a pod leave it: in whole thousandths. A class's may be finer.
+fn rounded(overhead: &Value) -> Value {
+    let mut overhead = overhead.clone();
+    for amount in overhead.as_object_mut().into_iter().flat_map(Map::values_mut) {
+        if let Ok(mut whole) = Quantity::from_value(amount) {
+            whole.round_up(-3);
+            *amount = whole.canonical().into();
+        }
+    }
+    overhead
 }
 
 /// The same amounts, however they are written.
 fn same(a: &Value, b: &Value) -> bool {
     fn amounts(value: &Value) -> Vec<(&Text, Option<Quantity>)> {
         let all = value.as_object().into_iter().flatten();
-        all.map(|(name, amount)| (name, rounded(amount))).collect()
+        all.map(|(name, amount)| (name, Quantity::from_value(amount).ok())).collect()
     }
     amounts(a) == amounts(b)
 }
@@ -48,12 +53,7 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
             let why = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
             return Err(forbidden(a, pod, why));
         }
-        pod["spec"]["overhead"] = overhead.clone();
-        for amount in pod["spec"]["overhead"].as_object_mut().into_iter().flat_map(Map::values_mut) {
-            if let Some(whole) = rounded(amount) {
-                *amount = whole.canonical().into();
-            }
-        }
+        pod["spec"]["overhead"] = rounded(overhead);
     }
     let scheduling = &class["scheduling"];
     for (key, value) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
@@ -84,7 +84,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
     let class = class(view, a, pod)?;
     let given = &pod["spec"]["overhead"];
     let why = match overhead(class.as_deref()) {
-        Some(overhead) if !same(overhead, given) => {
+        Some(overhead) if !same(&rounded(overhead), &rounded(given)) => {
             "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"
         }
         None if given.is_object() => {

@@ -305,7 +305,8 @@ mod tests {
     #[test]
     fn a_workload_of_the_first_betas_is_labelled_as_its_pods() {
         let spec = json!({"template": {"metadata": {"labels": {"a": "b"}}}});
-        let stored = json!({"apiVersion": "extensions/v1beta1", "spec": spec}).to_string();
+        let stored =
+            json!({"apiVersion": "extensions/v1beta1", "metadata": {"labels": {}}, "spec": spec}).to_string();
         let set = decode(api::resource("apps", "v1", "daemonsets").unwrap(), stored.as_bytes()).unwrap();
         assert_eq!(set["metadata"]["labels"], json!({"a": "b"}));
         assert_eq!(set["spec"]["selector"], json!({"matchLabels": {"a": "b"}}));
@@ -343,6 +344,25 @@ mod tests {
         let shown = decode(resource, &stored).unwrap();
         assert!(shown["metadata"]["annotations"].is_null());
         assert_eq!(shown["spec"]["limited"]["nominalConcurrencyShares"], json!(0));
+    }
+
+    #[test]
+    fn zero_and_empty_mean_what_they_did() {
+        let levels = "prioritylevelconfigurations";
+        for (version, name) in
+            [("v1beta2", "assuredConcurrencyShares"), ("v1beta3", "nominalConcurrencyShares")]
+        {
+            let spec = field(2, &[&text(1, "Limited"), &field(2, &[&[1 << 3, 0]])]);
+            let mut level = json!({"spec": {"type": "Limited"}});
+            level["spec"]["limited"][name] = 0.into();
+            let shown =
+                read_both(&format!("flowcontrol.apiserver.k8s.io/{version}"), levels, &[&spec], level);
+            assert_eq!(shown["spec"]["limited"]["nominalConcurrencyShares"], json!(30));
+        }
+        let (spec, budget) =
+            (field(2, &[&field(2, &[])]), json!({"spec": {"selector": {"matchLabels": {}}}}));
+        let shown = read_both("policy/v1beta1", "poddisruptionbudgets", &[&spec], budget);
+        assert_eq!(shown["spec"]["selector"]["matchExpressions"][0]["operator"], "Exists");
     }
 
     #[test]

@@ -45,7 +45,9 @@ const MARK: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 /// A disruption budget that is stored in `policy/v1beta1`, as `v1` says it. There, all pods were those without the mark.
 pub fn budget_of_v1beta1(budget: &mut Value) {
     let Some(selector) = budget.pointer_mut("/spec/selector") else { return };
-    if *selector == json!({}) {
+    let has_no_terms = selector["matchLabels"].as_object().is_none_or(tree::Map::is_empty)
+        && selector["matchExpressions"][0].is_null();
+    if selector.is_object() && has_no_terms {
         *selector = json!({"matchExpressions": [{"key": MARK, "operator": "Exists"}]});
     } else {
         empty_selector_mark(Some(selector));

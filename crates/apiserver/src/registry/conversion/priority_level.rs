@@ -10,11 +10,21 @@ pub fn of_assured(level: &mut Value) {
     {
         limited.insert("nominalConcurrencyShares".into(), shares);
     }
+    zero_is_the_default(level);
 }
 
 /// `v1` says zero by itself, and refuses the annotation: with it, the level could not be written again.
 pub fn of_v1beta3(level: &mut Value) {
-    if let Some(annotations) = level.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-        annotations.remove(ZERO_SHARES);
+    let annotations = level.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    if annotations.and_then(|annotations| annotations.remove(ZERO_SHARES)).is_none() {
+        zero_is_the_default(level);
+    }
+}
+
+fn zero_is_the_default(level: &mut Value) {
+    if let Some(shares) = level.pointer_mut("/spec/limited/nominalConcurrencyShares")
+        && shares.as_i64() == Some(0)
+    {
+        *shares = Value::Null;
     }
 }

@@ -1,13 +1,15 @@
 //! The first betas of workloads meant otherwise than `apps/v1` by saying nothing, and an object may be older than a field.
 
-use tree::{Value, json};
+use tree::{Map, Value, json};
 
 /// Without labels or a selector of its own, a workload has the labels of its pods for them.
 pub fn labelled_as_its_pods(workload: &mut Value) {
     let labels = workload["spec"]["template"]["metadata"]["labels"].clone();
     if labels.is_object() {
         fill(&mut workload["spec"]["selector"], json!({"matchLabels": labels}));
-        fill(&mut workload["metadata"]["labels"], labels);
+        if workload["metadata"]["labels"].as_object().is_none_or(Map::is_empty) {
+            workload["metadata"]["labels"] = labels;
+        }
     }
 }
 

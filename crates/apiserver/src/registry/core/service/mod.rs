@@ -285,21 +285,16 @@ impl Allocators {
                 if index < kept.len() {
                     continue;
                 }
-                let range = known.ranges.iter().find(|cidr| cidr.contains(&address));
+                // The first address of one range, or its last, may be an ordinary one of a wider range.
+                let gives = |cidr: &&Cidr| cidr.contains(&address) && cidr.range().contains(number(address));
+                let range = known.ranges.iter().find(gives);
                 let taken = match range {
-                    None => Err("the provided network does not match the current range".to_owned()),
-                    Some(cidr) if !cidr.range().contains(number(address)) => Err(format!(
-                        "the provided IP ({address}) is not in the valid range. The range of valid IPs is {cidr}"
-                    )),
+                    None => Err("the provided network does not match the current range"),
                     Some(_) if reservation.dry_run => Ok(()),
-                    Some(_) if state.is_taken(&address, known) => {
-                        Err("provided IP is already allocated".into())
-                    }
+                    Some(_) if state.is_taken(&address, known) => Err("provided IP is already allocated"),
                     Some(_) => Ok(()),
                 };
-                // The first and last address are of no range, as far as upstream counts.
-                let counted = range.filter(|cidr| cidr.range().contains(number(address)));
-                if let Some(range) = counted.filter(|_| !reservation.dry_run) {
+                if let Some(range) = range.filter(|_| !reservation.dry_run) {
                     state.counts.address(range, STATIC, taken.is_ok());
                 }
                 taken.map_err(|why| {

@@ -81,6 +81,15 @@ fn cidrs() {
 }
 
 #[test]
+fn the_last_address_of_one_range_may_be_given_by_a_wider_one() {
+    let a = allocators(&["10.0.0.0/29", "10.0.0.0/24"]);
+    assert_eq!(
+        create(&a, json!({"type": "ClusterIP", "clusterIP": "10.0.0.7"})).unwrap()["clusterIP"],
+        "10.0.0.7"
+    );
+}
+
+#[test]
 fn addresses() {
     let a = allocators(&["10.0.0.0/29"]);
     let spec = create(&a, json!({"type": "ClusterIP"})).unwrap();
@@ -101,7 +110,7 @@ fn addresses() {
         ),
         (
             json!({"type": "ClusterIP", "clusterIP": "10.0.0.7"}),
-            r#"Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.0.0.7"]: failed to allocate IP 10.0.0.7: the provided IP (10.0.0.7) is not in the valid range. The range of valid IPs is 10.0.0.0/29"#,
+            r#"Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.0.0.7"]: failed to allocate IP 10.0.0.7: the provided network does not match the current range"#,
         ),
         (
             json!({"type": "ClusterIP", "ipFamilyPolicy": "RequireDualStack"}),
