@@ -366,6 +366,9 @@ async fn a_start_deletes_the_default_flow_schemas_of_other_releases() {
         let schema = json!({"metadata": {"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": auto}},
             "spec": {"priorityLevelConfiguration": {"name": "system"}}});
         world.post(schemas, schema).await.ok();
+        // A deletion that loses to this write of the first server is put off for a minute.
+        until(&world, &format!("{schemas}/{name}"), |schema| schema["status"]["conditions"][0].is_object())
+            .await;
     }
     world.server = world.another(config(true));
     apiserver::bootstrap::run(&world.server).await.unwrap();
