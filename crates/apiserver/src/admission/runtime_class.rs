@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 use apimachinery::status::Status;
-use tree::{Map, Text, Value};
+use tree::{Text, Value};
 
 use super::tolerations::merged;
 use super::{AdmissionAttributes, Operation, View, forbidden, is_pod, map_mut};
@@ -24,11 +24,8 @@ fn overhead(class: Option<&Value>) -> Option<&Value> {
 /// The overhead as the defaults of a pod leave it: in whole thousandths. A class's may be finer.
 fn rounded(overhead: &Value) -> Value {
     let mut overhead = overhead.clone();
-    for amount in overhead.as_object_mut().into_iter().flat_map(Map::values_mut) {
-        if let Ok(mut whole) = Quantity::from_value(amount) {
-            whole.round_up(-3);
-            *amount = whole.canonical().into();
-        }
+    if let Some(amounts) = overhead.as_object_mut() {
+        kinds::defaults::round_up_amounts(amounts);
     }
     overhead
 }

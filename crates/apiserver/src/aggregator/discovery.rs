@@ -8,6 +8,7 @@ use etcd::Store;
 use tree::{Map, Value, json};
 
 use super::Aggregator;
+use super::merge::text;
 use super::service::{CUSTOM_PRIORITY, Place, by_version, group_rank, priority};
 use crate::metrics_api;
 
@@ -150,10 +151,6 @@ fn sort_versions(versions: &mut tree::List, place: impl Fn(&Value) -> Place) {
         std::mem::take(versions).into_iter().map(|version| (place(&version), version)).collect();
     placed.sort_by(|(a, _), (b, _)| by_version(a, b));
     *versions = placed.into_iter().map(|(_, version)| version).collect();
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn add_version(group: &mut Value, of: &Place) {

@@ -93,7 +93,14 @@ fn round_up(map: &mut Map, name: &str) {
     if !map.get(name).and_then(Value::as_object).is_some_and(|amounts| amounts.values().any(may_be_finer)) {
         return;
     }
-    for (_, amount) in there(map, name).into_iter().flatten() {
+    if let Some(amounts) = there(map, name) {
+        round_up_amounts(amounts);
+    }
+}
+
+/// Rounds each amount of a resource list up to whole thousandths, as the defaults do. What is no quantity stays.
+pub fn round_up_amounts(amounts: &mut Map) {
+    for amount in amounts.values_mut() {
         if let Ok(mut quantity) = Quantity::from_value(amount)
             && !quantity.round_up(-3)
         {

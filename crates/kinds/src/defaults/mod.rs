@@ -15,6 +15,8 @@ use std::sync::LazyLock;
 use apimachinery::schema::{Schema, Shape, TypeId};
 use tree::{Map, Text, Value};
 
+pub use self::core::round_up_amounts;
+
 /// Fills in what is missing in one object of a type.
 type Rule = fn(&mut Map);
 
