@@ -190,7 +190,8 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
         other => other?,
     }
-    match ensure_all(server, system::endpoints(server, starts), reconcile::endpoints).await {
+    let reconcile = if starts { reconcile::endpoints } else { reconcile::addresses };
+    match ensure_all(server, system::endpoints(server, starts), reconcile).await {
         // Told to be found where nobody else can find it (on a loopback address): as upstream, it serves all the same.
         Err(status) if status.code == 422 => {
             tracing::warn!(error = %status, "the kubernetes Service does not lead here")

@@ -67,6 +67,17 @@ pub fn endpoints(existing: &Value, expected: &Value) -> Change {
     }
 }
 
+/// As [`endpoints`], but Endpoints keep their port: a server that starts may have written its own since `expected` was made.
+/// The slice follows at the next look, which that write brings about.
+pub fn addresses(existing: &Value, expected: &Value) -> Change {
+    const PORT: &str = "/subsets/0/ports/0/port";
+    let mut expected = expected.clone();
+    if let (Some(port), Some(wanted)) = (existing.pointer(PORT), expected.pointer_mut(PORT)) {
+        *wanted = port.clone();
+    }
+    endpoints(existing, &expected)
+}
+
 /// The spec is the expected one, as long as nobody has turned updates off by annotation (KEP-1040). Where that says
 /// nothing, a spec that somebody has changed is theirs, and the annotation is made to say which it is.
 pub fn automatic(existing: &Value, expected: &Value) -> Change {
@@ -349,5 +360,12 @@ mod tests {
         for (existing, expected, change) in table {
             assert_eq!(contain(&existing, &expected), change);
         }
+    }
+
+    #[test]
+    fn a_port_that_was_read_too_early_is_not_written_back() {
+        let of = |ip: &str, port: i64| tree::json!({"subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": port}]}]});
+        assert!(matches!(addresses(&of("a", 2), &of("a", 1)), Change::Nothing));
+        assert!(matches!(addresses(&of("a", 2), &of("b", 1)), Change::Update(new) if new == of("b", 2)));
     }
 }
