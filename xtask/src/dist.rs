@@ -66,7 +66,10 @@ fn build(name: &str, host: &str, flags: &str) -> Result<PathBuf> {
     let directory = target().join("dist").join(name);
     let mut cargo =
         command("cargo", &["build", "--profile", "dist", "-p", "corten", "--target", host, "--target-dir"]);
-    execute(cargo.arg(&directory).env("RUSTFLAGS", flags))?;
+    // These are added to those of `.cargo/config.toml`; a variable would take the place of both.
+    let flags = serde_json::to_string(&Vec::from_iter(flags.split(' ')))?;
+    cargo.arg(&directory).arg("--config").arg(format!("target.{host}.rustflags={flags}"));
+    execute(cargo.env_remove("RUSTFLAGS"))?;
     Ok(directory.join(host).join("dist/corten"))
 }
 

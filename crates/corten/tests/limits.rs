@@ -22,6 +22,15 @@ fn the_soft_limit_of_open_files_is_raised() {
     assert!(files.split_whitespace().next().unwrap().parse::<u64>().unwrap() > 100, "{files}");
 }
 
+/// One flag of `.cargo/config.toml` would leave them writable without the other (docs/decisions/0016-calls.md).
+#[test]
+fn the_addresses_of_libraries_functions_are_read_only() {
+    let read =
+        Command::new("readelf").args(["--dynamic", "--segments", env!("CARGO_BIN_EXE_corten")]).output();
+    let text = String::from_utf8(read.expect("readelf comes with the linker").stdout).unwrap();
+    assert!(text.contains("GNU_RELRO") && text.contains("BIND_NOW"), "{text}");
+}
+
 /// `corten etcd`, once it answers or has ended.
 fn etcd(data: &Path, log: impl Into<Stdio>) -> (Child, SocketAddr) {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
