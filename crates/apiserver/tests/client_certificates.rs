@@ -251,6 +251,32 @@ async fn a_handshake_names_the_authorities_that_count_now() {
     }
 }
 
+#[tokio::test]
+async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
+    use rustls::crypto::ring::cipher_suite::{
+        TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+        TLS13_CHACHA20_POLY1305_SHA256 as CHACHA,
+    };
+    let (chain, key) = Authority::new().certificate();
+    let acceptor = tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap().into();
+    for (cipher_suites, expect) in
+        [(vec![AES_256, AES_128], AES_128), (vec![CHACHA, AES_128], CHACHA), (vec![AES_256], AES_256)]
+    {
+        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..client::handshake::provider() };
+        let config = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .dangerous()
+            .with_custom_certificate_verifier(tls::any_server())
+            .with_no_client_auth();
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let connect =
+            TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
+        let (client, _) = tokio::try_join!(connect, tls::accept(&acceptor, far)).unwrap();
+        assert_eq!(client.get_ref().1.negotiated_cipher_suite(), Some(expect));
+    }
+}
+
 #[test]
 fn an_authority_that_has_expired_vouches_for_nobody() {
     let mut params = rcgen::CertificateParams::default();

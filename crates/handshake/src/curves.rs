@@ -18,7 +18,11 @@ const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// The cryptography of every handshake: `ring`'s, and what is here.
 pub fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: algorithms(), ..default_provider() }
+    CryptoProvider {
+        cipher_suites: crate::suites::preferred(),
+        signature_verification_algorithms: algorithms(),
+        ..default_provider()
+    }
 }
 
 /// The signatures that [`provider`] checks.

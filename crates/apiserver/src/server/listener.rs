@@ -26,7 +26,7 @@ use super::{
     conduct::{Conduct, Stranger},
     pipeline::MAX_HEADERS,
     streams::Streams,
-    tls::Acceptor,
+    tls::{self, Acceptor},
 };
 use crate::response;
 
@@ -141,7 +141,8 @@ async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<
     stream.peek(&mut first).await?;
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
-        return acceptor.accept(stream).await;
+        // In a box, or every connection would keep the room for its handshake.
+        return Box::pin(tls::accept(acceptor, stream)).await;
     }
     stream
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
