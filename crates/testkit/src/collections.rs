@@ -43,6 +43,32 @@ pub async fn list(target: &Target, pid: u32, count: usize, repeat: usize, form: 
     }))
 }
 
+/// The pods of [`crate::crowd::store`] in pages of 500, as kubectl asks for them: all, and all by a label. Something is written
+/// after the first page, as in any cluster. Rows without their objects keep the generator's part small.
+pub async fn pages(target: &Target, pid: u32) -> Result<Value> {
+    let mut connection = target.connect().await?;
+    let mut list = async |selector: &str| -> Result<Value> {
+        let (before, mut token, mut rows) = (processor(pid)?, String::new(), 0);
+        loop {
+            let path = format!(
+                "/api/v1/pods?limit=500&includeObject=None&labelSelector={selector}&continue={token}"
+            );
+            let text = connection.text(Ask { accept: Form::Table.accept(), ..Ask::get(path) }).await?;
+            let page: Value = serde_json::from_str(&text)?;
+            rows += page["rows"].as_array().map_or(0, |rows| rows.len());
+            if token.is_empty() {
+                let written = json!({"metadata": {"generateName": "between-"}});
+                connection.drain(Method::POST, FILLED, written.to_string().into()).await?;
+            }
+            let Some(next) = page["metadata"]["continue"].as_str() else { break };
+            token = next.to_owned();
+        }
+        Ok(json!({"rows": rows, "serverSeconds": processor(pid)?.saturating_sub(before).as_secs_f64()}))
+    };
+    let (cold, all, selected) = (list("").await?, list("").await?, list("app").await?);
+    Ok(json!({"cold": cold, "all": all, "selected": selected}))
+}
+
 /// `count` ConfigMaps are made in a namespace of their own and deleted by one request.
 pub async fn delete(target: &Target, pid: u32, count: usize) -> Result<Value> {
     const COLLECTION: &str = "/api/v1/namespaces/emptied/configmaps";

@@ -62,7 +62,8 @@ pub async fn store(target: &Target, count: usize) -> Result<Value> {
     let create = |n| Ask::new(Method::POST, COLLECTION, pod(&format!("stored-{n}"), 22));
     work(target, Arc::new(create), CLIENTS, count).await?;
     let sample = Ask { accept: Form::Protobuf.accept(), ..Ask::get(format!("{COLLECTION}?limit={SAMPLE}")) };
-    let each = connection.exchange(sample).await? / SAMPLE.min(count).max(1);
+    // The server may have closed the first connection by now.
+    let each = target.connect().await?.exchange(sample).await? / SAMPLE.min(count).max(1);
     Ok(json!({"pods": count, "bytesEach": each, "bytes": each * count}))
 }
 

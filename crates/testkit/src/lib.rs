@@ -5,6 +5,8 @@
 //! with the server; [`requests`], [`collections`], [`watchers`], [`crowd`], [`pods`], [`rollout`] and [`start`]
 //! are the workloads, [`nodes`] what some of them need; [`usage`] reads off `/proc` what a server has used.
 //!
+//! `bin/bare.rs` is a server that only moves bytes, for the same load: what no API server on these libraries can spare.
+//!
 //! [`keys`] is load on an etcd instead, Corten's or upstream's (`bin/keys.rs`).
 //!
 //! [`binding`] is a measure that needs the scheduler and the API server in one process, which is its own (`bin/binding.rs`).

@@ -14,6 +14,7 @@ use crate::run::{command, output, run as execute};
 /// What `cargo xtask up` builds.
 pub const PROGRAM: &str = "target/release/corten";
 const LOAD: &str = "target/release/load";
+const BARE: &str = "target/release/bare";
 pub const BINDING: &str = "target/release/binding";
 /// A range with room for the 500 nodes of some measures. Nodes without one are a cluster that nobody runs.
 const PODS: [&str; 2] = ["--cluster-cidr", "10.192.0.0/12"];
@@ -146,6 +147,15 @@ impl Bed {
     pub fn api_server(&self, store: &str) -> Result<Process> {
         let words = self.api_server_command(store);
         let process = self.spawn("kube-apiserver", &words[1..])?;
+        self.load(&["ready"])?;
+        Ok(process)
+    }
+
+    /// Likewise, in its place, a server that only moves bytes.
+    pub fn bare_server(&self) -> Result<Process> {
+        let mut bare = command(BARE, &[&self.port.to_string()]);
+        bare.arg(self.path("pki")).arg(self.path("bare"));
+        let process = Process::new(bare.spawn().with_context(|| format!("starting {BARE}"))?);
         self.load(&["ready"])?;
         Ok(process)
     }

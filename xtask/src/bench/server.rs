@@ -17,6 +17,7 @@ const ALL: &[(&str, Measure)] = &[
     ("create", create),
     ("writes", writes),
     ("apply", apply),
+    ("bare", bare),
     ("delete-collection", delete_collection),
     ("watch", watch),
     ("bind", bind),
@@ -149,6 +150,16 @@ fn apply(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
+/// What this machine takes for the bytes of [`get`] and [`apply`] alone.
+fn bare(bed: &mut Bed, report: &mut Report) -> Result<()> {
+    let server = bed.bare_server()?;
+    let got = bed.load(&["get", "--pid", &server.pid(), "--operations", "60000"])?;
+    report.add("a server that only moves the bytes: GET", "–", closed_loop(&got)?, "–");
+    let got = bed.load(&["apply", "--pid", &server.pid(), "--clients", "16", "--operations", "5000"])?;
+    report.add("the same: apply of the Deployment, durable", "–", closed_loop(&got["json"])?, "–");
+    server.stop()
+}
+
 fn delete_collection(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "emptied", |bed, pid| bed.load(&["delete-collection", "--pid", pid]))?;
     let here = format!(
@@ -267,6 +278,11 @@ fn stored(bed: &mut Bed, report: &mut Report) -> Result<()> {
     );
     let measure = "VmRSS with 150,000 pods of 3 KiB, after 60 s idle";
     report.add(measure, "≤ 1.3 × their stored bytes + 100 MiB", here, "–");
+    let got = bed.load(&["pages", "--pid", &server.pid()])?;
+    let seconds = |name: &str| number(&got[name], "serverSeconds");
+    let (cold, all, selected) = (seconds("cold")?, seconds("all")?, seconds("selected")?);
+    let here = format!("{cold:.2} s of processor; again {all:.2} s; by a label {selected:.2} s");
+    report.add("their Table in pages of 500, with a write after the first", "–", here, "–");
     server.stop()
 }
 

@@ -68,6 +68,11 @@ enum Command {
         #[arg(long, default_value_t = 150_000)]
         count: usize,
     },
+    /// List those pods in pages
+    Pages {
+        #[arg(long)]
+        pid: u32,
+    },
     /// Watch pods while others are created and bound
     Bind {
         #[arg(long, default_value_t = 100)]
@@ -179,6 +184,7 @@ fn main() -> Result<()> {
             Command::Apply(load) => requests::apply(&target, load).await,
             Command::DeleteCollection { pid, count } => collections::delete(&target, pid, count).await,
             Command::Store { count } => crowd::store(&target, count).await,
+            Command::Pages { pid } => collections::pages(&target, pid).await,
             Command::Bind { watchers, count } => crowd::bind(&target, watchers, count).await,
             Command::List { pid, count, repeat, form } => {
                 collections::list(&target, pid, count, repeat, form).await

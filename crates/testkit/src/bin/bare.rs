@@ -1,0 +1,123 @@
+//! `bare`: a server that only moves bytes, which shows how much of a goal this machine leaves for the work itself.
+//!
+//! It has the API server's TLS, HTTP/2 and allocator. It reads a request and answers with bytes that it has at hand; before it
+//! answers a PATCH, it has written bytes over those of a file and synced them, together with all who wait. It parses nothing,
+//! keeps nothing, and asks nobody who they are.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use apiserver::server::tls;
+use bytes::Bytes;
+use clap::Parser;
+use etcd::http::{Begun, Turns, Wire};
+use http::{Method, Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{rt::TokioIo, server::conn::auto};
+use linux::allocator::MovesSmall;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tikv_jemallocator::Jemalloc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio_rustls::TlsAcceptor;
+
+#[global_allocator]
+static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
+
+/// Bytes, rounded down: of the ConfigMap that `load get` reads, and of the Deployment of `load apply` as it is stored and as it is answered.
+const GOT: usize = 600;
+const STORED: usize = 19_000;
+const APPLIED: usize = 23_000;
+/// The file is as long as a segment of the store's log, and is laid in the same pieces.
+const FILE: usize = 16 << 20;
+const PIECE: usize = 64 << 10;
+/// Writes that share a sync, at most.
+const BATCH: usize = 64;
+
+#[derive(Parser)]
+struct Cli {
+    /// On 127.0.0.1
+    port: u16,
+    /// Where apiserver.crt and apiserver.key lie
+    pki: PathBuf,
+    /// The file to write; it must not be there
+    log: PathBuf,
+}
+
+/// Who waits for a sync.
+type Write = oneshot::Sender<()>;
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let Cli { port, pki, log } = Cli::parse();
+    let acceptor = acceptor(&pki).with_context(|| format!("reading the certificate in {}", pki.display()))?;
+    let file = File::create_new(&log).with_context(|| format!("making {}", log.display()))?;
+    (0..FILE as u64).step_by(PIECE).try_for_each(|at| file.write_all_at(&[0; PIECE], at))?;
+    file.sync_all()?;
+    let (writes, waiting) = mpsc::unbounded_channel();
+    std::thread::Builder::new()
+        .spawn(move || write(&file, waiting).inspect_err(|error| eprintln!("writing the file: {error}")))?;
+    let listener = TcpListener::bind(("127.0.0.1", port)).await.context("listening")?;
+    // Cut anywhere, it is JSON.
+    let answer = Bytes::from(format!("{:APPLIED$}", "{}"));
+    loop {
+        tokio::spawn(serve(listener.accept().await?.0, acceptor.clone(), writes.clone(), answer.clone()));
+    }
+}
+
+fn acceptor(pki: &Path) -> Result<TlsAcceptor> {
+    let chain = vec![CertificateDer::from_pem_file(pki.join("apiserver.crt"))?];
+    let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key"))?;
+    let shown = SingleCertAndKey::from(CertifiedKey::from_der(chain, key, &tls::provider())?);
+    Ok(tls::server_config(Arc::new(shown), &tls::Agreement::default())?.into())
+}
+
+fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::Result<()> {
+    let (bytes, mut batch, mut at) = (vec![1; BATCH * STORED], Vec::new(), 0);
+    while waiting.blocking_recv_many(&mut batch, BATCH) > 0 {
+        let length = batch.len() * STORED;
+        file.write_all_at(&bytes[..length], at as u64)?;
+        file.sync_data()?;
+        at = (at + length) % (FILE - bytes.len());
+        for write in batch.drain(..) {
+            // Its client may have gone.
+            let _ = write.send(());
+        }
+    }
+    Ok(())
+}
+
+async fn serve(
+    stream: TcpStream,
+    acceptor: TlsAcceptor,
+    writes: mpsc::UnboundedSender<Write>,
+    answer: Bytes,
+) -> Result<()> {
+    stream.set_nodelay(true)?;
+    let (wire, begun) = (Wire::new(tls::accept(&acceptor, stream).await?), Begun::default());
+    let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
+    let builder = auto::Builder::new(begun.clone());
+    let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
+    Turns::new(connection, wire, begun).await.map_err(anyhow::Error::from_boxed)
+}
+
+async fn respond(
+    mut request: Request<Incoming>,
+    writes: mpsc::UnboundedSender<Write>,
+    mut answer: Bytes,
+) -> Result<Response<Full<Bytes>>> {
+    while request.body_mut().frame().await.transpose()?.is_some() {}
+    if request.method() == Method::PATCH {
+        let (write, synced) = oneshot::channel();
+        writes.send(write)?;
+        synced.await?;
+    } else {
+        answer.truncate(GOT);
+    }
+    Ok(Response::new(answer.into()))
+}
