@@ -213,7 +213,7 @@ const LONGEST_WARNING: usize = 256;
 /// `Warning: 299 - "text"`, one header each; a text that is empty or has a control character is dropped, and so is what is too
 /// much: some of it is said by strangers.
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
-    let is_said = |warning: &&String| !warning.is_empty() && !warning.contains(char::is_control);
+    let is_said = |warning: &&String| !warning.is_empty() && !has_control(warning);
     let warnings: Vec<&String> = warnings.iter().filter(is_said).collect();
     let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
     let longest = if total > MOST_WARNED { LONGEST_WARNING } else { MOST_WARNED };
@@ -233,6 +233,12 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
             headers.append(header::WARNING, value);
         }
     }
+}
+
+fn has_control(text: &str) -> bool {
+    // Without an early end, many bytes are looked at in a step.
+    let is_plain = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    !is_plain && text.contains(char::is_control)
 }
 
 /// Appends a text as it stands between the quotes of a header.

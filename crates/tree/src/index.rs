@@ -97,9 +97,16 @@ pub(crate) fn steps(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>>
     if !pointer.is_empty() && !pointer.starts_with('/') {
         return None;
     }
-    Some(pointer.split('/').skip(1).map(|step| match step.contains('~') {
-        true => step.replace("~1", "/").replace("~0", "~").into(),
-        false => step.into(),
+    // Byte by byte: steps are too short for a search to pay.
+    let mut rest = pointer;
+    Some(std::iter::from_fn(move || {
+        let (step, after) =
+            rest.strip_prefix('/').map(|it| it.split_at(it.bytes().take_while(|c| *c != b'/').count()))?;
+        rest = after;
+        Some(match step.bytes().any(|c| c == b'~') {
+            true => step.replace("~1", "/").replace("~0", "~").into(),
+            false => step.into(),
+        })
     }))
 }
 

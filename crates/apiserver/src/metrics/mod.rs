@@ -70,7 +70,7 @@ pub struct Metrics {
     tunnelled: Family<Labels, Counter>,
     websockets: Family<Labels, Counter>,
     authentications: [Counter; 3],
-    users: Family<Labels, Counter>,
+    users: Family<[(&'static str, &'static str); 1], Counter>,
     authorizations: [Counter; 2],
     store: StoreTimes,
     pub failed_handshakes: Counter,
@@ -145,7 +145,7 @@ impl Default for Metrics {
             ["allowed", "no-opinion"],
             &mut registry,
         );
-        let users = Family::<Labels, Counter>::default();
+        let users = Family::<[(&str, &str); 1], Counter>::default();
         registry.register(
             "authenticated_user_requests",
             "Requests by user; only the system's own are told apart",
@@ -263,16 +263,14 @@ impl Metrics {
             Ok(user) => {
                 good.inc();
                 // Upstream's values of the label.
-                let name = match user.name.as_str() {
-                    name @ ("admin"
-                    | "client"
-                    | "kube_proxy"
-                    | "kubelet"
-                    | "system:serviceaccount:kube-system:default") => name,
-                    name if name.contains('@') => "email_id",
-                    _ => "other",
+                let named =
+                    ["admin", "client", "kube_proxy", "kubelet", "system:serviceaccount:kube-system:default"];
+                let name = match named.into_iter().find(|name| *name == user.name) {
+                    Some(name) => name,
+                    None if user.name.contains('@') => "email_id",
+                    None => "other",
                 };
-                self.users.get_or_create(&vec![("username", name.to_owned())]).inc();
+                self.users.get_or_create(&[("username", name)]).inc();
             }
             Err(_) if sender.offers_nothing => drop(nothing.inc()),
             Err(_) => drop(bad.inc()),

@@ -8,32 +8,42 @@ use super::Older;
 const PIECE: usize = 64;
 
 /// In pieces, so that a key that is written very often between two compactions costs no more than others.
+/// A clone shares all of it, since a write clones the histories of its key's neighbours in the tree.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct History {
-    full: Arc<Vec<Arc<[Older]>>>,
+pub(crate) struct History(Arc<Pieces>);
+
+#[derive(Debug, Clone, Default)]
+struct Pieces {
+    full: Option<Arc<Vec<Arc<[Older]>>>>,
     recent: Vec<Older>,
 }
 
 impl History {
     /// `older` must be newer than everything there.
     pub(crate) fn push(&mut self, older: Older) {
-        if self.recent.len() == PIECE {
-            let piece = std::mem::take(&mut self.recent).into();
-            Arc::make_mut(&mut self.full).push(piece);
+        let Pieces { full, recent } = Arc::make_mut(&mut self.0);
+        if recent.len() == PIECE {
+            Arc::make_mut(full.get_or_insert_default()).push(std::mem::take(recent).into());
         }
-        self.recent.push(older);
+        // Room to spare would be of no use: the next write finds it shared, and copies it.
+        recent.reserve_exact(1);
+        recent.push(older);
+    }
+
+    fn full(&self) -> &[Arc<[Older]>] {
+        self.0.full.as_deref().map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.full.len() * PIECE + self.recent.len()
+        self.full().len() * PIECE + self.0.recent.len()
     }
 
     /// From the entry with this index on.
     pub(crate) fn iter_from(&self, at: usize) -> impl Iterator<Item = &Older> {
-        let full = self.full.iter().skip(at / PIECE).flat_map(|piece| piece.iter());
-        let recent = self.recent.iter();
+        let full = self.full().iter().skip(at / PIECE).flat_map(|piece| piece.iter());
+        let recent = self.0.recent.iter();
         full.chain(recent)
-            .skip(at.min(self.full.len() * PIECE) % PIECE + at.saturating_sub(self.full.len() * PIECE))
+            .skip(at.min(self.full().len() * PIECE) % PIECE + at.saturating_sub(self.full().len() * PIECE))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Older> {
@@ -44,12 +54,12 @@ impl History {
     pub(crate) fn newest(&self, revision: i64) -> Option<(usize, &Older)> {
         let within =
             |piece: &[Older]| piece.partition_point(|older| older.revision() <= revision).checked_sub(1);
-        if let Some(at) = within(&self.recent) {
-            return Some((self.full.len() * PIECE + at, self.recent.get(at)?));
+        if let Some(at) = within(&self.0.recent) {
+            return Some((self.full().len() * PIECE + at, self.0.recent.get(at)?));
         }
         let begun = |piece: &Arc<[Older]>| piece.first().is_some_and(|first| first.revision() <= revision);
-        let piece = self.full.partition_point(begun).checked_sub(1)?;
-        let entries = self.full.get(piece)?;
+        let piece = self.full().partition_point(begun).checked_sub(1)?;
+        let entries = self.full().get(piece)?;
         let at = within(entries)?;
         Some((piece * PIECE + at, entries.get(at)?))
     }

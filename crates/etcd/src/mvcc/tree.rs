@@ -131,7 +131,7 @@ impl<V: Clone> Tree<V> {
 
     /// The entries in `start..end`, in key order.
     pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&'a [u8]>) -> Iter<'a, V> {
-        let mut iter = Iter { stack: Vec::new(), leaf: [].iter(), end };
+        let mut iter = Iter { stack: Vec::new(), leaf: [].iter(), end, may_end: true };
         let mut node = &*self.root;
         loop {
             match node {
@@ -273,6 +273,8 @@ pub(crate) struct Iter<'a, V> {
     stack: Vec<std::slice::Iter<'a, Child<V>>>,
     leaf: std::slice::Iter<'a, (Bytes, V)>,
     end: Option<&'a [u8]>,
+    /// In this leaf. The keys of the others are not read: each lies somewhere else in memory.
+    may_end: bool,
 }
 
 impl<'a, V> Iterator for Iter<'a, V> {
@@ -281,7 +283,7 @@ impl<'a, V> Iterator for Iter<'a, V> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some((key, value)) = self.leaf.next() {
-                if self.end.is_some_and(|end| key.as_ref() >= end) {
+                if self.may_end && self.end.is_some_and(|end| key.as_ref() >= end) {
                     self.leaf = [].iter();
                     self.stack.clear();
                     return None;
@@ -301,6 +303,8 @@ impl<'a, V> Iterator for Iter<'a, V> {
             }
             if let Node::Leaf(entries) = node {
                 self.leaf = entries.iter();
+                self.may_end =
+                    entries.last().zip(self.end).is_some_and(|((last, _), end)| last.as_ref() >= end);
             }
         }
     }
