@@ -109,6 +109,33 @@ async fn chunks_are_one_snapshot() {
     assert_eq!(w.get(&format!("{MAPS}?continue=x")).await.fault().0, 400);
 }
 
+/// Two lists of different revisions go on from the same keys, and each page is asked for twice, as after a lost answer.
+#[tokio::test]
+async fn each_list_counts_what_remains_of_its_own_revision() {
+    let w = World::new().await;
+    for i in 0..9 {
+        w.post(MAPS, config_map(&format!("m{i}"), &[])).await.ok();
+    }
+    let mut pages = Vec::new();
+    for gone in ["m8", "m7"] {
+        pages.push(w.get(&format!("{MAPS}?limit=2")).await.ok());
+        w.delete(&format!("{MAPS}/{gone}")).await.ok();
+    }
+    for (limit, expect) in [(1, [Some(6), Some(5)]), (3, [Some(3), Some(2)]), (2, [Some(1), None])] {
+        for (page, remaining) in pages.iter_mut().zip(expect) {
+            let next =
+                format!("{MAPS}?limit={limit}&continue={}", page["metadata"]["continue"].as_str().unwrap());
+            *page = w.get(&next).await.ok();
+            assert_eq!(
+                (names(page).len(), page["metadata"]["remainingItemCount"].as_i64()),
+                (limit, remaining)
+            );
+            assert_eq!(page["metadata"].get("continue").is_some(), remaining.is_some());
+            assert_eq!(w.get(&next).await.ok(), *page);
+        }
+    }
+}
+
 #[tokio::test]
 async fn versions() {
     let w = World::new().await;

@@ -1,5 +1,6 @@
 //! What kubectl prints, and other forms of an answer.
 
+use apiserver::server::Config;
 use tree::json;
 
 use crate::world::{World, config_map};
@@ -174,4 +175,64 @@ async fn what_is_not_stored_has_metadata_but_no_rows() {
     let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
     let bound = post(&format!("{pods}/p/binding"), "PartialObjectMetadata", &binding).await;
     assert_eq!(bound.ok()["status"], "Success");
+}
+
+/// A single object's row is made of all of it; a list reads only parts, and the more so where its JSON cannot be kept.
+#[tokio::test]
+async fn a_list_shows_of_pods_what_each_shows_alone() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let w = World::with(Config { encoding_bytes: 8 << 10, ..Config::new(Default::default()) });
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    w.post("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})).await.ok();
+    let container = |name: &str| json!({"name": name, "image": "i"});
+    let spec = json!({
+        "containers": [container("a"), container("b"), container("c")],
+        "initContainers": [container("first"), {"name": "beside", "image": "i", "restartPolicy": "Always"}],
+        "readinessGates": [{"conditionType": "example.org/open"}],
+        "nodeName": "node",
+    });
+    let ended = json!({"terminated": {"exitCode": 1, "finishedAt": "2023-11-14T22:00:00Z"}});
+    let statuses = [
+        json!({"phase": "Failed", "reason": "Evicted"}),
+        json!({"initContainerStatuses": [{"name": "first", "state": {"running": {}}}]}),
+        json!({"podIP": "10.0.0.1", "conditions": [{"type": "example.org/open", "status": "True"}]}),
+        json!({"containerStatuses": [{"name": "b", "ready": true, "restartCount": 2, "state": {"running": {}}, "lastState": ended}]}),
+    ];
+    let mut rows = tree::List::new();
+    for (number, status) in (10..30).zip(statuses.iter().cycle()) {
+        let (name, path) = (format!("p{number}"), format!("{PODS}/p{number}"));
+        let metadata =
+            json!({"name": name, "annotations": {"said": "<\"é\">"}, "finalizers": ["example.org/stays"]});
+        w.post(PODS, json!({"metadata": metadata, "spec": spec})).await.ok();
+        let patch = json!({"status": status}).to_string().into_bytes();
+        w.send(
+            "PATCH",
+            &format!("{path}/status"),
+            &[("content-type", "application/merge-patch+json")],
+            patch,
+        )
+        .await
+        .ok();
+        if number % 5 == 0 {
+            w.delete(&path).await.ok();
+        }
+        rows.push(w.send("GET", &path, &[("accept", KUBECTL)], vec![]).await.ok()["rows"][0].clone());
+    }
+    let metadata: tree::List = rows.iter().map(|row| row["object"].clone()).collect();
+    let list = async |query: &str, accept| {
+        w.send("GET", &format!("{PODS}{query}"), &[("accept", accept)], vec![]).await.ok()
+    };
+    let made = async || {
+        let text = w.get("/metrics").await.text;
+        text.lines().find(|line| line.starts_with("corten_object_encodings_total")).unwrap().to_owned()
+    };
+    let before = made().await;
+    // The second time some rows are kept.
+    for _ in 0..2 {
+        assert_eq!(list("", KUBECTL).await["rows"], json!(rows));
+        let only = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+        assert_eq!(list("", only).await["items"], json!(metadata));
+    }
+    assert_eq!(made().await, before, "no whole pod was turned into JSON");
+    assert_eq!(list("?includeObject=Object", KUBECTL).await["rows"][0]["object"]["spec"]["nodeName"], "node");
 }

@@ -79,8 +79,8 @@ impl Derived {
     }
 
     /// The kept value, if there is one of this type.
-    pub fn get<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.0.get().and_then(|cell| Arc::clone(&cell.0).downcast::<T>().ok())
+    pub fn get<T: Any + Send + Sync>(&self) -> Option<&T> {
+        self.0.get()?.0.downcast_ref()
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(*derived.get_or_init(|| 1u32), 1);
         assert_eq!(*derived.get_or_init(|| 2u32), 1);
         assert_eq!(*derived.get_or_init(|| "other"), "other");
-        assert_eq!(derived.get::<u32>().as_deref(), Some(&1));
+        assert_eq!(derived.get::<u32>(), Some(&1));
         assert_eq!(derived.get::<String>(), None);
     }
 }

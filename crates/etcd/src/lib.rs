@@ -57,8 +57,8 @@ pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};
 pub use transform::Transformer;
 pub use txn::{
-    Compare, DeleteResponse, Keep, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Target,
-    Txn, TxnResponse,
+    Compare, DeleteResponse, Keep, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation,
+    Selected, Target, Txn, TxnResponse,
 };
 pub use watch::{Batch, Event, EventKind, Watch, WatchStream};
 pub use writer::{Step, Writer};

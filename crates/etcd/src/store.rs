@@ -16,14 +16,14 @@ use crate::log::recovery::Recovered;
 use crate::log::segments::Positions;
 use crate::member::{self, Member, MemberChange, Status};
 use crate::mvcc::sequence::{Core, Reply, Request};
-use crate::mvcc::{Effect, View, range};
+use crate::mvcc::{Effect, Load, View, range};
 use crate::queue::Queue;
 use crate::settings::SettingsChange;
 use crate::sync::Mutex;
 use crate::transform::Transformer;
 use crate::txn::Compare;
 use crate::txn::{
-    DeleteResponse, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Target, Txn,
+    DeleteResponse, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Selected, Target, Txn,
     TxnResponse,
 };
 use crate::watch::{Batch, Event, EventKind, Hub, Watch, WatchStream};
@@ -187,23 +187,46 @@ impl Store {
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::History`].
     pub fn range(&self, request: &Range) -> Result<RangeResponse, Error> {
+        let mut found = self.read_at(request.revision, |view, load| range::range(view, request, load))?;
+        if let (Some(transformer), false) = (&self.transformer, request.keys_only) {
+            transformer.read_all(&mut found.kvs);
+        }
+        Ok(found)
+    }
+
+    /// The first `limit` (0: all) versions at `revision` (0: the newest) that are `wanted`. Unlike [`Store::range`] it does not count
+    /// what lies behind them, so that a page costs the same however many follow.
+    ///
+    /// # Errors
+    /// As [`Store::range`].
+    pub fn select(
+        &self,
+        keys: &KeyRange,
+        revision: i64,
+        limit: usize,
+        wanted: impl Fn(&KeyValue) -> bool,
+    ) -> Result<Selected, Error> {
+        let pick = |kv: &Arc<KeyValue>| match self.transformer.as_ref().and_then(|it| it.read(kv)) {
+            Some(read) => wanted(&read).then_some(read),
+            None => wanted(kv).then(|| Arc::clone(kv)),
+        };
+        self.read_at(revision, |view, load| range::select(view, (keys, revision, limit), load, &pick))
+    }
+
+    fn read_at<T>(
+        &self,
+        revision: i64,
+        read: impl Fn(&View, Load<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut tries = 0;
         loop {
-            let view = self.shared.view.load_full();
-            let read = range::range(&view, request, &|revision, key| self.shared.version(revision, key));
-            match read {
+            match read(&self.shared.view.load_full(), &|revision, key| self.shared.version(revision, key)) {
                 // A compaction took away the place in the log that our view names, but not the version: a
                 // newer view has it elsewhere.
-                Err(Error::Compacted { .. }) if request.revision >= self.compact_revision() && tries < 3 => {
-                    tries += 1;
+                Err(Error::Compacted { .. }) if revision >= self.compact_revision() && tries < 3 => {
+                    tries += 1
                 }
-                Ok(mut found) => {
-                    if let (Some(transformer), false) = (&self.transformer, request.keys_only) {
-                        transformer.read_all(&mut found.kvs);
-                    }
-                    return Ok(found);
-                }
-                Err(error) => return Err(error),
+                read => return read,
             }
         }
     }

@@ -66,6 +66,17 @@ pub struct RangeResponse {
     pub more: bool,
 }
 
+/// What [`crate::Store::select`] has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selected {
+    /// The one that was read.
+    pub revision: i64,
+    /// In key order.
+    pub kvs: Vec<Arc<KeyValue>>,
+    /// The limit cut off something that is wanted.
+    pub more: bool,
+}
+
 /// A condition over every key of a range. A key that is absent has version, revisions and lease 0, and a
 /// compare of its value is false.
 #[derive(Debug, Clone, PartialEq, Eq)]

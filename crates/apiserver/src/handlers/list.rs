@@ -30,7 +30,10 @@ use crate::{
     registry::strategy,
     response::{self, Gzip},
     server::{Body, BoxError, flow},
-    storage::{METADATA_ONLY, Selection, Storage, list::Listing, metadata_only, splice, splice::Message},
+    storage::{
+        METADATA_ONLY, Selection, Storage, encoding, kept_as, list::Listing, metadata_only, partial, splice,
+        splice::Message,
+    },
 };
 
 /// How much of a list is put together at once. Large lists never lie in memory as a whole.
@@ -97,6 +100,8 @@ pub(super) fn respond(
         found.items = decoded.into_iter().map(|(_, kv)| kv).collect();
     }
     let mut body = ListBody::new(storage.clone(), call.resource.clone(), shape, found, &meta)?;
+    body.skims = body.shape.has_only_metadata()
+        && storage.is_too_large_to_keep(call.resource, call.namespace(), body.items.as_slice());
     let media_type = output.format.media_type();
     if let Some(layout) = Layout::of(output) {
         if body.items.len() == 0 {
@@ -165,12 +170,24 @@ impl Shape {
             }
         })
     }
+
+    /// Of the objects' JSON.
+    fn has_only_metadata(&self) -> bool {
+        match self {
+            Self::Table { options, .. } => options.include == table::Include::Metadata,
+            other => matches!(other, Self::Metadata(_)),
+        }
+    }
 }
 
 /// A list that is written as it is read.
 struct ListBody {
     storage: Storage,
     resource: ResourceRef,
+    /// See [`kept_as`].
+    tag: Option<u64>,
+    /// Only the metadata of an object is turned into JSON, and that is not kept.
+    skims: bool,
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
@@ -199,6 +216,8 @@ impl ListBody {
     ) -> Result<Self, Status> {
         let mut body = Self {
             storage,
+            tag: kept_as(&resource),
+            skims: false,
             resource,
             shape,
             items: found.items.into_iter(),
@@ -353,36 +372,61 @@ impl ListBody {
     }
 
     fn json_item(&self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
+        let Shape::Table { version, options, columns, now } = &self.shape else {
+            return self.object(kv, out);
+        };
         let (storage, resource) = (&self.storage, &self.resource);
-        match &self.shape {
-            Shape::Table { version, options, columns, now } => {
-                let row = match storage.row(resource, kv) {
-                    Some(row) => row,
-                    None => {
-                        let (row, keepable) = table::make_row(columns, &storage.decode(resource, kv)?, *now);
-                        let row = Arc::new(row);
-                        if keepable {
-                            storage.keep_row(resource, kv, row.clone());
-                        }
-                        row
-                    }
-                };
-                let frame = match options.include {
-                    table::Include::Nothing => None,
-                    _ => Some(storage.frame(resource, kv)?),
-                };
-                table::write_row(&row, version, options.include, frame.as_ref(), *now, out);
+        let mut write =
+            |row: &_, frame: Option<&_>| table::write_row(row, version, options.include, frame, *now, out);
+        // Rows are kept of the stored version only.
+        if self.tag == Some(0)
+            && encoding::peek(kv, 0, |frame, row| row.map(|row| write(row, Some(frame))).is_some())
+        {
+            return Ok(());
+        }
+        let row = match storage.row(resource, kv) {
+            Some(row) => row,
+            None => {
+                let picked = columns.reads().and_then(|wanted| partial::fields(resource, kv, wanted));
+                let object = picked.map_or_else(|| storage.decode(resource, kv), Ok)?;
+                let (row, keepable) = table::make_row(columns, &object, *now);
+                let row = Arc::new(row);
+                if keepable {
+                    storage.keep_row(resource, kv, row.clone());
+                }
+                row
             }
+        };
+        match options.include {
+            table::Include::Nothing => write(&row, None),
+            _ => write(&row, Some(&self.json_of(kv)?)),
+        }
+        Ok(())
+    }
+
+    fn json_of(&self, kv: &KeyValue) -> Result<encoding::Frame, Status> {
+        let skimmed = self.skims.then(|| partial::metadata(&self.resource, kv)).flatten();
+        skimmed.map_or_else(|| self.storage.frame(&self.resource, kv), Ok)
+    }
+
+    /// An item that is the object's JSON, or a part of it.
+    fn object(&self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
+        let mut write = |frame: &encoding::Frame| match &self.shape {
             // Upstream's items carry their kind, unlike those of other lists.
-            Shape::Metadata(version) => metadata_only(&storage.frame(resource, kv)?, version, out),
+            Shape::Metadata(version) => metadata_only(frame, version, out),
             // As do custom objects.
-            _ if custom::of(resource).is_some() => {
-                out.extend_from_slice(&storage.frame(resource, kv)?.object());
-            }
+            _ if custom::of(&self.resource).is_some() => out.extend_from_slice(&frame.object()),
             _ => {
                 out.push(b'{');
-                out.extend_from_slice(storage.frame(resource, kv)?.item());
+                out.extend_from_slice(frame.item());
             }
+        };
+        let look = |frame: &_, _: Option<&_>| {
+            write(frame);
+            true
+        };
+        if !self.tag.is_some_and(|tag| encoding::peek(kv, tag, look)) {
+            write(&self.json_of(kv)?);
         }
         Ok(())
     }

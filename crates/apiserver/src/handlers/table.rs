@@ -105,6 +105,14 @@ impl Shown {
         }
     }
 
+    /// See [`Columns::reads`].
+    pub(super) fn reads(&self) -> Option<&'static [&'static str]> {
+        match self {
+            Self::BuiltIn(columns) => columns.reads,
+            Self::Custom(_) => None,
+        }
+    }
+
     /// The order of rows where it is not that of the list.
     pub(super) fn order(&self) -> Option<fn(&Value, &Value) -> Ordering> {
         match self {

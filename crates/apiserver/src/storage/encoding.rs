@@ -240,6 +240,13 @@ struct Written {
 }
 
 impl Cell {
+    fn note_read(&self) {
+        // Written only when it changes: thousands of readers share this.
+        if !self.read_lately.load(Relaxed) {
+            self.read_lately.store(true, Relaxed);
+        }
+    }
+
     fn forget(&self) {
         let kept = std::mem::take(&mut *lock(&self.kept));
         if !kept.is_empty() {
@@ -253,6 +260,22 @@ impl Drop for Cell {
     fn drop(&mut self) {
         self.forget();
     }
+}
+
+/// Looks at the kept frame with this tag, and at the row if that is kept too. It is for lists: under one lock, and without counting
+/// a reference. Whether `look` has had what it needs; it is not shown a long frame, for whose copy others would have to wait.
+pub fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Row>) -> bool) -> bool {
+    let Some(cell) = kv.derived.get::<Cell>() else { return false };
+    let all = lock(&cell.kept);
+    let (mut frame, mut row) = (None, None);
+    for kept in all.iter() {
+        match kept {
+            Kept::Json(of, made) if *of == tag && made.frame.size() < LONG => frame = Some(&made.frame),
+            Kept::Row(kept) => row = Some(&**kept),
+            _ => {}
+        }
+    }
+    frame.inspect(|_| cell.note_read()).is_some_and(|frame| look(frame, row))
 }
 
 /// What an apply was warned of that changed nothing; `None`: it may change something.
@@ -311,6 +334,11 @@ impl Encodings {
             queue: Mutex::new(VecDeque::new()),
             written: Mutex::new(VecDeque::new()),
         })
+    }
+
+    /// Bytes kept at most.
+    pub fn limit(&self) -> usize {
+        self.limit
     }
 
     /// Bytes kept now.
@@ -392,10 +420,7 @@ impl Encodings {
         let cell = self.cell(kv);
         let kept = || {
             let found = lock(&cell.kept).iter().find_map(&find)?;
-            // Written only when it changes: thousands of readers share this.
-            if !cell.read_lately.load(Relaxed) {
-                cell.read_lately.store(true, Relaxed);
-            }
+            cell.note_read();
             Some(found)
         };
         if let Some(found) = kept() {

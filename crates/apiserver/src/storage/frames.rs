@@ -67,9 +67,7 @@ impl Storage {
         let head = format!("\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",", resource.kind);
         Frame::build(event, &head, |out| {
             let at = resource.storage.as_ref().ok_or(encoding::Error::Head)?;
-            if let Some(raw) = stored_message(resource, kv)
-                && strategy::of(resource).complete.is_none()
-            {
+            if let Some(raw) = shown_message(resource, kv) {
                 let version = kv.mod_revision.to_string();
                 let head = Head {
                     kind: &resource.kind,
@@ -245,8 +243,13 @@ pub(super) fn stored_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Optio
     same.then_some(raw)
 }
 
+/// The same, unless more is shown of the kind than is stored.
+pub(super) fn shown_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option<&'a [u8]> {
+    stored_message(resource, kv).filter(|_| strategy::of(resource).complete.is_none())
+}
+
 /// Under what the JSON of a resource's objects is kept; `None`: it is not, since several share the objects.
-fn kept_as(resource: &Resource) -> Option<u64> {
+pub fn kept_as(resource: &Resource) -> Option<u64> {
     let plain = resource.storage.as_ref().is_some_and(|at| is_plain(resource, at));
     plain.then_some(0).or_else(|| custom::of(resource).map(|custom| custom.tag))
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
-use etcd::{KeyRange, KeyValue, Range};
+use etcd::{KeyRange, KeyValue, Range, Selected};
 use tokio::time::timeout;
 
 use super::{Selection, Storage, continue_token, store_error};
@@ -68,12 +68,16 @@ impl Storage {
         let selects = !(options.labels.is_everything() && options.fields.is_empty());
         // Who takes any version gets all of it (upstream's `computeListLimit`).
         let limit = if options.resource_version == Some(0) { 0 } else { options.limit };
-        // Without a selector the store cuts; with one the cut comes after selecting.
-        let request = Range::new(keys).revision(revision).limit(if selects { 0 } else { limit });
         let began = tokio::time::Instant::now();
-        let found = self.store.range(&request);
+        let found = if selects {
+            let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
+            let found = self.store.select(&keys, revision, limit, |kv| selection.has(self, resource, kv));
+            found.map(|found| (found, None))
+        } else {
+            self.counted(Range::new(keys).revision(revision).limit(limit))
+        };
         self.times.observe("list", resource, began, found.is_ok());
-        let found = found.map_err(|error| match error {
+        let (Selected { revision, kvs: items, more }, remaining) = found.map_err(|error| match error {
             etcd::Error::Compacted { .. } if paging => {
                 let mut status = Status::expired(INCONSISTENT);
                 status.metadata.continue_token = continue_token::encode(&start, -1);
@@ -82,31 +86,30 @@ impl Storage {
             etcd::Error::Compacted { .. } => Status::expired(EXPIRED),
             error => store_error(&error),
         })?;
-        let at = if revision > 0 { revision } else { found.revision };
-        let mut listing =
-            Listing { items: found.kvs, revision: at, continue_token: String::new(), remaining: None };
-        let more = if selects {
-            let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
-            let selected = listing.items.into_iter().filter(|kv| selection.has(self, resource, kv));
-            listing.items =
-                selected.take(if limit > 0 { limit.saturating_add(1) } else { usize::MAX }).collect();
-            let more = limit > 0 && listing.items.len() > limit;
-            if more {
-                listing.items.truncate(limit);
-            }
-            more
-        } else {
-            if found.more {
-                listing.remaining = Some(found.count.saturating_sub(listing.items.len()));
-            }
-            found.more
-        };
+        let mut listing = Listing { items, revision, continue_token: String::new(), remaining };
         if more && let Some(last) = listing.items.last() {
             let last =
                 std::str::from_utf8(last.key.get(prefix.len()..).unwrap_or_default()).unwrap_or_default();
-            listing.continue_token = continue_token::encode_after(last, at);
+            listing.continue_token = continue_token::encode_after(last, revision);
         }
         Ok(listing)
+    }
+
+    /// A page of a list without selectors, and how many objects follow it, if any do.
+    fn counted(&self, page: Range) -> Result<(Selected, Option<usize>), etcd::Error> {
+        let (found, count) = match (page.revision > 0).then(|| self.remaining.take(&page)).flatten() {
+            Some(count) => (self.store.select(&page.keys, page.revision, page.limit, |_| true)?, count),
+            None => {
+                let found = self.store.range(&page)?;
+                let revision = if page.revision > 0 { page.revision } else { found.revision };
+                (Selected { revision, kvs: found.kvs, more: found.more }, found.count)
+            }
+        };
+        let Some(last) = found.kvs.last().filter(|_| found.more) else { return Ok((found, None)) };
+        let rest = KeyRange { start: [&last.key[..], b"\0"].concat().into(), end: page.keys.end };
+        let remaining = count.saturating_sub(found.kvs.len());
+        self.remaining.note(Range::new(rest).revision(found.revision), remaining);
+        Ok((found, Some(remaining)))
     }
 
     /// Waits until the store has reached a version that a client names.

@@ -13,6 +13,8 @@ mod keys;
 mod known;
 mod leases;
 pub mod list;
+pub mod partial;
+mod remaining;
 mod retired;
 pub mod scan;
 mod seen;
@@ -43,7 +45,7 @@ use crate::{
 };
 
 pub use self::{
-    frames::{METADATA_ONLY, metadata_only},
+    frames::{METADATA_ONLY, kept_as, metadata_only},
     keys::{ROOT, key, name_in, prefix, range},
     known::{Known, LastApplied, Warned},
     seen::Seen,
@@ -59,6 +61,7 @@ pub struct Storage {
     pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
     leases: Arc<leases::Leases>,
+    remaining: Arc<remaining::Remaining>,
     /// Seconds that Events stay; 0: for ever.
     event_ttl: i64,
     /// How long the store took.
@@ -81,6 +84,7 @@ impl Storage {
             encryption,
             encodings: Encodings::new(encoding_bytes),
             leases: Arc::default(),
+            remaining: Arc::default(),
             event_ttl,
             times,
         }

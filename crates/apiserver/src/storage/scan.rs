@@ -14,6 +14,7 @@ impl<'a> Iterator for Fields<'a> {
     type Item = (u64, &'a [u8]);
 
     /// Ends at the end of the message, or where it is broken.
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let key = varint(&mut self.0)?;
@@ -33,14 +34,26 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
+#[inline(always)]
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, rest) = match *bytes {
+        [only @ 0..0x80, rest @ ..] => (u64::from(*only), rest),
+        [low, high @ 0..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        long => long_varint(long)?,
+    };
+    *bytes = rest;
+    Some(value)
+}
+
+/// And what follows it.
+fn long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
-        *bytes = rest;
+        bytes = rest;
         value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some(value);
+            return Some((value, rest));
         }
     }
     None

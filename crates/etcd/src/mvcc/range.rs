@@ -1,5 +1,6 @@
 //! Reading a view, at its newest or at an older revision.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,8 +8,8 @@ use bytes::Bytes;
 use super::history::History;
 use super::{Load, Older, View};
 use crate::error::Error;
-use crate::kv::KeyValue;
-use crate::txn::{Range, RangeResponse};
+use crate::kv::{KeyRange, KeyValue};
+use crate::txn::{Range, RangeResponse, Selected};
 
 /// Refuses revisions that the view cannot answer.
 pub(crate) fn check_revision(view: &View, revision: i64) -> Result<(), Error> {
@@ -44,19 +45,40 @@ pub(crate) fn range(view: &View, range: &Range, load: Load<'_>) -> Result<RangeR
             response.kvs.push(if range.keys_only { without_value(kv) } else { Arc::clone(kv) });
         }
     } else {
-        for (key, version) in AtRevision::new(view, range) {
+        for (key, version) in AtRevision::new(view, &range.keys, range.revision) {
             response.count += 1;
             if response.kvs.len() < limit {
-                let kv = match version {
-                    Version::Here(kv) => Arc::clone(kv),
-                    Version::Logged(revision) => load(revision, key)?,
-                };
+                let kv = version.read(key, load)?.into_owned();
                 response.kvs.push(if range.keys_only { without_value(&kv) } else { kv });
             }
         }
     }
     response.more = !range.count_only && response.count > response.kvs.len();
     Ok(response)
+}
+
+/// What `pick` makes of the versions at `revision`, up to `limit` of them, and whether there is more. It goes no further than
+/// it must to know that.
+pub(crate) fn select(
+    view: &View,
+    (keys, revision, limit): (&KeyRange, i64, usize),
+    load: Load<'_>,
+    pick: &dyn Fn(&Arc<KeyValue>) -> Option<Arc<KeyValue>>,
+) -> Result<Selected, Error> {
+    check_revision(view, revision)?;
+    let revision = if revision > 0 { revision } else { view.revision };
+    let most = if limit > 0 { limit.saturating_add(1) } else { usize::MAX };
+    let mut kvs: Vec<_> = if revision == view.revision {
+        view.keys.range(&keys.start, keys.end()).filter_map(|(_, kv)| pick(kv)).take(most).collect()
+    } else {
+        AtRevision::new(view, keys, revision)
+            .filter_map(|(key, version)| version.read(key, load).map(|kv| pick(&kv)).transpose())
+            .take(most)
+            .collect::<Result<_, _>>()?
+    };
+    let more = kvs.len() == most;
+    kvs.truncate(most - 1);
+    Ok(Selected { revision, kvs, more })
 }
 
 fn without_value(kv: &KeyValue) -> Arc<KeyValue> {
@@ -82,16 +104,22 @@ pub(crate) fn before(
     {
         return Ok(Some(Arc::clone(kv)));
     }
-    match view.history.get(key).and_then(|history| newest(history, revision - 1)) {
-        Some(Version::Here(kv)) => Ok(Some(Arc::clone(kv))),
-        Some(Version::Logged(revision)) => load(revision, key).map(Some),
-        None => Ok(None),
-    }
+    let version = view.history.get(key).and_then(|history| newest(history, revision - 1));
+    version.map(|version| version.read(key, load).map(Cow::into_owned)).transpose()
 }
 
 enum Version<'a> {
     Here(&'a Arc<KeyValue>),
     Logged(i64),
+}
+
+impl<'a> Version<'a> {
+    fn read(self, key: &Bytes, load: Load<'_>) -> Result<Cow<'a, Arc<KeyValue>>, Error> {
+        match self {
+            Version::Here(kv) => Ok(Cow::Borrowed(kv)),
+            Version::Logged(revision) => load(revision, key).map(Cow::Owned),
+        }
+    }
 }
 
 /// The version that was current at `revision`; `None` if the key was not there.
@@ -111,10 +139,10 @@ struct AtRevision<'a> {
 }
 
 impl<'a> AtRevision<'a> {
-    fn new(view: &'a View, range: &'a Range) -> Self {
-        let (start, end) = (&range.keys.start, range.keys.end());
+    fn new(view: &'a View, keys: &'a KeyRange, revision: i64) -> Self {
+        let (start, end) = (&keys.start, keys.end());
         AtRevision {
-            revision: range.revision,
+            revision,
             keys: view.keys.range(start, end).peekable(),
             history: view.history.range(start, end).peekable(),
         }

@@ -303,6 +303,29 @@ impl World {
         let (read, expected) =
             (self.store.range(&range), self.model.range(self.model.newest(), &range, self.model.revision()));
         ensure!(text(&read) == text(&expected), "{range:?}\n  {}\n  {}", text(&read), text(&expected));
+        self.check_selection(range)
+    }
+
+    fn check_selection(&self, Range { keys, revision, limit, .. }: Range) -> Result<(), String> {
+        let wanted = |kv: &etcd::KeyValue| kv.mod_revision % 3 != 0;
+        let read = self.store.select(&keys, revision, limit, wanted);
+        let all = Range::new(keys).revision(revision);
+        let expected = self.model.range(self.model.newest(), &all, self.model.revision()).map(|mut all| {
+            all.kvs.retain(|kv| wanted(kv));
+            let more = limit > 0 && all.kvs.len() > limit;
+            all.kvs.truncate(if more { limit } else { usize::MAX });
+            etcd::Selected {
+                revision: if revision > 0 { revision } else { all.revision },
+                kvs: all.kvs,
+                more,
+            }
+        });
+        ensure!(
+            text(&read) == text(&expected),
+            "{limit} of {all:?}\n  {}\n  {}",
+            text(&read),
+            text(&expected)
+        );
         Ok(())
     }
 

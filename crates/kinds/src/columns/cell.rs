@@ -9,22 +9,24 @@ pub fn human_duration(seconds: i64) -> String {
     // Go's spans are nanoseconds in 64 bits, and end at 292 years.
     let seconds = seconds.min(i64::MAX / 1_000_000_000);
     let (minutes, hours) = (seconds / 60, seconds / 3600);
+    // Not by `format!`: a table has thousands of these, and little else to work out.
+    let one = |count: i64, unit: &str| String::with_capacity(8) + itoa::Buffer::new().format(count) + unit;
     let two = |large: i64, unit: &str, small: i64, sub: &str| match small {
-        0 => format!("{large}{unit}"),
-        _ => format!("{large}{unit}{small}{sub}"),
+        0 => one(large, unit),
+        _ => one(large, unit) + itoa::Buffer::new().format(small) + sub,
     };
     match () {
         () if seconds < -1 => "<invalid>".into(),
         () if seconds < 0 => "0s".into(),
-        () if seconds < 120 => format!("{seconds}s"),
+        () if seconds < 120 => one(seconds, "s"),
         () if minutes < 10 => two(minutes, "m", seconds % 60, "s"),
-        () if minutes < 180 => format!("{minutes}m"),
+        () if minutes < 180 => one(minutes, "m"),
         () if hours < 8 => two(hours, "h", minutes % 60, "m"),
-        () if hours < 48 => format!("{hours}h"),
+        () if hours < 48 => one(hours, "h"),
         () if hours < 24 * 8 => two(hours / 24, "d", hours % 24, "h"),
-        () if hours < 24 * 365 * 2 => format!("{}d", hours / 24),
+        () if hours < 24 * 365 * 2 => one(hours / 24, "d"),
         () if hours < 24 * 365 * 8 => two(hours / 24 / 365, "y", hours / 24 % 365, "d"),
-        () => format!("{}y", hours / 24 / 365),
+        () => one(hours / 24 / 365, "y"),
     }
 }
 

@@ -94,11 +94,13 @@ pub struct Columns {
     pub conditions: fn(&Value) -> Vec<Value>,
     /// The order of rows where it is not that of the list.
     pub order: Option<fn(&Value, &Value) -> Ordering>,
+    /// JSON pointers to all that cells and conditions look at, where that is little of a large object. A list on the way keeps its length.
+    pub reads: Option<&'static [&'static str]>,
 }
 
 impl Columns {
     const fn new(definitions: &'static [Column], cells: fn(&Value, Timestamp) -> Vec<Value>) -> Columns {
-        Columns { definitions, cells, conditions: |_| Vec::new(), order: None }
+        Columns { definitions, cells, conditions: |_| Vec::new(), order: None, reads: None }
     }
 }
 

@@ -23,6 +23,16 @@ pub(super) const POD: Columns = Columns {
     cells,
     conditions,
     order: None,
+    reads: Some(&[
+        "/metadata/name",
+        "/metadata/creationTimestamp",
+        "/metadata/deletionTimestamp",
+        "/spec/containers/0/name",
+        "/spec/initContainers",
+        "/spec/nodeName",
+        "/spec/readinessGates",
+        "/status",
+    ]),
 };
 
 fn conditions(pod: &Value) -> Vec<Value> {
