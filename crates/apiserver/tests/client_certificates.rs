@@ -258,7 +258,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
         TLS13_CHACHA20_POLY1305_SHA256 as CHACHA,
     };
     let (chain, key) = Authority::new().certificate();
-    let acceptor = tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap().into();
+    let server = tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap();
     for (cipher_suites, expect) in
         [(vec![AES_256, AES_128], AES_128), (vec![CHACHA, AES_128], CHACHA), (vec![AES_256], AES_256)]
     {
@@ -272,7 +272,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
             TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
-        let (client, _) = tokio::try_join!(connect, tls::accept(&acceptor, far)).unwrap();
+        let (client, _) = tokio::try_join!(connect, client::handshake::accept(&server, far)).unwrap();
         assert_eq!(client.get_ref().1.negotiated_cipher_suite(), Some(expect));
     }
 }

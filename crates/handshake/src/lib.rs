@@ -25,7 +25,7 @@ pub use believed::{admitting, believing};
 pub use curves::{algorithms, provider};
 pub use machine::machines_authorities;
 pub use proof::{pair, showing};
-pub use suites::server_chooses;
+pub use suites::accept;
 
 /// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
 #[derive(Clone, Debug, Default)]

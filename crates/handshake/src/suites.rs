@@ -1,8 +1,30 @@
 //! Which cipher a connection gets: the cheapest for both ends, by the rules of Go's `crypto/tls`. Left alone, rustls begins with
 //! AES-256, also on a processor that has no instructions for it, such as a Raspberry Pi 4.
 
+use std::sync::Arc;
+
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
-use rustls::{CipherSuite, SupportedCipherSuite};
+use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, server::Acceptor};
+use tokio::io::{self, AsyncRead, AsyncWrite};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+
+/// A server's handshake, in which the cipher is chosen as Go chooses it.
+///
+/// # Errors
+/// The stream's, and why there is no agreement.
+pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    config: &ServerConfig,
+    stream: S,
+) -> io::Result<TlsStream<S>> {
+    // Its kilobytes are not to stay with the connection's task.
+    Box::pin(async {
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let mut config = config.clone();
+        config.ignore_client_order = server_chooses(begun.client_hello().cipher_suites());
+        begun.into_stream(Arc::new(config)).await
+    })
+    .await
+}
 
 /// All that there are, the best for this processor first.
 pub(crate) fn preferred() -> Vec<SupportedCipherSuite> {
@@ -17,7 +39,7 @@ fn ordered(has_aes: bool) -> Vec<SupportedCipherSuite> {
 
 /// Whether a server goes by its own order. It does unless the client has something else before AES, which is how one says that
 /// AES is slow there.
-pub fn server_chooses(offered: &[CipherSuite]) -> bool {
+fn server_chooses(offered: &[CipherSuite]) -> bool {
     let known = |offered: &CipherSuite| ALL_CIPHER_SUITES.iter().find(|it| it.suite() == *offered);
     offered.iter().find_map(known).is_some_and(|first| uses(first, "_AES_"))
 }

@@ -26,7 +26,7 @@ use super::{
     conduct::{Conduct, Stranger},
     pipeline::MAX_HEADERS,
     streams::Streams,
-    tls::{self, Acceptor},
+    tls::Acceptor,
 };
 use crate::response;
 
@@ -142,7 +142,7 @@ async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
         // In a box, or every connection would keep the room for its handshake.
-        return Box::pin(tls::accept(acceptor, stream)).await;
+        return client::handshake::accept(acceptor.config(), stream).await;
     }
     stream
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")

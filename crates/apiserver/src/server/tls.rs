@@ -4,15 +4,14 @@
 use std::sync::Arc;
 
 pub use client::handshake::Agreement;
-use client::handshake::{AnyClient, AnyServer, server_chooses};
+use client::handshake::{AnyClient, AnyServer};
 use rustls::{
     CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
     client::{WantsClientCert, danger::ServerCertVerifier},
     crypto::CryptoProvider,
     server::ResolvesServerCert,
 };
-use tokio::io::{self, AsyncRead, AsyncWrite};
-use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, server::TlsStream};
+use tokio_rustls::TlsAcceptor;
 
 /// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
 const MOST_NAMED: usize = 16 << 10;
@@ -45,20 +44,6 @@ impl Acceptor {
         }
         self.config.clone().into()
     }
-}
-
-/// A handshake in which the cipher is chosen as upstream chooses it: see [`server_chooses`].
-///
-/// # Errors
-/// The stream's, and why there is no agreement.
-pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
-    acceptor: &TlsAcceptor,
-    stream: S,
-) -> io::Result<TlsStream<S>> {
-    let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-    let mut config = ServerConfig::clone(acceptor.config());
-    config.ignore_client_order = server_chooses(begun.client_hello().cipher_suites());
-    begun.into_stream(Arc::new(config)).await
 }
 
 /// A server configuration that names no authorities.

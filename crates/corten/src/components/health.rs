@@ -23,7 +23,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -290,7 +289,7 @@ async fn connection(
         }
         return;
     };
-    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await
+    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, client::handshake::accept(&config, stream)).await
     else {
         return;
     };
@@ -373,8 +372,7 @@ pub(super) mod tests {
     #[tokio::test]
     async fn what_a_client_of_tls_1_2_gets() {
         let suite = async |flag: &str| {
-            let acceptor =
-                TlsAcceptor::from(serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap());
+            let server = serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap();
             let client = rustls::ClientConfig::builder_with_provider(tls::provider())
                 .with_protocol_versions(&[&rustls::version::TLS12])
                 .unwrap()
@@ -384,7 +382,8 @@ pub(super) mod tests {
             let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
             let name = rustls::pki_types::ServerName::try_from("localhost").unwrap();
             let (near, far) = tokio::io::duplex(64 << 10);
-            let (connected, _) = tokio::join!(connector.connect(name, near), acceptor.accept(far));
+            let (connected, _) =
+                tokio::join!(connector.connect(name, near), client::handshake::accept(&server, far));
             connected.ok().and_then(|stream| stream.get_ref().1.negotiated_cipher_suite()?.suite().as_str())
         };
         let chosen = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";

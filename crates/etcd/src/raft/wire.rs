@@ -252,15 +252,11 @@ impl Wire {
                 let served = async {
                     match config {
                         None => wire.drive(stream).await,
-                        Some(config) => {
-                            match timeout(CONNECT, tokio_rustls::TlsAcceptor::from(config).accept(stream))
-                                .await
-                            {
-                                Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
-                                Ok(Err(error)) => tracing::warn!(%error, "a member's TLS handshake"),
-                                Err(_) => {}
-                            }
-                        }
+                        Some(config) => match timeout(CONNECT, handshake::accept(&config, stream)).await {
+                            Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
+                            Ok(Err(error)) => tracing::warn!(%error, "a member's TLS handshake"),
+                            Err(_) => {}
+                        },
                     }
                 };
                 shutdown.run_until_cancelled(served).await;

@@ -13,7 +13,6 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -159,7 +158,7 @@ async fn connection<F: Answer>(
     let Some(tls) = tls else {
         return drive(server, answers, stream, Peer::default(), shutdown).await;
     };
-    match timeout(PATIENCE, TlsAcceptor::from(tls).accept(stream)).await {
+    match timeout(PATIENCE, handshake::accept(&tls, stream)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer =

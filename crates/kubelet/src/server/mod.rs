@@ -120,7 +120,8 @@ async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<
 
 async fn connection(stream: TcpStream, acceptor: tokio_rustls::TlsAcceptor, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
-    let handshake = tokio::time::timeout(Duration::from_secs(10), acceptor.accept(stream));
+    let handshake =
+        tokio::time::timeout(Duration::from_secs(10), client::handshake::accept(acceptor.config(), stream));
     let Ok(Ok(stream)) = handshake.await else { return };
     let chain = Arc::new(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
     let is_known = Arc::new(AtomicBool::new(false));

@@ -99,7 +99,8 @@ async fn serve(
     answer: Bytes,
 ) -> Result<()> {
     stream.set_nodelay(true)?;
-    let (wire, begun) = (Wire::new(tls::accept(&acceptor, stream).await?), Begun::default());
+    let (wire, begun) =
+        (Wire::new(client::handshake::accept(acceptor.config(), stream).await?), Begun::default());
     let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
     let builder = auto::Builder::new(begun.clone());
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
