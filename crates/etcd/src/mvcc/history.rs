@@ -18,16 +18,25 @@ struct Pieces {
     recent: Vec<Older>,
 }
 
-impl History {
-    /// `older` must be newer than everything there.
-    pub(crate) fn push(&mut self, older: Older) {
-        let Pieces { full, recent } = Arc::make_mut(&mut self.0);
+impl Pieces {
+    /// If there is no room, it is made for so many.
+    fn push(&mut self, older: Older, room: usize) {
+        let Pieces { full, recent } = self;
         if recent.len() == PIECE {
             Arc::make_mut(full.get_or_insert_default()).push(std::mem::take(recent).into());
         }
-        // Room to spare would be of no use: the next write finds it shared, and copies it.
-        recent.reserve_exact(1);
+        if recent.len() == recent.capacity() {
+            recent.reserve_exact(room.min(PIECE - recent.len()));
+        }
         recent.push(older);
+    }
+}
+
+impl History {
+    /// `older` must be newer than everything there.
+    pub(crate) fn push(&mut self, older: Older) {
+        // Room to spare would be of no use: the next write finds it shared, and copies it.
+        Arc::make_mut(&mut self.0).push(older, 1);
     }
 
     fn full(&self) -> &[Arc<[Older]>] {
@@ -67,9 +76,12 @@ impl History {
 
 impl FromIterator<Older> for History {
     fn from_iter<I: IntoIterator<Item = Older>>(entries: I) -> Self {
-        let mut history = History::default();
-        entries.into_iter().for_each(|older| history.push(older));
-        history
+        let (mut pieces, mut entries) = (Pieces::default(), entries.into_iter());
+        while let Some(older) = entries.next() {
+            pieces.push(older, entries.size_hint().1.map_or(PIECE, |rest| rest.saturating_add(1)));
+        }
+        pieces.recent.shrink_to_fit();
+        History(Arc::new(pieces))
     }
 }
 
