@@ -187,7 +187,7 @@ impl Store {
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::History`].
     pub fn range(&self, request: &Range) -> Result<RangeResponse, Error> {
-        let mut found = self.read_at(request.revision, |view, load| range::range(view, request, load))?;
+        let mut found = self.read_at(request.revision, |view, load| range::page(view, request, load))?;
         if let (Some(transformer), false) = (&self.transformer, request.keys_only) {
             transformer.read_all(&mut found.kvs);
         }

@@ -8,6 +8,7 @@ mod deadlines;
 pub(crate) mod history;
 pub(crate) mod quiet;
 pub(crate) mod range;
+mod remaining;
 pub(crate) mod sequence;
 pub(crate) mod tree;
 
@@ -20,6 +21,7 @@ use crate::kv::KeyValue;
 use crate::watch::{Batch, Event, EventKind};
 use history::History;
 use quiet::Deletions;
+use remaining::Remaining;
 use tree::Tree;
 
 /// The store at one revision. A clone is cheap and stays as it is, whatever is written afterwards.
@@ -41,6 +43,8 @@ pub(crate) struct View {
     pub settings: Tree<Bytes>,
     /// The weight of every version that can be read, old ones included.
     pub bytes: u64,
+    /// Shared by all views of one history: see [`range::page`].
+    pub remaining: Arc<Remaining>,
 }
 
 /// A version that has been overwritten or deleted, or a deletion.

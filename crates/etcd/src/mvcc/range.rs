@@ -23,6 +23,25 @@ pub(crate) fn check_revision(view: &View, revision: i64) -> Result<(), Error> {
 }
 
 pub(crate) fn range(view: &View, range: &Range, load: Load<'_>) -> Result<RangeResponse, Error> {
+    read(view, range, None, load)
+}
+
+/// [`range`], which leaves the count of the rest to a read that goes on right behind its last key, as API servers do.
+///
+/// Only for a published view: the newest revision of a sequencer's may be half made, or never be committed.
+pub(crate) fn page(view: &View, range: &Range, load: Load<'_>) -> Result<RangeResponse, Error> {
+    let asked = Some(range.revision).filter(|revision| *revision > 0);
+    let found =
+        read(view, range, asked.and_then(|revision| view.remaining.take(&range.keys, revision)), load)?;
+    if let Some(last) = found.kvs.last().filter(|_| found.more) {
+        let (revision, rest) = (asked.unwrap_or(view.revision), found.count - found.kvs.len());
+        view.remaining.note(&last.key, range.keys.end(), revision, rest);
+    }
+    Ok(found)
+}
+
+/// `count` is that of the range's keys, if it is known.
+fn read(view: &View, range: &Range, count: Option<usize>, load: Load<'_>) -> Result<RangeResponse, Error> {
     check_revision(view, range.revision)?;
     let limit = match (range.count_only, range.limit) {
         (true, _) => 0,
@@ -45,13 +64,12 @@ pub(crate) fn range(view: &View, range: &Range, load: Load<'_>) -> Result<RangeR
             response.kvs.push(if range.keys_only { without_value(kv) } else { Arc::clone(kv) });
         }
     } else {
-        for (key, version) in AtRevision::new(view, &range.keys, range.revision) {
-            response.count += 1;
-            if response.kvs.len() < limit {
-                let kv = version.read(key, load)?.into_owned();
-                response.kvs.push(if range.keys_only { without_value(&kv) } else { kv });
-            }
+        let mut versions = AtRevision::new(view, &range.keys, range.revision);
+        for (key, version) in versions.by_ref().take(limit) {
+            let kv = version.read(key, load)?;
+            response.kvs.push(if range.keys_only { without_value(&kv) } else { kv.into_owned() });
         }
+        response.count = count.unwrap_or_else(|| response.kvs.len() + versions.count());
     }
     response.more = !range.count_only && response.count > response.kvs.len();
     Ok(response)
@@ -175,5 +193,54 @@ impl<'a> Iterator for AtRevision<'a> {
                 return Some((key, version));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Effect;
+
+    fn put(view: &mut View, key: u8) {
+        let revision = view.revision + 1;
+        let kv = KeyValue { key: vec![key].into(), mod_revision: revision, ..KeyValue::default() };
+        view.apply_effect(revision, &Effect::Put(Arc::new(kv)));
+    }
+
+    fn load(revision: i64, key: &Bytes) -> Result<Arc<KeyValue>, Error> {
+        Ok(Arc::new(KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() }))
+    }
+
+    fn behind(key: &[u8]) -> Range {
+        Range::new(KeyRange { start: [key, b"\0"].concat().into(), end: None })
+    }
+
+    #[test]
+    fn pages_count_their_revision_while_keys_come_and_go() {
+        let mut view = View::default();
+        (0..20).for_each(|key| put(&mut view, 2 * key));
+        let mut next = Range::new(KeyRange::all());
+        for (limit, count) in [(1, 20), (2, 19), (3, 17), (4, 14), (10, 10)] {
+            let asked = next.limit(limit.into());
+            let found = page(&view, &asked, &load).unwrap();
+            assert_eq!((found.count, found.more), (count, limit < 10));
+            assert_eq!(found.kvs, range(&view, &asked, &load).unwrap().kvs);
+            view.apply_effect(view.revision + 1, &Effect::Delete(vec![40 - 2 * limit].into()));
+            [41 - 2 * limit, 100 + limit, 24].into_iter().for_each(|key| put(&mut view, key));
+            next = behind(&found.kvs.last().unwrap().key).revision(20);
+        }
+    }
+
+    #[test]
+    fn only_a_page_spares_the_next_its_counting() {
+        let mut view = View::default();
+        (0..5).for_each(|key| put(&mut view, key));
+        range(&view, &Range::new(KeyRange::all()).limit(1), &load).unwrap();
+        page(&view, &Range::new(KeyRange::all()).limit(2), &load).unwrap();
+        put(&mut view, 9);
+        // Without a trace, so that only who counts again can tell.
+        view.keys.remove(&[4]);
+        let count = |last| page(&view, &behind(&[last]).revision(5).count_only(), &load).unwrap().count;
+        assert_eq!([count(0), count(1), count(1)], [3, 3, 2]);
     }
 }

@@ -31,7 +31,7 @@ impl Server {
             self.store().linearizable().await?;
         }
         let permitted = |rules: &Rules, who: Option<&Who>| rules.may_read(who, &read.keys);
-        let found = self.read(caller, permitted, |view, load| range::range(view, &read, load))?;
+        let found = self.read(caller, permitted, |view, load| range::page(view, &read, load))?;
         let revision = found.revision;
         let mut response = txn::read_response(&request, found);
         response.header = self.header_at(revision);

@@ -1,0 +1,78 @@
+//! How many keys a read in pages has left. Those of an older revision are counted one by one, and a read's revision is an older one
+//! as soon as anything is written: counting at every page would take time by the square of the read's length.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use crate::kv::KeyRange;
+
+/// Reads that are under way, or were given up. One that is forgotten is counted again.
+const MOST: usize = 256;
+/// Bytes of a range's two ends. Kubernetes' have less than a third of it; a client's may have a mebibyte.
+const LONGEST: usize = 4096;
+
+/// Counts of ranges at their revisions, which never change. Each is what one page has left for the next.
+#[derive(Debug, Default)]
+pub(crate) struct Remaining(Mutex<VecDeque<Rest>>);
+
+#[derive(Debug)]
+struct Rest {
+    keys: KeyRange,
+    revision: i64,
+    count: usize,
+}
+
+impl Remaining {
+    /// At `revision`, `count` keys lie behind `last` and before `end`.
+    pub(super) fn note(&self, last: &[u8], end: Option<&[u8]>, revision: i64, count: usize) {
+        if last.len() + end.map_or(0, <[u8]>::len) > LONGEST {
+            return;
+        }
+        // Copied: a request's bytes keep its connection's buffer alive.
+        let keys = KeyRange { start: [last, b"\0"].concat().into(), end: end.map(Bytes::copy_from_slice) };
+        let mut all = self.lock();
+        if all.len() == MOST {
+            all.pop_front();
+        }
+        all.push_back(Rest { keys, revision, count });
+    }
+
+    pub(super) fn take(&self, keys: &KeyRange, revision: i64) -> Option<usize> {
+        let mut all = self.lock();
+        let at = all.iter().rposition(|rest| rest.revision == revision && rest.keys == *keys)?;
+        all.remove(at).map(|rest| rest.count)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Rest>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(start: &[u8], end: Option<&'static str>) -> KeyRange {
+        KeyRange { start: Bytes::copy_from_slice(start), end: end.map(Bytes::from) }
+    }
+
+    #[test]
+    fn a_count_is_of_its_keys_and_revision_and_the_oldest_goes() {
+        let remaining = Remaining::default();
+        (1..=MOST + 1).for_each(|revision| remaining.note(b"a", None, revision as i64, 10 * revision));
+        assert_eq!(remaining.take(&from(b"a\0", None), 1), None);
+        assert_eq!(remaining.take(&from(b"a", None), 2), None);
+        assert_eq!(remaining.take(&from(b"a\0", Some("b")), 2), None);
+        assert_eq!(remaining.take(&from(b"a\0", None), 2), Some(20));
+        assert_eq!(remaining.take(&from(b"a\0", None), 2), None);
+    }
+
+    #[test]
+    fn long_keys_are_not_kept() {
+        let remaining = Remaining::default();
+        remaining.note(&[b'a'; LONGEST], Some(b"b"), 1, 1);
+        assert!(remaining.lock().is_empty());
+    }
+}
