@@ -222,17 +222,42 @@ async fn a_list_shows_of_pods_what_each_shows_alone() {
     let list = async |query: &str, accept| {
         w.send("GET", &format!("{PODS}{query}"), &[("accept", accept)], vec![]).await.ok()
     };
-    let made = async || {
-        let text = w.get("/metrics").await.text;
-        text.lines().find(|line| line.starts_with("corten_object_encodings_total")).unwrap().to_owned()
-    };
-    let before = made().await;
+    let before = encodings(&w).await;
     // The second time some rows are kept.
     for _ in 0..2 {
         assert_eq!(list("", KUBECTL).await["rows"], json!(rows));
         let only = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
         assert_eq!(list("", only).await["items"], json!(metadata));
     }
-    assert_eq!(made().await, before, "no whole pod was turned into JSON");
+    assert_eq!(encodings(&w).await, before, "no whole pod was turned into JSON");
     assert_eq!(list("?includeObject=Object", KUBECTL).await["rows"][0]["object"]["spec"]["nodeName"], "node");
+}
+
+async fn encodings(w: &World) -> u64 {
+    let text = w.get("/metrics").await.text;
+    text.lines()
+        .find_map(|line| line.strip_prefix("corten_object_encodings_total "))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+/// 80 KB are stored, which are 480 KB of JSON.
+#[tokio::test]
+async fn a_table_does_not_make_json_that_would_push_itself_out() {
+    let w = World::with(Config { encoding_bytes: 200_000, ..Config::new(Default::default()) });
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    let maps = "/api/v1/namespaces/default/configmaps";
+    for number in 0..40 {
+        w.post(
+            maps,
+            json!({"metadata": {"name": format!("m{number}")}, "data": {"k": "\u{1}".repeat(2000)}}),
+        )
+        .await
+        .ok();
+    }
+    let before = encodings(&w).await;
+    let table = w.send("GET", maps, &[("accept", KUBECTL)], vec![]).await.ok();
+    assert_eq!(table["rows"][39]["object"]["metadata"]["name"], "m9");
+    assert!(encodings(&w).await <= before + 1, "one object tells how long the JSON is");
 }

@@ -61,8 +61,8 @@ impl<'de> Deserialize<'de> for List {
     }
 }
 
-/// Text, without a detour through the heap if it is short.
-struct Name;
+/// Reads the name of a map's entry; a short one without an allocation.
+pub struct Name;
 
 impl<'de> DeserializeSeed<'de> for Name {
     type Value = Text;

@@ -22,7 +22,7 @@ mod macros;
 pub mod map;
 mod ser;
 
-pub use de::from_value;
+pub use de::{Name, from_value};
 pub use index::Index;
 pub use list::List;
 #[doc(hidden)]

@@ -31,8 +31,7 @@ use crate::{
     response::{self, Gzip},
     server::{Body, BoxError, flow},
     storage::{
-        METADATA_ONLY, Selection, Storage, encoding, kept_as, list::Listing, metadata_only, partial, splice,
-        splice::Message,
+        ItemReader, METADATA_ONLY, Rows, Selection, list::Listing, metadata_only, splice, splice::Message,
     },
 };
 
@@ -99,9 +98,11 @@ pub(super) fn respond(
         decoded.sort_by(|(a, _), (b, _)| order(a, b));
         found.items = decoded.into_iter().map(|(_, kv)| kv).collect();
     }
-    let mut body = ListBody::new(storage.clone(), call.resource.clone(), shape, found, &meta)?;
-    body.skims = body.shape.has_only_metadata()
-        && storage.is_too_large_to_keep(call.resource, call.namespace(), body.items.as_slice());
+    let mut reader = ItemReader::new(storage.clone(), call.resource.clone());
+    if shape.has_only_metadata() {
+        reader.only_metadata(call.namespace(), &found.items);
+    }
+    let mut body = ListBody::new(reader, call.resource.clone(), shape, found, &meta)?;
     let media_type = output.format.media_type();
     if let Some(layout) = Layout::of(output) {
         if body.items.len() == 0 {
@@ -182,12 +183,8 @@ impl Shape {
 
 /// A list that is written as it is read.
 struct ListBody {
-    storage: Storage,
+    reader: ItemReader,
     resource: ResourceRef,
-    /// See [`kept_as`].
-    tag: Option<u64>,
-    /// Only the metadata of an object is turned into JSON, and that is not kept.
-    skims: bool,
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
@@ -208,16 +205,14 @@ struct ListBody {
 
 impl ListBody {
     fn new(
-        storage: Storage,
+        reader: ItemReader,
         resource: ResourceRef,
         shape: Shape,
         found: Listing,
         meta: &ListMeta,
     ) -> Result<Self, Status> {
         let mut body = Self {
-            storage,
-            tag: kept_as(&resource),
-            skims: false,
+            reader,
             resource,
             shape,
             items: found.items.into_iter(),
@@ -283,7 +278,7 @@ impl ListBody {
             self.made.push_back(piece);
         }
         for kv in self.items.as_slice() {
-            let raw = self.storage.message(&self.resource, kv)?;
+            let raw = self.reader.message(kv)?;
             let message = Message::new(&raw, kv.mod_revision);
             let item = if metadata_only { message.metadata_only_length() } else { message.length() };
             length += splice::field_length(item);
@@ -345,9 +340,8 @@ impl ListBody {
     }
 
     fn item(&mut self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
-        let (storage, resource) = (&self.storage, &self.resource);
         if let Shape::Protobuf | Shape::ProtobufMetadata(_) = self.shape {
-            let raw = storage.message(resource, kv)?;
+            let raw = self.reader.message(kv)?;
             let message = Message::new(&raw, kv.mod_revision);
             if let Shape::Protobuf = self.shape {
                 splice::put_head(2, message.length(), out);
@@ -375,43 +369,18 @@ impl ListBody {
         let Shape::Table { version, options, columns, now } = &self.shape else {
             return self.object(kv, out);
         };
-        let (storage, resource) = (&self.storage, &self.resource);
-        let mut write =
-            |row: &_, frame: Option<&_>| table::write_row(row, version, options.include, frame, *now, out);
-        // Rows are kept of the stored version only.
-        if self.tag == Some(0)
-            && encoding::peek(kv, 0, |frame, row| row.map(|row| write(row, Some(frame))).is_some())
-        {
-            return Ok(());
-        }
-        let row = match storage.row(resource, kv) {
-            Some(row) => row,
-            None => {
-                let picked = columns.reads().and_then(|wanted| partial::fields(resource, kv, wanted));
-                let object = picked.map_or_else(|| storage.decode(resource, kv), Ok)?;
-                let (row, keepable) = table::make_row(columns, &object, *now);
-                let row = Arc::new(row);
-                if keepable {
-                    storage.keep_row(resource, kv, row.clone());
-                }
-                row
-            }
+        let rows = Rows {
+            reads: columns.reads(),
+            make: &|object| table::make_row(columns, object, *now),
+            with_json: options.include != table::Include::Nothing,
         };
-        match options.include {
-            table::Include::Nothing => write(&row, None),
-            _ => write(&row, Some(&self.json_of(kv)?)),
-        }
-        Ok(())
-    }
-
-    fn json_of(&self, kv: &KeyValue) -> Result<encoding::Frame, Status> {
-        let skimmed = self.skims.then(|| partial::metadata(&self.resource, kv)).flatten();
-        skimmed.map_or_else(|| self.storage.frame(&self.resource, kv), Ok)
+        self.reader
+            .row(kv, &rows, |row, frame| table::write_row(row, version, options.include, frame, *now, out))
     }
 
     /// An item that is the object's JSON, or a part of it.
     fn object(&self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
-        let mut write = |frame: &encoding::Frame| match &self.shape {
+        self.reader.json(kv, |frame| match &self.shape {
             // Upstream's items carry their kind, unlike those of other lists.
             Shape::Metadata(version) => metadata_only(frame, version, out),
             // As do custom objects.
@@ -420,15 +389,7 @@ impl ListBody {
                 out.push(b'{');
                 out.extend_from_slice(frame.item());
             }
-        };
-        let look = |frame: &_, _: Option<&_>| {
-            write(frame);
-            true
-        };
-        if !self.tag.is_some_and(|tag| encoding::peek(kv, tag, look)) {
-            write(&self.json_of(kv)?);
-        }
-        Ok(())
+        })
     }
 }
 

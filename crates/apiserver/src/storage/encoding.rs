@@ -264,7 +264,7 @@ impl Drop for Cell {
 
 /// Looks at the kept frame with this tag, and at the row if that is kept too. It is for lists: under one lock, and without counting
 /// a reference. Whether `look` has had what it needs; it is not shown a long frame, for whose copy others would have to wait.
-pub fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Row>) -> bool) -> bool {
+pub(super) fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Row>) -> bool) -> bool {
     let Some(cell) = kv.derived.get::<Cell>() else { return false };
     let all = lock(&cell.kept);
     let (mut frame, mut row) = (None, None);

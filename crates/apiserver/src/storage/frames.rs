@@ -8,10 +8,11 @@ use apimachinery::schema::Resource;
 use apimachinery::status::Status;
 use bytes::Bytes;
 use etcd::KeyValue;
+use tree::Value;
 
 use super::{
     Storage, codec, decode,
-    encoding::{self, Form, Frame, Made, Row},
+    encoding::{self, Form, Frame, Made},
     is_plain, scan,
     splice::{self, Message},
     unreadable,
@@ -193,19 +194,6 @@ impl Storage {
     pub fn keep_converted(&self, kv: &KeyValue, tag: u64, converted: Arc<KeyValue>) {
         self.encodings.keep_converted(kv, tag, converted);
     }
-
-    /// The object's row of a table, if it is kept.
-    pub fn row(&self, resource: &Resource, kv: &KeyValue) -> Option<Arc<Row>> {
-        let plain = resource.storage.as_ref().is_some_and(|stored| is_plain(resource, stored));
-        if plain { self.encodings.row(kv) } else { None }
-    }
-
-    /// Keeps the row for the next reader of the resource in this version.
-    pub fn keep_row(&self, resource: &Resource, kv: &KeyValue, row: Arc<Row>) {
-        if resource.storage.as_ref().is_some_and(|stored| is_plain(resource, stored)) {
-            self.encodings.keep_row(kv, row);
-        }
-    }
 }
 
 /// The kind of objects of which only the metadata is told.
@@ -248,8 +236,16 @@ pub(super) fn shown_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option
     stored_message(resource, kv).filter(|_| strategy::of(resource).complete.is_none())
 }
 
+/// What the JSON pointers lead to. `None`: the whole object has to be decoded, which also says what is wrong with it.
+pub(super) fn picked(resource: &Resource, kv: &KeyValue, wanted: &[&str]) -> Option<Value> {
+    codec::pick(resource.object, shown_message(resource, kv)?, wanted)
+}
+
+/// The tag of a built-in kind in the version in which it is stored. Rows are kept of that alone.
+pub(super) const STORED_VERSION: u64 = 0;
+
 /// Under what the JSON of a resource's objects is kept; `None`: it is not, since several share the objects.
-pub fn kept_as(resource: &Resource) -> Option<u64> {
+pub(super) fn kept_as(resource: &Resource) -> Option<u64> {
     let plain = resource.storage.as_ref().is_some_and(|at| is_plain(resource, at));
-    plain.then_some(0).or_else(|| custom::of(resource).map(|custom| custom.tag))
+    plain.then_some(STORED_VERSION).or_else(|| custom::of(resource).map(|custom| custom.tag))
 }

@@ -97,19 +97,10 @@ impl Storage {
 
     /// A page of a list without selectors, and how many objects follow it, if any do.
     fn counted(&self, page: Range) -> Result<(Selected, Option<usize>), etcd::Error> {
-        let (found, count) = match (page.revision > 0).then(|| self.remaining.take(&page)).flatten() {
-            Some(count) => (self.store.select(&page.keys, page.revision, page.limit, |_| true)?, count),
-            None => {
-                let found = self.store.range(&page)?;
-                let revision = if page.revision > 0 { page.revision } else { found.revision };
-                (Selected { revision, kvs: found.kvs, more: found.more }, found.count)
-            }
-        };
-        let Some(last) = found.kvs.last().filter(|_| found.more) else { return Ok((found, None)) };
-        let rest = KeyRange { start: [&last.key[..], b"\0"].concat().into(), end: page.keys.end };
-        let remaining = count.saturating_sub(found.kvs.len());
-        self.remaining.note(Range::new(rest).revision(found.revision), remaining);
-        Ok((found, Some(remaining)))
+        let found = self.store.range(&page)?;
+        let revision = if page.revision > 0 { page.revision } else { found.revision };
+        let remaining = found.more.then(|| found.count - found.kvs.len());
+        Ok((Selected { revision, kvs: found.kvs, more: found.more }, remaining))
     }
 
     /// Waits until the store has reached a version that a client names.

@@ -8,13 +8,12 @@ mod compact;
 pub mod continue_token;
 pub mod encoding;
 mod frames;
+mod items;
 mod json;
 mod keys;
 mod known;
 mod leases;
 pub mod list;
-pub mod partial;
-mod remaining;
 mod retired;
 pub mod scan;
 mod seen;
@@ -45,7 +44,8 @@ use crate::{
 };
 
 pub use self::{
-    frames::{METADATA_ONLY, kept_as, metadata_only},
+    frames::{METADATA_ONLY, metadata_only},
+    items::{ItemReader, Rows},
     keys::{ROOT, key, name_in, prefix, range},
     known::{Known, LastApplied, Warned},
     seen::Seen,
@@ -61,7 +61,6 @@ pub struct Storage {
     pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
     leases: Arc<leases::Leases>,
-    remaining: Arc<remaining::Remaining>,
     /// Seconds that Events stay; 0: for ever.
     event_ttl: i64,
     /// How long the store took.
@@ -84,7 +83,6 @@ impl Storage {
             encryption,
             encodings: Encodings::new(encoding_bytes),
             leases: Arc::default(),
-            remaining: Arc::default(),
             event_ttl,
             times,
         }
@@ -290,7 +288,8 @@ impl Storage {
         read: impl FnOnce(&BTreeMap<String, String>) -> T,
     ) -> T {
         let make = || {
-            let object = self.written(resource, kv).or_else(|| pick(resource, &kv.value));
+            let wanted = || Vec::from_iter(strategy::selectable_pointers(resource));
+            let object = self.written(resource, kv).or_else(|| frames::picked(resource, kv, &wanted()));
             let object = object.or_else(|| decode(resource, &kv.value).ok());
             object.map(|object| strategy::selectable_fields(resource, &object)).unwrap_or_default()
         };
@@ -325,18 +324,6 @@ pub(crate) fn keeps_written(resource: &Resource) -> bool {
     custom::of(resource).is_none()
         && !crate::registry::hooks(resource).expires
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))
-}
-
-/// Of stored bytes only what can be selected by, if they are in the resource's version and of a built-in kind.
-fn pick(resource: &Resource, value: &[u8]) -> Option<Value> {
-    let at =
-        resource.storage.as_ref().filter(|at| is_plain(resource, at) && custom::of(resource).is_none())?;
-    let (api_version, _) = scan::type_meta(value)?;
-    if api_version != at_version(at) {
-        return None;
-    }
-    let wanted: Vec<&str> = strategy::selectable_pointers(resource).collect();
-    codec::pick(at.object, scan::raw(value)?, &wanted)
 }
 
 /// Stored bytes as a value in the resource's version, without a resourceVersion.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use tree::{Map, Value};
+use tree::{Map, Name, Value};
 
 /// What is left of the pointers to the wanted fields, each with the slash that it begins with.
 pub(super) struct Pick<'p>(pub(super) Vec<&'p str>);
@@ -41,9 +41,9 @@ impl<'de> Visitor<'de> for Pick<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut picked = Map::new();
-        while let Some(name) = entries.next_key::<String>()? {
+        while let Some(name) = entries.next_key_seed(Name)? {
             match self.of(&name) {
-                Some(inner) => drop(picked.insert(name.into(), entries.next_value_seed(inner)?)),
+                Some(inner) => drop(picked.insert(name, entries.next_value_seed(inner)?)),
                 None => drop(entries.next_value::<IgnoredAny>()?),
             }
         }

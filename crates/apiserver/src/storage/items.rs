@@ -1,0 +1,124 @@
+//! The items of one list, each for as little as it can be had: what is kept of it, or else only the parts that are shown.
+//! A row has a few fields of a pod, and most of the pod need not be read.
+
+use std::{borrow::Cow, sync::Arc};
+
+use apimachinery::{codec::protobuf::Head, schema::ResourceRef, status::Status};
+use etcd::{KeyValue, Range};
+use tree::Value;
+
+use super::encoding::{self, Error, Frame, Row};
+use super::frames::{STORED_VERSION, kept_as, picked, shown_message};
+use super::{METADATA_ONLY, Storage, codec, scan};
+
+/// So many objects stand for the size of all.
+const SAMPLE: usize = 16;
+
+/// Reads stored objects of one resource. Its errors are 500, for bytes that cannot be decoded.
+pub struct ItemReader {
+    storage: Storage,
+    resource: ResourceRef,
+    /// See [`kept_as`].
+    tag: Option<u64>,
+    /// Only the metadata of an object is turned into JSON, and that is not kept.
+    skims: bool,
+}
+
+/// How the rows of a table come about.
+pub struct Rows<'a> {
+    /// JSON pointers to all that `make` reads; `None`: anything.
+    pub reads: Option<&'a [&'a str]>,
+    /// An object's row, and whether that will still hold later.
+    pub make: &'a dyn Fn(&Value) -> (Row, bool),
+    /// Whether any of the object's JSON is sent with it.
+    pub with_json: bool,
+}
+
+impl ItemReader {
+    pub fn new(storage: Storage, resource: ResourceRef) -> Self {
+        Self { storage, tag: kept_as(&resource), resource, skims: false }
+    }
+
+    /// Promises that of frames only [`Frame::metadata`] is read. `some` are objects of the namespace (empty: of all).
+    pub fn only_metadata(&mut self, namespace: &str, some: &[Arc<KeyValue>]) {
+        self.skims = self.is_too_large_to_keep(namespace, some) == Some(true);
+    }
+
+    /// Whether the collection has more JSON than is kept: each list would push out what the next needs.
+    fn is_too_large_to_keep(&self, namespace: &str, some: &[Arc<KeyValue>]) -> Option<bool> {
+        let (storage, sample) = (&self.storage, some.get(..SAMPLE)?);
+        let all = Range::prefix(super::prefix(&self.resource, namespace).ok()?).count_only();
+        let room_for_each = storage.encodings.limit().checked_div(storage.store.range(&all).ok()?.count)?;
+        let stored = sample.iter().map(|kv| kv.value.len()).sum::<usize>() / SAMPLE;
+        if stored > room_for_each {
+            return Some(true);
+        }
+        // JSON is longer than what is stored; by how much depends on the kind.
+        let usual = sample.iter().min_by_key(|kv| kv.value.len().abs_diff(stored))?;
+        let json = storage.frame(&self.resource, usual).ok()?.size();
+        Some(json.saturating_mul(stored) > room_for_each.saturating_mul(usual.value.len()))
+    }
+
+    /// See [`Storage::message`].
+    pub fn message<'a>(&self, kv: &'a KeyValue) -> Result<Cow<'a, [u8]>, Status> {
+        self.storage.message(&self.resource, kv)
+    }
+
+    /// Shows the object's JSON to `write`, once. Other readers of the object may have to wait meanwhile.
+    pub fn json(&self, kv: &KeyValue, mut write: impl FnMut(&Frame)) -> Result<(), Status> {
+        let look = |frame: &_, _: Option<&_>| {
+            write(frame);
+            true
+        };
+        if !self.tag.is_some_and(|tag| encoding::peek(kv, tag, look)) {
+            write(&self.frame(kv)?);
+        }
+        Ok(())
+    }
+
+    /// As [`Self::json`], for the object's row.
+    pub fn row(
+        &self,
+        kv: &KeyValue,
+        rows: &Rows<'_>,
+        mut write: impl FnMut(&Row, Option<&Frame>),
+    ) -> Result<(), Status> {
+        let (storage, keeps) = (&self.storage, self.tag == Some(STORED_VERSION));
+        let look = |frame: &_, row: Option<&_>| row.map(|row| write(row, Some(frame))).is_some();
+        if keeps && encoding::peek(kv, STORED_VERSION, look) {
+            return Ok(());
+        }
+        let row = match keeps.then(|| storage.encodings.row(kv)).flatten() {
+            Some(row) => row,
+            None => {
+                let part = rows.reads.and_then(|wanted| picked(&self.resource, kv, wanted));
+                let (row, lasts) = (rows.make)(&part.map_or_else(|| storage.decode(&self.resource, kv), Ok)?);
+                let row = Arc::new(row);
+                if keeps && lasts {
+                    storage.encodings.keep_row(kv, row.clone());
+                }
+                row
+            }
+        };
+        write(&row, rows.with_json.then(|| self.frame(kv)).transpose()?.as_ref());
+        Ok(())
+    }
+
+    fn frame(&self, kv: &KeyValue) -> Result<Frame, Status> {
+        let skimmed = self.skims.then(|| self.metadata(kv)).flatten();
+        skimmed.map_or_else(|| self.storage.frame(&self.resource, kv), Ok)
+    }
+
+    /// A frame of which only [`Frame::metadata`] is the object's. `None` as of [`picked`].
+    fn metadata(&self, kv: &KeyValue) -> Option<Frame> {
+        let message = shown_message(&self.resource, kv)?;
+        let (field, _) = scan::place(message, |tag| tag == 1)?;
+        let ty = api::object_type("meta.k8s.io", "v1", METADATA_ONLY)?;
+        let version = kv.mod_revision.to_string();
+        let head = Head { resource_version: Some(&version), ..Head::default() };
+        let write = |out: &mut Vec<u8>| {
+            codec::transcode(ty, &head, &message[field], None, out).map_err(Error::Decode)
+        };
+        Frame::build("", "", write).ok().map(|made| made.frame)
+    }
+}
