@@ -223,6 +223,10 @@ fn flatten(flat: &mut BTreeMap<String, String>, path: String, value: &Value, kin
                 flatten(flat, format!("{path}.{name}"), field, kind);
             }
         }
+        // A set: by their places, one more rule would make all behind it differ.
+        Value::Array(rules) if path == ".rules" => {
+            flat.extend(rules.iter().map(|rule| (format!("{path}[{rule}]"), "there".to_owned())));
+        }
         Value::Array(items) => {
             let mut sorted: Vec<&Value> = items.iter().collect();
             if path == ".status.conditions" || path == ".endpoints" {
@@ -408,6 +412,17 @@ mod tests {
         ] {
             assert_eq!(normal(text, "Pod"), expect, "{text}");
         }
+    }
+
+    #[test]
+    fn one_more_rule_is_one_difference() {
+        let [fewer, more] =
+            [r#"[{"verbs":["get"]}]"#, r#"[{"verbs":["list"]},{"verbs":["get"]}]"#].map(|rules| {
+                let mut flat = BTreeMap::new();
+                flatten(&mut flat, ".rules".into(), &serde_json::from_str(rules).unwrap(), "ClusterRole");
+                BTreeSet::from_iter(flat)
+            });
+        assert_eq!(fewer.symmetric_difference(&more).count(), 1);
     }
 
     #[test]
