@@ -424,3 +424,24 @@ async fn since_when_old_tokens_are_tracked_stays_a_day() {
     world.patch("merge", path, json!({"data": {"since": "x"}})).await.ok();
     until(&world, path, |map| map["data"]["since"] == "2023-11-14").await;
 }
+
+/// As upstream's server has them (docs/SWAPS.md).
+#[tokio::test]
+async fn who_owns_what_the_server_writes() {
+    let world = cluster(true).await;
+    let produced = ["api-priority-and-fairness-config-producer-v1", "Update"];
+    let consumed = ["api-priority-and-fairness-config-consumer-v1", "Apply"];
+    let of_range = [["kubernetes-service-cidr-controller", "Apply"], ["kube-apiserver", "Update"]];
+    for (path, expect) in [
+        ("flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations/exempt", &[produced][..]),
+        ("flowcontrol.apiserver.k8s.io/v1/flowschemas/catch-all", &[consumed, produced]),
+        ("networking.k8s.io/v1/servicecidrs/kubernetes", &of_range),
+    ] {
+        let object = world.get(&format!("/apis/{path}")).await.ok();
+        let entries = object["metadata"]["managedFields"].as_array().unwrap().iter();
+        let owners = entries.map(|entry| ["manager", "operation"].map(|key| entry[key].as_str().unwrap()));
+        assert_eq!(Vec::from_iter(owners), expect, "{path}");
+    }
+    let service = world.get("/api/v1/namespaces/default/services/kubernetes").await.ok();
+    assert_eq!(service["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"]["f:ipFamilyPolicy"], json!({}));
+}

@@ -13,13 +13,13 @@ pub mod reconcile;
 pub(crate) mod storage_versions;
 mod system;
 mod trust;
+mod writes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use apimachinery::schema::Resource;
 use apimachinery::status::Status;
 use client::Backoff;
 use etcd::{KeyRange, Watch, WatchStream};
@@ -30,9 +30,9 @@ use tokio::time::{Instant, sleep_until};
 use tree::{List, Value, json};
 
 use self::reconcile::Change;
+use self::writes::{apply, write};
 use crate::aggregator::peers;
 use crate::registry::core::service::{addresses, repair};
-use crate::request::UserInfo;
 use crate::server::{ApiServer, features::Gates};
 
 /// What to do about an object that is there: `(existing, expected)`.
@@ -160,13 +160,11 @@ pub async fn leave(server: &Arc<ApiServer>) -> Result<(), Status> {
 async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
     ensure_all(server, system::namespaces(), reconcile::leave).await?;
     ensure_all(server, system::service_cidr(server), reconcile::service_cidr).await?;
-    if let (Some(object), Some((_, resource))) = (system::ready_service_cidr(server), addresses::resources())
+    if let (Some((cidr, ready)), Some((_, cidrs))) =
+        (system::ready_service_cidr(server), addresses::resources())
     {
-        match write_to(server, resource, "status", Method::PUT, &object).await {
-            // Somebody else was quicker: their write is an event, and we come by again.
-            Err(status) if status.is_conflict() || status.is_not_found() => {}
-            other => other?,
-        }
+        let status = json!({"status": {"conditions": [ready]}});
+        apply(server, cidrs, "status", "kubernetes-service-cidr-controller", &cidr, status).await?;
     }
     keep_endpoints(server).await?;
     keep_trust(server).await
@@ -331,20 +329,9 @@ async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource(policy::GROUP, "v1", "clusterroles") else { return Ok(()) };
     let roles = server.storage.read_all(resource, "");
     for role in reconcile::aggregate(&roles) {
-        let meta = &role["metadata"];
-        let path = path_of(resource, &Method::PATCH, &role);
-        // As the controller does it, which finds nothing left to do: tools tell by its name whose the rules are.
-        let path = format!("{path}?fieldManager=clusterrole-aggregation-controller&force=true");
-        // With the uid, a role that has just gone is not made again.
-        let rules = json!({"apiVersion": resource.api_version(), "kind": "ClusterRole", "rules": role["rules"],
-            "metadata": {"name": meta["name"], "uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}});
-        let apply = "application/apply-patch+yaml";
-        match server.call_with(UserInfo::loopback(), Method::PATCH, &path, apply, Some(&rules)).await {
-            Ok(_) => {}
-            // Somebody else was quicker: what is left is the controller's work.
-            Err(status) if status.is_conflict() || status.is_not_found() => {}
-            Err(status) => return Err(status),
-        }
+        // As the controller does it, which finds nothing left to do.
+        let rules = json!({"rules": role["rules"]});
+        apply(server, resource, "", "clusterrole-aggregation-controller", &role, rules).await?;
     }
     Ok(())
 }
@@ -378,11 +365,11 @@ async fn judge_flow_schemas(server: &Arc<ApiServer>) -> Result<(), Status> {
     };
     let all = |resource| server.storage.read_all(resource, "");
     let now = apimachinery::time::format(server.clock.now());
-    for schema in flow_control::judged(&all(schemas), &all(levels), &now) {
-        match write_to(server, schemas, "status", Method::PUT, &schema).await {
-            // Somebody else was quicker: their write is an event, and we come by again.
-            Err(status) if status.is_conflict() || status.is_not_found() => {}
-            other => other?,
+    let levels = all(levels);
+    for schema in all(schemas) {
+        if let Some(dangling) = flow_control::judged(&schema, &levels, &now) {
+            let status = json!({"status": {"conditions": [dangling]}});
+            apply(server, schemas, "status", flow_control::CONSUMER, &schema, status).await?;
         }
     }
     Ok(())
@@ -426,48 +413,4 @@ async fn ensure(server: &Arc<ApiServer>, expected: &Value, reconcile: Reconcile)
         }
     }
     Err(Status::internal(format_args!("writing {kind} {name}: too many writers")))
-}
-
-async fn write(
-    server: &Arc<ApiServer>,
-    resource: &Resource,
-    method: Method,
-    object: &Value,
-) -> Result<(), Status> {
-    write_to(server, resource, "", method, object).await
-}
-
-async fn write_to(
-    server: &Arc<ApiServer>,
-    resource: &Resource,
-    subresource: &str,
-    method: Method,
-    object: &Value,
-) -> Result<(), Status> {
-    let mut path = path_of(resource, &method, object);
-    if !subresource.is_empty() {
-        path.push_str(&format!("/{subresource}"));
-    }
-    // What has changed since it was read is not meant, nor is another of its name.
-    let options = (method == Method::DELETE)
-        .then(|| json!({"preconditions": {"resourceVersion": object["metadata"]["resourceVersion"]}}));
-    let body = options.as_ref().unwrap_or(object);
-    server.call(UserInfo::loopback(), method, &path, Some(body)).await.map(|_| ())
-}
-
-/// Where a write of this object goes. Escaped: a role's name may have blanks and question marks in it.
-fn path_of(resource: &Resource, method: &Method, object: &Value) -> String {
-    let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
-    let mut path = match &*resource.group {
-        "" => format!("/api/{}", resource.version),
-        group => format!("/apis/{group}/{}", resource.version),
-    };
-    if resource.namespaced {
-        path.push_str(&format!("/namespaces/{}", text("namespace")));
-    }
-    path.push_str(&format!("/{}", resource.plural));
-    if *method != Method::POST {
-        path.push_str(&format!("/{}", text("name")));
-    }
-    apimachinery::percent::encode_path(&path)
 }

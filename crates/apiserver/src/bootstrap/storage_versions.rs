@@ -16,7 +16,7 @@ use http::Method;
 use jiff::Timestamp;
 use tree::{Value, json};
 
-use super::{ensure, presence, reconcile, write_to};
+use super::{ensure, presence, reconcile, writes::write_to};
 use crate::custom;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::{ApiServer, Served};

@@ -56,23 +56,20 @@ pub fn service_cidr(server: &ApiServer) -> tree::List {
     .into()
 }
 
-/// The default ServiceCIDR with its Ready condition, if that is ours to set: nobody has yet, it says what the
+/// The default ServiceCIDR and its Ready condition, if that is ours to set: nobody has yet, it says what the
 /// settings say, and it is not going (upstream's `controlplane/controller/defaultservicecidr`).
-pub fn ready_service_cidr(server: &ApiServer) -> Option<Value> {
+pub fn ready_service_cidr(server: &ApiServer) -> Option<(Value, Value)> {
     let (_, resource) = resources()?;
-    let mut object = server.storage.read(resource, "", DEFAULT).ok().flatten()?;
+    let object = server.storage.read(resource, "", DEFAULT).ok().flatten()?;
     let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
     let said = conditions.iter().find(|condition| condition["type"] == "Ready");
     let same = cidrs(&object).eq(server.settings.service_cidrs.iter().copied());
     if said.is_some_and(|ready| ready["status"] != "Unknown") || !same || meta::is_being_deleted(&object) {
         return None;
     }
-    let mut conditions: tree::List = conditions.into_iter().filter(|c| c["type"] != "Ready").collect();
-    conditions.push(json!({"type": "Ready", "status": "True", "reason": "",
-        "message": "Kubernetes default Service CIDR is ready",
-        "lastTransitionTime": apimachinery::time::format(server.clock.now())}));
-    object["status"] = json!({ "conditions": conditions });
-    Some(object)
+    let ready = json!({"type": "Ready", "status": "True", "message": "Kubernetes default Service CIDR is ready",
+        "lastTransitionTime": apimachinery::time::format(server.clock.now())});
+    Some((object, ready))
 }
 
 /// The Service by which pods find the API servers. Nothing if we do not know where we are.
@@ -93,6 +90,7 @@ fn service(cluster_ip: IpAddr, port: u16) -> Value {
         "spec": {
             "type": "ClusterIP",
             "clusterIP": cluster_ip.to_string(),
+            "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": port}],
             "sessionAffinity": "None",
         },
