@@ -174,6 +174,7 @@ mod tests {
     fn schemas_say_whether_their_level_is_there() {
         let mut schema = schema("a", "late", 1, "", json!({}));
         let levels = ["other", "late"].map(|name| json!({"metadata": {"name": name}}));
+        assert_eq!(judged(&schema, &levels, "2026-01-01T00:00:00Z").unwrap()["status"], "False");
         let condition = judged(&schema, &levels[..1], "2026-01-01T00:00:00Z").unwrap();
         assert_eq!(condition["status"], "True");
         schema["status"] = json!({"conditions": [condition]});
@@ -181,5 +182,7 @@ mod tests {
         let condition = judged(&schema, &levels, "2026-01-02T00:00:00Z").unwrap();
         assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("Found")));
         assert_eq!(condition["lastTransitionTime"], "2026-01-02T00:00:00Z");
+        schema["status"] = json!({"conditions": [condition]});
+        assert_eq!(judged(&schema, &levels, "later"), None);
     }
 }

@@ -141,7 +141,6 @@ async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<
     stream.peek(&mut first).await?;
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
-        // In a box, or every connection would keep the room for its handshake.
         return client::handshake::accept(acceptor.config(), stream).await;
     }
     stream
