@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tree::{List, Value, json};
 
 use self::reconcile::Change;
-use self::writes::{apply, write};
+use self::writes::{apply, write, write_to};
 use crate::aggregator::peers;
 use crate::registry::core::service::{addresses, repair};
 use crate::server::{ApiServer, features::Gates};
@@ -339,7 +339,8 @@ async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
 /// The default flow schemas and priority levels are those of this release, and no others.
 async fn keep_flow_control(server: &Arc<ApiServer>) -> Result<(), Status> {
     let defaults = flow_control::objects();
-    ensure_all(server, defaults.clone(), reconcile::automatic).await?;
+    let produce = |object| ensure(server, Some(flow_control::PRODUCER), object, reconcile::automatic);
+    join_all(defaults.iter().map(produce)).await.into_iter().collect::<Result<(), _>>()?;
     for plural in ["flowschemas", "prioritylevelconfigurations"] {
         let Some(resource) = api::resource(flow_control::GROUP, "v1", plural) else { continue };
         for object in server.storage.read_all(resource, "") {
@@ -381,11 +382,16 @@ pub(crate) async fn ensure_all(
     objects: List,
     reconcile: Reconcile,
 ) -> Result<(), Status> {
-    let all = objects.iter().map(|object| ensure(server, object, reconcile));
+    let all = objects.iter().map(|object| ensure(server, None, object, reconcile));
     join_all(all).await.into_iter().collect()
 }
 
-async fn ensure(server: &Arc<ApiServer>, expected: &Value, reconcile: Reconcile) -> Result<(), Status> {
+async fn ensure(
+    server: &Arc<ApiServer>,
+    manager: Option<&str>,
+    expected: &Value,
+    reconcile: Reconcile,
+) -> Result<(), Status> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (api_version, kind) = (text(&expected["apiVersion"]), text(&expected["kind"]));
     let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
@@ -394,15 +400,16 @@ async fn ensure(server: &Arc<ApiServer>, expected: &Value, reconcile: Reconcile)
     };
     let namespace = text(&expected["metadata"]["namespace"]);
     let name = text(&expected["metadata"]["name"]);
+    let create = || write_to(server, resource, "", manager, Method::POST, expected);
     // Others may write at the same time; a lost race is looked at again.
     for _ in 0..5 {
         let result = match server.storage.read(resource, &namespace, &name)? {
-            None => write(server, resource, Method::POST, expected).await,
+            None => create().await,
             Some(existing) => match reconcile(&existing, expected) {
                 Change::Nothing => return Ok(()),
-                Change::Update(object) => write(server, resource, Method::PUT, &object).await,
+                Change::Update(object) => write_to(server, resource, "", manager, Method::PUT, &object).await,
                 Change::Recreate => match write(server, resource, Method::DELETE, &existing).await {
-                    Ok(()) => write(server, resource, Method::POST, expected).await,
+                    Ok(()) => create().await,
                     refused => refused,
                 },
             },

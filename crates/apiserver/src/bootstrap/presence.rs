@@ -220,7 +220,7 @@ async fn renew(server: &Arc<ApiServer>) -> Result<(), Status> {
         lease["metadata"]["annotations"] =
             json!({"kubernetes.io/peer-advertise-address": address.authority()});
     }
-    ensure(server, &lease, reconcile::contain).await
+    ensure(server, None, &lease, reconcile::contain).await
 }
 
 /// `apiserver-` and the hash of the host's name and of what the server is, each after its length, as upstream makes it.

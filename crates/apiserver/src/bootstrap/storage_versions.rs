@@ -94,12 +94,12 @@ async fn publish_one(
         json!({"apiVersion": versions.api_version(), "kind": "StorageVersion", "metadata": {"name": name}});
     // Other servers and the collector may write at the same time; a lost race is looked at again.
     for _ in 0..10 {
-        ensure(server, &empty, reconcile::leave).await?;
+        ensure(server, None, &empty, reconcile::leave).await?;
         let Some(object) = server.storage.read(versions, "", name)? else { continue };
         let Some(new) = plan(&object, own, server.clock.now()).map_err(Status::internal)? else {
             return Ok(());
         };
-        match write_to(server, versions, "status", Method::PUT, &new).await {
+        match write_to(server, versions, "status", None, Method::PUT, &new).await {
             Err(status) if status.is_conflict() || status.is_not_found() => {}
             other => return other,
         }

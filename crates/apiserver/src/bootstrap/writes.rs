@@ -6,7 +6,6 @@ use apimachinery::{schema::Resource, status::Status};
 use http::Method;
 use tree::{Value, json};
 
-use super::flow_control;
 use crate::{request::UserInfo, server::ApiServer};
 
 /// Forces `fields` on an object as it was `read`. If somebody else was quicker, nothing is written and that is no error.
@@ -39,19 +38,21 @@ pub(super) async fn write(
     method: Method,
     object: &Value,
 ) -> Result<(), Status> {
-    write_to(server, resource, "", method, object).await
+    write_to(server, resource, "", None, method, object).await
 }
 
+/// Without a `manager` the fields are those of the server's own name.
 pub(super) async fn write_to(
     server: &Arc<ApiServer>,
     resource: &Resource,
     subresource: &str,
+    manager: Option<&str>,
     method: Method,
     object: &Value,
 ) -> Result<(), Status> {
     let mut path = path_of(resource, subresource, &method, object);
-    if resource.group == flow_control::GROUP {
-        path.push_str(&format!("?fieldManager={}", flow_control::PRODUCER));
+    if let Some(manager) = manager {
+        path.push_str(&format!("?fieldManager={manager}"));
     }
     // What has changed since it was read is not meant, nor is another of its name.
     let options = (method == Method::DELETE)
