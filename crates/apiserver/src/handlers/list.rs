@@ -8,7 +8,7 @@ use std::{
     vec,
 };
 
-use apimachinery::{codec::protobuf::envelope, labels, schema::ResourceRef, status::Status};
+use apimachinery::{codec::protobuf::envelope, labels, status::Status};
 use bytes::Bytes;
 use etcd::KeyValue;
 use http::Response;
@@ -102,7 +102,7 @@ pub(super) fn respond(
     if shape.has_only_metadata() {
         reader.only_metadata(call.namespace(), &found.items);
     }
-    let mut body = ListBody::new(reader, call.resource.clone(), shape, found, &meta)?;
+    let mut body = ListBody::new(reader, shape, found, &meta)?;
     let media_type = output.format.media_type();
     if let Some(layout) = Layout::of(output) {
         if body.items.len() == 0 {
@@ -184,7 +184,6 @@ impl Shape {
 /// A list that is written as it is read.
 struct ListBody {
     reader: ItemReader,
-    resource: ResourceRef,
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
@@ -204,16 +203,9 @@ struct ListBody {
 }
 
 impl ListBody {
-    fn new(
-        reader: ItemReader,
-        resource: ResourceRef,
-        shape: Shape,
-        found: Listing,
-        meta: &ListMeta,
-    ) -> Result<Self, Status> {
+    fn new(reader: ItemReader, shape: Shape, found: Listing, meta: &ListMeta) -> Result<Self, Status> {
         let mut body = Self {
             reader,
-            resource,
             shape,
             items: found.items.into_iter(),
             head: None,
@@ -233,7 +225,8 @@ impl ListBody {
 
     /// Everything before the first item. A protobuf envelope says first how long it is.
     fn make_head(&mut self, meta: &ListMeta) -> Result<Vec<u8>, Status> {
-        let kind = &self.resource.kind;
+        let resource = self.reader.resource();
+        let kind = &resource.kind;
         let metadata = meta.to_json();
         let json = |kind: &str, api_version: &str, more: &str| {
             let head = format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\"");
@@ -242,14 +235,14 @@ impl ListBody {
         let of_meta = |version: &str| format!("meta.k8s.io/{version}");
         let (kind, api_version, metadata_only) = match &self.shape {
             // Upstream has no struct for these, so that their keys are sorted.
-            Shape::Json if custom::of(&self.resource).is_some() => {
-                let (kind, metadata) = (custom::list_kind(&self.resource), meta.of_custom_objects());
+            Shape::Json if custom::of(resource).is_some() => {
+                let (kind, metadata) = (custom::list_kind(resource), meta.of_custom_objects());
                 self.end = format!("],\"kind\":\"{kind}\",\"metadata\":{metadata}}}\n").into();
-                return Ok(format!(r#"{{"apiVersion":"{}","items":["#, self.resource.api_version()).into());
+                return Ok(format!(r#"{{"apiVersion":"{}","items":["#, resource.api_version()).into());
             }
             Shape::Json => {
-                let kind = custom::list_kind(&self.resource);
-                return Ok(json(&kind, &self.resource.api_version(), "\"items\""));
+                let kind = custom::list_kind(resource);
+                return Ok(json(&kind, &resource.api_version(), "\"items\""));
             }
             Shape::Metadata(version) => {
                 let mut head = json(&format!("{METADATA_ONLY}List"), &of_meta(version), "\"items\"");
@@ -265,7 +258,7 @@ impl ListBody {
                 let more = format!("\"columnDefinitions\":{definitions},\"rows\"");
                 return Ok(json("Table", &of_meta(version), &more));
             }
-            Shape::Protobuf => (format!("{kind}List"), self.resource.api_version(), false),
+            Shape::Protobuf => (format!("{kind}List"), resource.api_version(), false),
             Shape::ProtobufMetadata(version) => (format!("{METADATA_ONLY}List"), of_meta(version), true),
         };
         let meta = meta.to_message();
@@ -384,7 +377,7 @@ impl ListBody {
             // Upstream's items carry their kind, unlike those of other lists.
             Shape::Metadata(version) => metadata_only(frame, version, out),
             // As do custom objects.
-            _ if custom::of(&self.resource).is_some() => out.extend_from_slice(&frame.object()),
+            _ if custom::of(self.reader.resource()).is_some() => out.extend_from_slice(&frame.object()),
             _ => {
                 out.push(b'{');
                 out.extend_from_slice(frame.item());

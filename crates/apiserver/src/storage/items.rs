@@ -39,6 +39,10 @@ impl ItemReader {
         Self { storage, tag: kept_as(&resource), resource, skims: false }
     }
 
+    pub fn resource(&self) -> &ResourceRef {
+        &self.resource
+    }
+
     /// Promises that of frames only [`Frame::metadata`] is read. `some` are objects of the namespace (empty: of all).
     pub fn only_metadata(&mut self, namespace: &str, some: &[Arc<KeyValue>]) {
         self.skims = self.is_too_large_to_keep(namespace, some) == Some(true);

@@ -2,6 +2,8 @@
 //!
 //! Every kind's field 1 is `ObjectMeta`; the envelope is `k8s\0` and a `runtime.Unknown`.
 
+use apimachinery::codec::protobuf::split_varint;
+
 use super::compact;
 
 /// What precedes every stored protobuf object.
@@ -39,24 +41,10 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let (value, rest) = match *bytes {
         [only @ 0..0x80, rest @ ..] => (u64::from(*only), rest),
         [low, high @ 0..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
-        long => long_varint(long)?,
+        long => split_varint(long)?,
     };
     *bytes = rest;
     Some(value)
-}
-
-/// And what follows it.
-fn long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, rest) = bytes.split_first()?;
-        bytes = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some((value, rest));
-        }
-    }
-    None
 }
 
 fn field(message: &[u8], tag: u64) -> Option<&[u8]> {

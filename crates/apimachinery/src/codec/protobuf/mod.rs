@@ -21,6 +21,7 @@ mod transcode;
 mod value;
 
 pub use parts::{Parts, Transcoded};
+pub use read::split_varint;
 pub use ser::{put_bytes, put_varint};
 pub use text_path::TextPath;
 pub use transcode::{Head, Layout, to_json, to_json_after};

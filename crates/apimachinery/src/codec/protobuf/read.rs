@@ -55,6 +55,21 @@ pub(super) fn text(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
+/// Bytes: 64 bits, seven at a time.
+const LONGEST_VARINT: usize = 10;
+
+/// The number that `bytes` begin with, and what follows it; `None` if it does not end within them, or within ten.
+pub fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let mut value = 0;
+    for (at, byte) in bytes.iter().take(LONGEST_VARINT).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if *byte < 0x80 {
+            return Some((value, &bytes[at + 1..]));
+        }
+    }
+    None
+}
+
 /// The fields of one message, in their order.
 pub(super) struct Fields<'a> {
     rest: &'a [u8],
@@ -75,15 +90,11 @@ impl<'a> Fields<'a> {
     }
 
     fn long_varint(&mut self) -> Result<u64, Error> {
-        let mut value = 0u64;
-        for (at, byte) in self.rest.iter().take(10).enumerate() {
-            value |= u64::from(byte & 0x7f) << (7 * at);
-            if *byte < 0x80 {
-                self.rest = &self.rest[at + 1..];
-                return Ok(value);
-            }
-        }
-        Err(if self.rest.len() < 10 { Error::Truncated } else { Error::Overflow })
+        let Some((value, rest)) = split_varint(self.rest) else {
+            return Err(if self.rest.len() < LONGEST_VARINT { Error::Truncated } else { Error::Overflow });
+        };
+        self.rest = rest;
+        Ok(value)
     }
 
     fn take(&mut self, length: u64) -> Result<&'a [u8], Error> {
