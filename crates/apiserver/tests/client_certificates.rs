@@ -246,7 +246,8 @@ async fn a_handshake_names_the_authorities_that_count_now() {
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
             TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
-        tokio::try_join!(connect, acceptor.naming(named.clone()).accept(far)).unwrap();
+        let config = acceptor.naming(named.clone());
+        tokio::try_join!(connect, client::handshake::accept(&config, far)).unwrap();
         assert_eq!(*told.0.lock().unwrap(), named[..expect]);
     }
 }

@@ -10,12 +10,13 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto,
 };
+use rustls::ServerConfig;
 use tokio::{
     io::{self, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::server::TlsStream;
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -136,12 +137,12 @@ async fn at_rest(server: &ApiServer, patience: Duration) {
 }
 
 /// Who speaks plain HTTP is told so, in the words of Go's server, which people search for.
-async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
-        return client::handshake::accept(acceptor.config(), stream).await;
+        return client::handshake::accept(tls, stream).await;
     }
     stream
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
@@ -154,13 +155,13 @@ async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<
 
 async fn connection(
     server: Arc<ApiServer>,
-    acceptor: TlsAcceptor,
+    tls: Arc<ServerConfig>,
     stream: TcpStream,
     address: SocketAddr,
     shutdown: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let shaken = timeout(HANDSHAKE, handshake(&acceptor, stream));
+    let shaken = timeout(HANDSHAKE, handshake(&tls, stream));
     let stream = match shaken.await.unwrap_or_else(|late| Err(io::Error::from(late))) {
         Ok(stream) => stream,
         Err(error) => {

@@ -11,7 +11,6 @@ use rustls::{
     crypto::CryptoProvider,
     server::ResolvesServerCert,
 };
-use tokio_rustls::TlsAcceptor;
 
 /// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
 const MOST_NAMED: usize = 16 << 10;
@@ -35,14 +34,14 @@ impl Acceptor {
     }
 
     /// For a connection at a time when these authorities count: their subjects, in DER.
-    pub fn naming(&mut self, authorities: Vec<Vec<u8>>) -> TlsAcceptor {
+    pub fn naming(&mut self, authorities: Vec<Vec<u8>>) -> Arc<ServerConfig> {
         // It could be made before, and names are no reason why not.
         if authorities != self.named
             && let Ok(config) = config(self.config.cert_resolver.clone(), &self.agreement, &authorities)
         {
             (self.named, self.config) = (authorities, config);
         }
-        self.config.clone().into()
+        self.config.clone()
     }
 }
 

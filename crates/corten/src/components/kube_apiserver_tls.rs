@@ -210,7 +210,7 @@ mod tests {
             let identity = Identity::new(&default).unwrap();
             let certificates = flags.certificates(identity).unwrap();
             let acceptor = apiserver::server::tls::Acceptor::new(certificates, &flags.agreement().unwrap());
-            acceptor.unwrap().naming(Vec::new()).config().clone()
+            acceptor.unwrap().naming(Vec::new())
         };
         let any = config(&flags("", &[]));
         for (host, expect) in [

@@ -90,12 +90,12 @@ impl Server {
         let Server { listener, tls, auth } = self;
         let shared = Arc::new(Shared { context, pods, tls, auth, rates: Default::default() });
         while let Some(stream) = accept(&listener, &shutdown).await {
-            let (shared, acceptor, until) = (shared.clone(), shared.tls.acceptor(), shutdown.clone());
+            let (shared, until) = (shared.clone(), shutdown.clone());
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
                     () = until.cancelled() => {}
-                    () = connection(stream, acceptor, shared) => {}
+                    () = connection(stream, shared) => {}
                 }
             });
         }
@@ -118,10 +118,10 @@ async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<
     }
 }
 
-async fn connection(stream: TcpStream, acceptor: tokio_rustls::TlsAcceptor, shared: Arc<Shared>) {
+async fn connection(stream: TcpStream, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
-    let handshake =
-        tokio::time::timeout(Duration::from_secs(10), client::handshake::accept(acceptor.config(), stream));
+    let tls = shared.tls.config();
+    let handshake = tokio::time::timeout(Duration::from_secs(10), client::handshake::accept(&tls, stream));
     let Ok(Ok(stream)) = handshake.await else { return };
     let chain = Arc::new(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
     let is_known = Arc::new(AtomicBool::new(false));

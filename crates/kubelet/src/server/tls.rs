@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use client::handshake::{self, Agreement, AnyClient};
 use jiff::Timestamp;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::TlsAcceptor;
 
 use crate::config::Config;
 
@@ -35,7 +35,7 @@ pub struct Tls {
 /// What the files say.
 #[derive(Clone)]
 struct Loaded {
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -59,8 +59,8 @@ impl Tls {
     }
 
     /// For a new connection.
-    pub fn acceptor(&self) -> TlsAcceptor {
-        self.loaded().acceptor
+    pub fn config(&self) -> Arc<ServerConfig> {
+        self.loaded().config
     }
 
     /// For a request: what a connection's chain is worth now. The client's own certificate is the first.
@@ -118,7 +118,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), clients })
+    Ok(Loaded { config: Arc::new(config), clients })
 }
 
 #[cfg(test)]
@@ -162,10 +162,10 @@ mod tests {
             rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.unwrap().with_root_certificates(roots);
         let showing = builder.with_client_auth_cert(vec![own.der().clone()], key).unwrap();
-        let (connector, acceptor) = (TlsConnector::from(Arc::new(showing)), tls.acceptor());
+        let (connector, server) = (TlsConnector::from(Arc::new(showing)), tls.config());
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-        let (served, _asking) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+        let (served, _asking) = tokio::try_join!(handshake::accept(&server, far), connect).unwrap();
         let chain = served.get_ref().1.peer_certificates().unwrap();
 
         let now = Timestamp::from_second(1_800_000_000).unwrap();
@@ -184,7 +184,7 @@ mod tests {
         let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
         std::fs::write(&cert, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-        let acceptor = load(&cert, &key, None, &Agreement::default()).unwrap().acceptor;
+        let server = load(&cert, &key, None, &Agreement::default()).unwrap().config;
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -195,7 +195,8 @@ mod tests {
         for _ in 0..2 {
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            let (mut served, mut asking) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+            let (mut served, mut asking) =
+                tokio::try_join!(handshake::accept(&server, far), connect).unwrap();
             assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
             // Tickets come after the handshake.
             served.write_u8(1).await.unwrap();
@@ -223,10 +224,10 @@ mod tests {
         config.tls_agreement.suites = vec![listed];
         for (only_tls13, expect) in [(false, Some(listed)), (true, None)] {
             config.tls_agreement.only_tls13 = only_tls13;
-            let acceptor = Tls::build(&config).unwrap().acceptor();
+            let server = Tls::build(&config).unwrap().config();
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            let both = tokio::try_join!(acceptor.accept(far), connect).ok();
+            let both = tokio::try_join!(handshake::accept(&server, far), connect).ok();
             let agreed = both.and_then(|(served, _)| served.get_ref().1.negotiated_cipher_suite());
             assert_eq!(agreed.map(|suite| suite.suite()), expect);
         }

@@ -19,12 +19,12 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use linux::allocator::MovesSmall;
+use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tikv_jemallocator::Jemalloc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio_rustls::TlsAcceptor;
 
 #[global_allocator]
 static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
@@ -55,7 +55,8 @@ type Write = oneshot::Sender<()>;
 #[tokio::main]
 async fn main() -> Result<()> {
     let Cli { port, pki, log } = Cli::parse();
-    let acceptor = acceptor(&pki).with_context(|| format!("reading the certificate in {}", pki.display()))?;
+    let config =
+        server_config(&pki).with_context(|| format!("reading the certificate in {}", pki.display()))?;
     let file = File::create_new(&log).with_context(|| format!("making {}", log.display()))?;
     (0..FILE as u64).step_by(PIECE).try_for_each(|at| file.write_all_at(&[0; PIECE], at))?;
     file.sync_all()?;
@@ -66,15 +67,15 @@ async fn main() -> Result<()> {
     // Cut anywhere, it is JSON.
     let answer = Bytes::from(format!("{:APPLIED$}", "{}"));
     loop {
-        tokio::spawn(serve(listener.accept().await?.0, acceptor.clone(), writes.clone(), answer.clone()));
+        tokio::spawn(serve(listener.accept().await?.0, config.clone(), writes.clone(), answer.clone()));
     }
 }
 
-fn acceptor(pki: &Path) -> Result<TlsAcceptor> {
+fn server_config(pki: &Path) -> Result<Arc<ServerConfig>> {
     let chain = vec![CertificateDer::from_pem_file(pki.join("apiserver.crt"))?];
     let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key"))?;
     let shown = SingleCertAndKey::from(CertifiedKey::from_der(chain, key, &tls::provider())?);
-    Ok(tls::server_config(Arc::new(shown), &tls::Agreement::default())?.into())
+    Ok(tls::server_config(Arc::new(shown), &tls::Agreement::default())?)
 }
 
 fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::Result<()> {
@@ -94,13 +95,12 @@ fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::R
 
 async fn serve(
     stream: TcpStream,
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
     writes: mpsc::UnboundedSender<Write>,
     answer: Bytes,
 ) -> Result<()> {
     stream.set_nodelay(true)?;
-    let (wire, begun) =
-        (Wire::new(client::handshake::accept(acceptor.config(), stream).await?), Begun::default());
+    let (wire, begun) = (Wire::new(client::handshake::accept(&config, stream).await?), Begun::default());
     let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
     let builder = auto::Builder::new(begun.clone());
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);

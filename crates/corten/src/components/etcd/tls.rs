@@ -237,9 +237,10 @@ impl Agreement {
 
 #[cfg(test)]
 mod tests {
+    use client::handshake::accept;
     use rustls::pki_types::ServerName;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio_rustls::{TlsAcceptor, TlsConnector};
+    use tokio_rustls::TlsConnector;
 
     use super::*;
 
@@ -295,7 +296,8 @@ mod tests {
         let gets_in = async || {
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            tokio::try_join!(TlsAcceptor::from(tls()).accept(far), connect).is_ok()
+            let server = tls();
+            tokio::try_join!(accept(&server, far), connect).is_ok()
         };
         assert!(gets_in().await);
         write("revoked", list(7).der().as_ref());
@@ -315,10 +317,10 @@ mod tests {
         let texts = [own.pem(), key.serialize_pem(), own.pem()];
         let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
         let connector = TlsConnector::from(client(&texts, false, &agreement).unwrap());
-        let acceptor = TlsAcceptor::from(config(&texts, true, &agreement).unwrap());
+        let server = config(&texts, true, &agreement).unwrap();
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-        assert!(tokio::try_join!(acceptor.accept(far), connect).is_ok());
+        assert!(tokio::try_join!(accept(&server, far), connect).is_ok());
     }
 
     #[test]
@@ -337,14 +339,14 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
         let texts = [made.cert.pem(), made.signing_key.serialize_pem()];
         let agreement = Agreement { versions: rustls::ALL_VERSIONS.to_vec(), suites: Vec::new() };
-        let acceptor = TlsAcceptor::from(config(&texts, false, &agreement).unwrap());
+        let server = config(&texts, false, &agreement).unwrap();
         let mut resuming = Arc::unwrap_or_clone(client(&texts, true, &agreement).unwrap());
         resuming.resumption = rustls::client::Resumption::default();
         let connector = TlsConnector::from(Arc::new(resuming));
         for _ in 0..2 {
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            let (mut served, mut asking) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+            let (mut served, mut asking) = tokio::try_join!(accept(&server, far), connect).unwrap();
             assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
             // Tickets come after the handshake.
             served.write_u8(1).await.unwrap();
