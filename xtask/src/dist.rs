@@ -32,10 +32,13 @@ pub fn run(args: &[String]) -> Result<()> {
         count(host, says("LLVM version:").context("rustc does not say which LLVM it has")?, &counts)?;
     }
     ensure!(counts.exists(), "there is no {}: leave out --counted", counts.display());
-    // The linker keeps what runs often together only if it may have sections of its own.
-    let flags = format!("-Cprofile-use={} -Clink-arg=-Wl,-z,keep-text-section-prefix", counts.display());
-    // Else all but the hottest loops is made small instead of fast, and a request has no such loops.
-    let flags = format!("{flags} -Cllvm-args=-pgso-cold-code-only");
+    let flags = [
+        &format!("-Cprofile-use={}", counts.display()),
+        // The linker keeps what runs often together only if it may have sections of its own.
+        "-Clink-arg=-Wl,-z,keep-text-section-prefix",
+        // Else all but the hottest loops is made small instead of fast, and a request has no such loops.
+        "-Cllvm-args=-pgso-cold-code-only",
+    ];
     let built = step("the program", || build("laid-out", host, &flags))?;
     let program = program();
     std::fs::copy(&built, &program).with_context(|| format!("writing {}", program.display()))?;
@@ -55,19 +58,22 @@ fn count(host: &str, llvm: &str, counts: &Path) -> Result<()> {
     }
     step("packages", || packages::install(&[packages::CLUSTER]))?;
     step("load generator", crate::bench::build)?;
-    let flags = format!("-Cprofile-generate={}", raw.display());
+    // Counters are put in before the program is optimised as a whole, so that long step would change no count. It is
+    // turned off by flags, since another profile would give all functions other names.
+    let generate = format!("-Cprofile-generate={}", raw.display());
+    let flags = [&generate, "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
     let program = step("a program that counts", || build("counting", host, &flags))?;
     step("it works", || train(&program))?;
     execute(Command::new(merge).args(["merge", "-o"]).arg(counts).arg(&raw))
 }
 
 /// Compiles `corten` with flags of its own, for a named target, so that the flags are not for what runs at build time.
-fn build(name: &str, host: &str, flags: &str) -> Result<PathBuf> {
+fn build(name: &str, host: &str, flags: &[&str]) -> Result<PathBuf> {
     let directory = target().join("dist").join(name);
     let mut cargo =
         command("cargo", &["build", "--profile", "dist", "-p", "corten", "--target", host, "--target-dir"]);
     // These are added to those of `.cargo/config.toml`; a variable would take the place of both.
-    let flags = serde_json::to_string(&Vec::from_iter(flags.split(' ')))?;
+    let flags = serde_json::to_string(flags)?;
     cargo.arg(&directory).arg("--config").arg(format!("target.{host}.rustflags={flags}"));
     execute(cargo.env_remove("RUSTFLAGS"))?;
     Ok(directory.join(host).join("dist/corten"))
