@@ -9,7 +9,7 @@ use super::compact;
 /// What precedes every stored protobuf object.
 pub const MAGIC: &[u8] = b"k8s\0";
 
-/// One field of a message: its tag and, for length-delimited fields, its bytes.
+/// The length-delimited fields of a message: tag and bytes.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -19,21 +19,28 @@ impl<'a> Iterator for Fields<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let key = varint(&mut self.0)?;
-            match key & 7 {
-                0 => drop(varint(&mut self.0)?),
-                1 => self.0 = self.0.get(8..)?,
-                5 => self.0 = self.0.get(4..)?,
-                2 => {
-                    let length = usize::try_from(varint(&mut self.0)?).ok()?;
-                    let (bytes, rest) = self.0.split_at_checked(length)?;
-                    self.0 = rest;
-                    return Some((key >> 3, bytes));
-                }
-                _ => return None,
+            if let (tag, Some(bytes)) = take_field(&mut self.0)? {
+                return Some((tag, bytes));
             }
         }
     }
+}
+
+/// Takes off the first field: its tag and, if it is length-delimited, its bytes.
+#[inline(always)]
+fn take_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Option<&'a [u8]>)> {
+    let key = varint(rest)?;
+    match key & 7 {
+        0 => drop(varint(rest)?),
+        1 => *rest = rest.get(8..)?,
+        5 => *rest = rest.get(4..)?,
+        2 => {
+            let length = usize::try_from(varint(rest)?).ok()?;
+            return Some((key >> 3, Some(rest.split_off(..length)?)));
+        }
+        _ => return None,
+    }
+    Some((key >> 3, None))
 }
 
 #[inline(always)]
@@ -61,20 +68,9 @@ pub fn place(message: &[u8], wanted: impl Fn(u64) -> bool) -> Option<(std::ops::
     let mut rest = message;
     loop {
         let start = message.len() - rest.len();
-        let key = varint(&mut rest)?;
-        let mut inside: &[u8] = &[];
-        match key & 7 {
-            0 => drop(varint(&mut rest)?),
-            1 => rest = rest.get(8..)?,
-            5 => rest = rest.get(4..)?,
-            2 => {
-                let length = usize::try_from(varint(&mut rest)?).ok()?;
-                (inside, rest) = rest.split_at_checked(length)?;
-            }
-            _ => return None,
-        }
-        if wanted(key >> 3) {
-            return Some((start..message.len() - rest.len(), inside));
+        let (tag, inside) = take_field(&mut rest)?;
+        if wanted(tag) {
+            return Some((start..message.len() - rest.len(), inside.unwrap_or_default()));
         }
     }
 }
