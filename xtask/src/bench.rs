@@ -162,7 +162,7 @@ fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Re
 }
 
 /// Leaves everything alone for a while.
-fn idle() -> Result<()> {
+pub fn idle() -> Result<()> {
     step("60 s idle", || {
         std::thread::sleep(IDLE);
         Ok(())

@@ -1,14 +1,16 @@
 //! `cargo xtask dist`: the program as it is given out.
 //!
-//! It is built twice. The first one counts what it does while it is made to work (`train`), and by these counts the second
+//! It is built twice. The first one counts what it does while it is made to work (`training`), and by these counts the second
 //! one is laid out: what runs often is fast and lies together, and what does not lies where no memory is spent on it.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+mod counts;
+mod training;
+
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::bench::{bed::Bed, etcd};
+use self::counts::Counts;
 use crate::packages;
 use crate::run::{command, output, run as execute, step, target};
 
@@ -27,18 +29,26 @@ pub fn run(args: &[String]) -> Result<()> {
     let compiler = output(&mut command("rustc", &["-vV"]))?;
     let says = |name: &str| compiler.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let host = says("host:").context("rustc does not say for what it compiles")?;
-    let counts = target().join("dist/counts.profdata");
     if !again {
-        count(host, says("LLVM version:").context("rustc does not say which LLVM it has")?, &counts)?;
+        count(host, says("LLVM version:").context("rustc does not say which LLVM it has")?)?;
     }
-    ensure!(counts.exists(), "there is no {}: leave out --counted", counts.display());
-    let flags = [
-        &format!("-Cprofile-use={}", counts.display()),
+    for file in [counts::profile(), counts::order()] {
+        ensure!(file.exists(), "there is no {}: leave out --counted", file.display());
+    }
+    let profile = format!("-Cprofile-use={}", counts::profile().display());
+    let order = format!("-Clink-arg=-Wl,--symbol-ordering-file={}", counts::order().display());
+    let mut flags = vec![
+        &profile,
         // The linker keeps what runs often together only if it may have sections of its own.
         "-Clink-arg=-Wl,-z,keep-text-section-prefix",
         // Else all but the hottest loops is made small instead of fast, and a request has no such loops.
         "-Cllvm-args=-pgso-cold-code-only",
     ];
+    // To the compiler, what runs once is as cold as what never does, and the kernel maps a page with its neighbours. So the
+    // linker is told what has run. Only `rust-lld` takes such a list; most names in it have been inlined away.
+    if host == "x86_64-unknown-linux-gnu" {
+        flags.extend([&order, "-Clink-arg=-Wl,--no-warn-symbol-ordering"]);
+    }
     let built = step("the program", || build("laid-out", host, &flags))?;
     let program = program();
     std::fs::copy(&built, &program).with_context(|| format!("writing {}", program.display()))?;
@@ -47,24 +57,17 @@ pub fn run(args: &[String]) -> Result<()> {
 }
 
 /// Builds a program that counts, makes it work, and puts together what it has counted.
-fn count(host: &str, llvm: &str, counts: &Path) -> Result<()> {
-    let merge = merger(host, llvm)?;
-    let raw = target().join("dist/counts");
-    match std::fs::remove_dir_all(&raw) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("removing {}", raw.display()));
-        }
-        _ => {}
-    }
+fn count(host: &str, llvm: &str) -> Result<()> {
+    let mut counts = Counts::new(host, llvm)?;
     step("packages", || packages::install(&[packages::CLUSTER]))?;
     step("load generator", crate::bench::build)?;
     // Counters are put in before the program is optimised as a whole, so that long step would change no count. It is
     // turned off by flags, since another profile would give all functions other names.
-    let generate = format!("-Cprofile-generate={}", raw.display());
+    let generate = format!("-Cprofile-generate={}", counts::raw().display());
     let flags = [&generate, "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
     let program = step("a program that counts", || build("counting", host, &flags))?;
-    step("it works", || train(&program))?;
-    execute(Command::new(merge).args(["merge", "-o"]).arg(counts).arg(&raw))
+    step("it works", || training::train(&program, &mut counts))?;
+    counts.keep()
 }
 
 /// Compiles `corten` with flags of its own, for a named target, so that the flags are not for what runs at build time.
@@ -77,53 +80,4 @@ fn build(name: &str, host: &str, flags: &[&str]) -> Result<PathBuf> {
     cargo.arg(&directory).arg("--config").arg(format!("target.{host}.rustflags={flags}"));
     execute(cargo.env_remove("RUSTFLAGS"))?;
     Ok(directory.join(host).join("dist/corten"))
-}
-
-/// Some of everything that clusters do: requests of all sorts, watches, rollouts, a lost node, a namespace that goes.
-fn train(program: &Path) -> Result<()> {
-    const SERVER: &[&[&str]] = &[
-        &["get", "--operations", "20000"],
-        &["get", "--operations", "20000", "--form", "protobuf"],
-        &["writes", "--clients", "16", "--operations", "5000"],
-        &["apply", "--clients", "16", "--operations", "1000"],
-        &["list", "--repeat", "10"],
-        &["list", "--repeat", "10", "--form", "table"],
-        &["watch", "--events", "50"],
-        &["definitions", "--count", "50"],
-        &["rules", "--clients", "16", "--operations", "2000"],
-        &["policy", "--clients", "16", "--operations", "2000"],
-    ];
-    let bed = Bed::new(program.to_owned())?;
-    let work = |workload: &[&str]| {
-        let pid = bed.cluster_pid()?.to_string();
-        step(&workload.join(" "), || bed.load(&[workload, &["--pid", &pid]].concat()))
-    };
-    let trained = (|| {
-        bed.up()?;
-        bed.load(&["fill"])?;
-        SERVER.iter().try_for_each(|workload| work(workload).map(drop))?;
-        // Each lays its own nodes.
-        ["rollout", "lost", "lost", "lost", "namespace"].iter().try_for_each(|workload| {
-            bed.renew()?;
-            work(&[workload]).map(drop)
-        })?;
-        bed.stop()
-    })();
-    bed.clear().and(trained)?;
-    etcd::train(program)
-}
-
-/// LLVM's tool that puts counts together; it has to be as new as the compiler.
-fn merger(host: &str, version: &str) -> Result<PathBuf> {
-    let major = version.split('.').next().unwrap_or_default();
-    let sysroot = output(&mut command("rustc", &["--print", "sysroot"]))?;
-    let component = Path::new(sysroot.trim()).join("lib/rustlib").join(host).join("bin/llvm-profdata");
-    for tool in [component, format!("llvm-profdata-{major}").into(), "llvm-profdata".into()] {
-        let said = Command::new(&tool).args(["show", "--version"]).output();
-        if said.is_ok_and(|said| String::from_utf8_lossy(&said.stdout).contains(&format!("version {major}.")))
-        {
-            return Ok(tool);
-        }
-    }
-    bail!("there is no llvm-profdata of LLVM {major}; `rustup component add llvm-tools` brings one")
 }

@@ -1,0 +1,67 @@
+//! Some of everything that clusters do, in stages: the more clusters come to one, the earlier it is. What a stage is the
+//! first to run will lie together in the program.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::counts::Counts;
+use crate::bench::{bed::Bed, etcd, idle};
+use crate::run::step;
+
+pub fn train(program: &Path, counts: &mut Counts) -> Result<()> {
+    let bed = Bed::new(program.to_owned())?;
+    let trained = [rest, pods, requests, fleet].iter().try_for_each(|stage| {
+        stage(&bed)?;
+        bed.stop()?;
+        counts.end_stage()
+    });
+    bed.clear().and(trained)?;
+    etcd::train(program)?;
+    counts.end_stage()
+}
+
+fn rest(bed: &Bed) -> Result<()> {
+    bed.up()?;
+    idle()
+}
+
+/// A start with something stored, and real containers.
+fn pods(bed: &Bed) -> Result<()> {
+    bed.up()?;
+    bed.load(&["hold", "--image", bed.import_image()?])?;
+    idle()
+}
+
+fn requests(bed: &Bed) -> Result<()> {
+    const SERVER: &[&[&str]] = &[
+        &["get", "--operations", "20000"],
+        &["get", "--operations", "20000", "--form", "protobuf"],
+        &["writes", "--clients", "16", "--operations", "5000"],
+        &["apply", "--clients", "16", "--operations", "1000"],
+        &["list", "--repeat", "10"],
+        &["list", "--repeat", "10", "--form", "protobuf"],
+        &["list", "--repeat", "10", "--form", "metadata"],
+        &["list", "--repeat", "10", "--form", "table"],
+        &["watch", "--events", "50"],
+        &["definitions", "--count", "50"],
+        &["rules", "--clients", "16", "--operations", "2000"],
+        &["policy", "--clients", "16", "--operations", "2000"],
+    ];
+    bed.renew()?;
+    bed.load(&["fill"])?;
+    SERVER.iter().try_for_each(|workload| work(bed, workload))
+}
+
+/// Rollouts, a lost node, a namespace that goes. Each lays its own nodes.
+fn fleet(bed: &Bed) -> Result<()> {
+    ["rollout", "lost", "lost", "lost", "namespace"].iter().try_for_each(|workload| {
+        bed.renew()?;
+        work(bed, &[workload])
+    })
+}
+
+fn work(bed: &Bed, workload: &[&str]) -> Result<()> {
+    let pid = bed.cluster_pid()?.to_string();
+    step(&workload.join(" "), || bed.load(&[workload, &["--pid", &pid]].concat())).map(drop)
+}
