@@ -45,7 +45,7 @@ pub fn run(args: &[String]) -> Result<()> {
         "-Cllvm-args=-pgso-cold-code-only",
     ];
     // To the compiler, what runs once is as cold as what never does, and the kernel maps a page with its neighbours. So the
-    // linker is told what has run. Only `rust-lld` takes such a list; most names in it have been inlined away.
+    // linker is told what has run. Only `rust-lld` takes such a list; many names in it have been inlined away.
     if host == "x86_64-unknown-linux-gnu" {
         flags.extend([&order, "-Clink-arg=-Wl,--no-warn-symbol-ordering"]);
     }
