@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::run::{command, output, run as execute};
+use crate::run::{command, output, remove_directory, run as execute};
 
 /// What `cargo xtask up` builds.
 pub const PROGRAM: &str = "target/release/corten";
@@ -85,12 +85,7 @@ impl Bed {
     /// Ends the cluster if it runs, and forgets everything.
     pub fn clear(&self) -> Result<()> {
         execute(&mut self.corten(&["down", "--data-dir", &self.data_dir(), "--purge"]))?;
-        match std::fs::remove_dir_all(&self.directory) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", self.directory.display()))
-            }
-            _ => Ok(()),
-        }
+        remove_directory(&self.directory)
     }
 
     pub fn cluster_pid(&self) -> Result<u32> {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::bed::{Process, machine, memory_mib, result};
 use super::number;
-use crate::run::{command, output, run as execute, step};
+use crate::run::{command, output, remove_directory, run as execute, step};
 
 const USAGE: &str =
     "cargo xtask bench etcd [--etcd FILE] [--corten FILE] [--load FILE] [--runs N] [--no-build] [MEASURE…]";
@@ -298,12 +298,7 @@ impl Bench {
     }
 
     fn clear(&self) -> Result<()> {
-        match std::fs::remove_dir_all(&self.directory) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", self.directory.display()))
-            }
-            _ => Ok(()),
-        }
+        remove_directory(&self.directory)
     }
 
     /// Runs the load generator against these members.

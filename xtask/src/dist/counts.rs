@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::run::{command, output, run as execute, target};
+use crate::run::{command, output, remove_directory, run as execute, target};
 
 /// Where each process adds its counts.
 pub fn raw() -> PathBuf {
@@ -34,12 +34,8 @@ impl Counts {
     /// Begins at nothing. [`profile`] and [`order`] stay those of the last time until [`Counts::keep`].
     pub fn new(host: &str, llvm: &str) -> Result<Counts> {
         let tool = tool(host, llvm)?;
-        match std::fs::remove_dir_all(raw()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", raw().display()))
-            }
-            _ => Ok(Counts { tool, covered: String::new() }),
-        }
+        remove_directory(&raw())?;
+        Ok(Counts { tool, covered: String::new() })
     }
 
     /// Notes which functions have run so far, in processes that have ended.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::Options;
 use crate::bench::bed::{memory_mib, processor_seconds};
-use crate::run::{command, output, run as execute};
+use crate::run::{command, output, remove_directory, run as execute};
 
 /// How many hollow nodes there are.
 pub const NODES: usize = 10;
@@ -73,10 +73,7 @@ impl Side {
     /// Makes certificates and starts everything.
     pub fn start(make: Make, options: &Options) -> Result<Side> {
         let directory = options.out.join(make.name());
-        if directory.exists() {
-            std::fs::remove_dir_all(&directory)
-                .with_context(|| format!("removing {}", directory.display()))?;
-        }
+        remove_directory(&directory)?;
         std::fs::create_dir_all(directory.join("pki")).context("making the directory")?;
         let (server, gate) = (port()?, port()?);
         let members = if options.part.embedded(make) { 0 } else { options.members };
