@@ -1,6 +1,5 @@
 //! A kind, kept up to date: what a [`Reflector`] brings, as objects in a [`Store`], and handlers that hear of changes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client::JSON;
 use crate::dynamic::{METADATA, METADATA_LIST};
 use crate::reflector::{Change, Keeper, Reflector};
-use crate::{Client, Error, Gvr, Key, Kind, ListParams, Object, Result, Store, key_of};
+use crate::{Client, Error, Gvr, Kind, ListParams, Object, Result, Store, key_of};
 
 /// What happened to an object.
 pub enum Event<K> {
@@ -63,7 +62,7 @@ struct Inner<K> {
 struct Kept<K> {
     store: Store<K>,
     /// What has come of the list that is on its way.
-    listed: Mutex<BTreeMap<Key, K>>,
+    listed: Mutex<Store<K>>,
     /// Held while the store changes and handlers run: so handlers see changes in order, and one that is added
     /// later neither misses a change nor sees one twice.
     handlers: Mutex<Vec<Handler<K>>>,
@@ -195,49 +194,53 @@ impl<K> Drop for Running<'_, K> {
     }
 }
 
+fn tell<K>(handlers: &mut [Handler<K>], event: &Event<K>) {
+    for handler in handlers {
+        handler(event);
+    }
+}
+
 impl<K: Object> Kept<K> {
-    fn read(&self, object: &str) -> Result<K> {
+    fn read(&self, object: &str) -> Result<Arc<K>> {
         let mut object = K::read(object).map_err(Error::decode)?;
         (self.trim)(&mut object);
-        Ok(object)
+        Ok(Arc::new(object))
     }
 
-    fn put(&self, object: K, tell: &mut impl FnMut(Event<K>)) {
-        let new = Arc::new(object);
+    fn put(&self, new: Arc<K>, handlers: &mut [Handler<K>]) {
         let event = match self.store.put(new.clone()) {
             // One went and another came while nobody looked. Whoever keeps something about the old one must hear that.
             Some(old) if !old.is_same(&new) => {
                 self.store.remove(&key_of(&*new));
-                tell(Event::Deleted(old));
+                tell(handlers, &Event::Deleted(old));
                 self.store.put(new.clone());
                 Event::Added(new)
             }
             Some(old) => Event::Updated { old, new },
             None => Event::Added(new),
         };
-        tell(event);
+        tell(handlers, &event);
     }
 
     fn handlers(&self) -> MutexGuard<'_, Vec<Handler<K>>> {
         self.handlers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn listed(&self) -> MutexGuard<'_, BTreeMap<Key, K>> {
+    fn listed(&self) -> MutexGuard<'_, Store<K>> {
         self.listed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<K: Object> Keeper for Kept<K> {
     fn begin(&self) {
-        self.listed().clear();
+        *self.listed() = Store::new();
     }
 
     fn listed(&self, change: Change, object: &str) -> Result<()> {
         let object = self.read(object)?;
-        let key = key_of(&object);
         match change {
-            Change::Put => drop(self.listed().insert(key, object)),
-            Change::Remove => drop(self.listed().remove(&key)),
+            Change::Put => drop(self.listed().put(object)),
+            Change::Remove => drop(self.listed().remove(&key_of(&*object))),
         }
         Ok(())
     }
@@ -245,15 +248,16 @@ impl<K: Object> Keeper for Kept<K> {
     fn complete(&self) {
         let items = std::mem::take(&mut *self.listed());
         let mut handlers = self.handlers();
-        let mut tell = |event: Event<K>| handlers.iter_mut().for_each(|handler| handler(&event));
         for key in self.store.keys() {
-            if !items.contains_key(&key)
+            if items.get_key(&key).is_none()
                 && let Some(object) = self.store.remove(&key)
             {
-                tell(Event::Deleted(object));
+                tell(&mut handlers, &Event::Deleted(object));
             }
         }
-        items.into_values().for_each(|item| self.put(item, &mut tell));
+        for item in items.list() {
+            self.put(item, &mut handlers);
+        }
         drop(handlers);
         self.synced.cancel();
     }
@@ -262,11 +266,10 @@ impl<K: Object> Keeper for Kept<K> {
         let object = self.read(object)?;
         let at = object.resource_version().to_owned();
         let mut handlers = self.handlers();
-        let mut tell = |event: Event<K>| handlers.iter_mut().for_each(|handler| handler(&event));
         match change {
-            Change::Put => self.put(object, &mut tell),
-            Change::Remove if self.store.remove(&key_of(&object)).is_none() => {}
-            Change::Remove => tell(Event::Deleted(Arc::new(object))),
+            Change::Put => self.put(object, &mut handlers),
+            Change::Remove if self.store.remove(&key_of(&*object)).is_none() => {}
+            Change::Remove => tell(&mut handlers, &Event::Deleted(object)),
         }
         Ok(at)
     }
@@ -278,10 +281,32 @@ mod tests {
 
     use super::*;
 
+    fn kept() -> Kept<Service> {
+        let (listed, handlers, synced) = Default::default();
+        Kept { store: Store::new(), listed, handlers, trim: Arc::new(|_| {}), synced }
+    }
+
+    #[test]
+    fn a_list_counts_when_it_is_complete_and_as_it_is_then() {
+        let kept = kept();
+        let named = |name: &str| format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
+        let names = || kept.store.keys().into_iter().map(|key| key.name).collect::<Vec<_>>();
+        kept.changed(Change::Put, &named("old")).unwrap();
+        Keeper::listed(&kept, Change::Put, &named("of-a-broken-list")).unwrap();
+        kept.begin();
+        for name in ["c", "b", "a"] {
+            Keeper::listed(&kept, Change::Put, &named(name)).unwrap();
+        }
+        Keeper::listed(&kept, Change::Remove, &named("b")).unwrap();
+        assert_eq!(names(), ["old"]);
+        kept.complete();
+        assert_eq!(names(), ["a", "c"]);
+        assert!(kept.listed().is_empty(), "nothing is held twice");
+    }
+
     #[test]
     fn no_time_that_a_server_stores_stops_an_informer() {
-        let (listed, handlers, synced) = Default::default();
-        let kept = Kept::<Service> { store: Store::new(), listed, handlers, trim: Arc::new(|_| {}), synced };
+        let kept = kept();
         for time in ["null", r#""9999-12-31T23:59:59Z""#, r#""9999-12-30T23:00:00Z""#] {
             let json = format!(
                 r#"{{"metadata":{{"name":"a","resourceVersion":"7"}},"status":{{"conditions":[{{"lastTransitionTime":{time}}}]}}}}"#

@@ -1,24 +1,29 @@
 //! An informer's cache: objects by namespace and name, with indexes.
+//!
+//! Only [`Store`] knows their type. Its trees are the same code for every kind: `docs/decisions/0009-size.md`.
 
+use std::any::Any;
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::{Key, Object, key_of};
+use crate::{Key, Object};
 
-type IndexFn<K> = Arc<dyn Fn(&K) -> Vec<String> + Send + Sync>;
+type IndexFn = Box<dyn Fn(&Ordered) -> Vec<String> + Send + Sync>;
 
 /// A read handle on an informer's objects. Cheap to clone. Everything it lists is ordered by namespace and
 /// name. Objects are shared and never changed in place.
 pub struct Store<K> {
-    inner: Arc<RwLock<Core<K>>>,
+    inner: Arc<RwLock<Core>>,
+    kind: PhantomData<K>,
 }
 
 impl<K> Clone for Store<K> {
     fn clone(&self) -> Self {
-        Store { inner: self.inner.clone() }
+        Store { inner: self.inner.clone(), kind: PhantomData }
     }
 }
 
@@ -31,12 +36,12 @@ impl<K: Object> Default for Store<K> {
 impl<K: Object> Store<K> {
     /// An empty one. Informers make their own; tests of what reads stores fill one with [`Store::put`].
     pub fn new() -> Store<K> {
-        Store { inner: Arc::new(RwLock::new(Core::default())) }
+        Store { inner: Arc::default(), kind: PhantomData }
     }
 
     /// One object; `namespace` is empty for cluster-scoped kinds.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.read().objects.get(&(namespace, name) as &dyn Place).map(Ordered::object)
+        self.read().get(namespace, name).map(Ordered::object)
     }
 
     /// One object by its key.
@@ -51,11 +56,7 @@ impl<K: Object> Store<K> {
 
     /// All objects of one namespace.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        let first: (&str, &str) = (namespace, "");
-        let core = self.read();
-        let from_first =
-            core.objects.range::<dyn Place, _>((Bound::Included(&first as &dyn Place), Bound::Unbounded));
-        from_first.take_while(|object| object.0.namespace() == namespace).map(Ordered::object).collect()
+        self.read().in_namespace(namespace).map(Ordered::object).collect()
     }
 
     /// How many there are.
@@ -71,13 +72,7 @@ impl<K: Object> Store<K> {
     /// Adds an index: `values` says under which values an object is found. An index of that name stays as it
     /// is, so that several users may ask for the same one.
     pub fn add_index(&self, name: &'static str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
-        let mut core = self.write();
-        if core.indexes.contains_key(name) {
-            return;
-        }
-        let mut index = Index { values: Arc::new(values), found: BTreeMap::new() };
-        core.objects.iter().for_each(|object| index.put(&object.0, None));
-        core.indexes.insert(name, index);
+        self.write().add_index(name, Box::new(move |object| values(object.typed())));
     }
 
     /// The objects under a value of an index; none if there is no index of that name.
@@ -94,24 +89,24 @@ impl<K: Object> Store<K> {
 
     /// Sets an object and hands back what was there.
     pub fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
-        self.write().put(object)
+        self.write().put(Ordered(object)).map(Ordered::into_object)
     }
 
     /// Removes an object and hands it back.
     pub fn remove(&self, key: &Key) -> Option<Arc<K>> {
-        self.write().remove(key)
+        self.write().remove(key).map(Ordered::into_object)
     }
 
     /// The keys of all objects.
     pub fn keys(&self) -> Vec<Key> {
-        self.read().objects.iter().map(|object| key_of(&*object.0)).collect()
+        self.read().objects.iter().map(Ordered::key).collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Core<K>> {
+    fn read(&self) -> RwLockReadGuard<'_, Core> {
         self.inner.read().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Core<K>> {
+    fn write(&self) -> RwLockWriteGuard<'_, Core> {
         self.inner.write().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
@@ -147,42 +142,71 @@ impl Ord for dyn Place + '_ {
     }
 }
 
+/// An object of any kind.
+trait Stored: Any + Send + Sync {
+    fn namespace_and_name(&self) -> (&str, &str);
+}
+
+impl<K: Object> Stored for K {
+    fn namespace_and_name(&self) -> (&str, &str) {
+        (self.namespace(), self.name())
+    }
+}
+
 /// An object that sorts by its place, which so need not be kept a second time.
-struct Ordered<K>(Arc<K>);
+#[derive(Clone)]
+struct Ordered(Arc<dyn Stored>);
 
-impl<K> Ordered<K> {
-    fn object(&self) -> Arc<K> {
-        self.0.clone()
+impl Ordered {
+    fn key(&self) -> Key {
+        let (namespace, name) = self.place();
+        Key::new(namespace, name)
+    }
+
+    fn typed<K: Object>(&self) -> &K {
+        <dyn Any>::downcast_ref(&*self.0).unwrap_or_else(|| of_another_type())
+    }
+
+    fn object<K: Object>(&self) -> Arc<K> {
+        self.clone().into_object()
+    }
+
+    fn into_object<K: Object>(self) -> Arc<K> {
+        Arc::downcast(self.0).unwrap_or_else(|_| of_another_type())
     }
 }
 
-impl<K: Object> Place for Ordered<K> {
+fn of_another_type() -> ! {
+    unreachable!("objects come into a store by `put` alone, which takes one type")
+}
+
+impl Place for Ordered {
     fn place(&self) -> (&str, &str) {
-        (self.0.namespace(), self.0.name())
+        self.0.namespace_and_name()
     }
 }
 
-impl<'a, K: Object> Borrow<dyn Place + 'a> for Ordered<K> {
+impl<'a> Borrow<dyn Place + 'a> for Ordered {
     fn borrow(&self) -> &(dyn Place + 'a) {
         self
     }
 }
 
-impl<K: Object> PartialEq for Ordered<K> {
+impl PartialEq for Ordered {
     fn eq(&self, other: &Self) -> bool {
         self.place() == other.place()
     }
 }
 
-impl<K: Object> Eq for Ordered<K> {}
+impl Eq for Ordered {}
 
-impl<K: Object> PartialOrd for Ordered<K> {
+impl PartialOrd for Ordered {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<K: Object> Ord for Ordered<K> {
+impl Ord for Ordered {
     fn cmp(&self, other: &Self) -> Ordering {
         order(self.place(), other.place())
     }
@@ -195,38 +219,33 @@ fn order(one: (&str, &str), other: (&str, &str)) -> Ordering {
 }
 
 /// The synchronous heart of a store.
-struct Core<K> {
-    objects: BTreeSet<Ordered<K>>,
-    indexes: BTreeMap<&'static str, Index<K>>,
+#[derive(Default)]
+struct Core {
+    objects: BTreeSet<Ordered>,
+    indexes: BTreeMap<&'static str, Index>,
 }
 
-impl<K> Default for Core<K> {
-    fn default() -> Self {
-        Core { objects: BTreeSet::new(), indexes: BTreeMap::new() }
-    }
+struct Index {
+    values: IndexFn,
+    found: BTreeMap<String, BTreeSet<Ordered>>,
 }
 
-struct Index<K> {
-    values: IndexFn<K>,
-    found: BTreeMap<String, BTreeSet<Ordered<K>>>,
-}
-
-impl<K: Object> Index<K> {
+impl Index {
     /// In the place of `old`, which is mostly found under the same values.
-    fn put(&mut self, object: &Arc<K>, old: Option<&Arc<K>>) {
+    fn put(&mut self, object: &Ordered, old: Option<&Ordered>) {
         let values = (self.values)(object);
         if let Some(old) = old.filter(|old| (self.values)(old) != values) {
             self.remove(old);
         }
         for value in values {
-            self.found.entry(value).or_default().replace(Ordered(object.clone()));
+            self.found.entry(value).or_default().replace(object.clone());
         }
     }
 
-    fn remove(&mut self, object: &Arc<K>) {
+    fn remove(&mut self, object: &Ordered) {
         for value in (self.values)(object) {
             if let Some(objects) = self.found.get_mut(&value) {
-                objects.remove(&Ordered(object.clone()));
+                objects.remove(object);
                 if objects.is_empty() {
                     self.found.remove(&value);
                 }
@@ -235,17 +254,35 @@ impl<K: Object> Index<K> {
     }
 }
 
-impl<K: Object> Core<K> {
-    fn put(&mut self, object: Arc<K>) -> Option<Arc<K>> {
-        let old = self.objects.replace(Ordered(object.clone())).map(|old| old.0);
+impl Core {
+    fn get(&self, namespace: &str, name: &str) -> Option<&Ordered> {
+        self.objects.get(&(namespace, name) as &dyn Place)
+    }
+
+    fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Ordered> {
+        let first: &dyn Place = &(namespace, "");
+        let from_first = self.objects.range::<dyn Place, _>((Bound::Included(first), Bound::Unbounded));
+        from_first.take_while(move |object| object.place().0 == namespace)
+    }
+
+    fn add_index(&mut self, name: &'static str, values: IndexFn) {
+        self.indexes.entry(name).or_insert_with(|| {
+            let mut index = Index { values, found: BTreeMap::new() };
+            self.objects.iter().for_each(|object| index.put(object, None));
+            index
+        });
+    }
+
+    fn put(&mut self, object: Ordered) -> Option<Ordered> {
+        let old = self.objects.replace(object.clone());
         for index in self.indexes.values_mut() {
             index.put(&object, old.as_ref());
         }
         old
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Arc<K>> {
-        let old = self.objects.take(&(&*key.namespace, &*key.name) as &dyn Place)?.0;
+    fn remove(&mut self, key: &Key) -> Option<Ordered> {
+        let old = self.objects.take(&(&*key.namespace, &*key.name) as &dyn Place)?;
         for index in self.indexes.values_mut() {
             index.remove(&old);
         }
@@ -256,6 +293,7 @@ impl<K: Object> Core<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key_of;
     use api::core::v1::Pod;
 
     fn pod(namespace: &str, name: &str, node: &str) -> Arc<Pod> {
