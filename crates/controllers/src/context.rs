@@ -14,6 +14,7 @@ use client::{
     Client, Event, Informer, Key, Kind, PartialObject, Recorder, SharedInformers, WorkQueue, key_of,
 };
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -23,6 +24,10 @@ use crate::{Config, Error, Metrics, Result};
 
 /// When to look again where an informer is behind what was written. Mostly it catches up before that, and says so.
 const BEHIND: Duration = Duration::from_millis(100);
+
+/// What a worker does with an item. Boxed, so that controllers share the workers' code, and so that a sync's state, 50 KB
+/// for some, is there only while there is something to do.
+type SyncFn<T> = Box<dyn Fn(T) -> BoxFuture<'static, Result<()>> + Send>;
 
 /// Handed to each controller at its start.
 #[derive(Clone)]
@@ -75,43 +80,48 @@ impl Context {
             queue.measure(metrics, name);
         }
         for _ in 0..workers {
-            let (queue, sync, context) = (queue.clone(), sync.clone(), self.clone());
-            self.spawn(async move {
-                if !context.informers.wait_for_sync(&context.shutdown).await {
-                    return;
+            let sync = sync.clone();
+            let sync: SyncFn<T> = Box::new(move |item| Box::pin(sync(item)));
+            self.spawn(self.clone().worker(name, queue.clone(), sync));
+        }
+    }
+
+    async fn worker<T>(self, name: &'static str, queue: WorkQueue<T>, sync: SyncFn<T>)
+    where
+        T: Ord + Hash + Clone + std::fmt::Debug,
+    {
+        if !self.informers.wait_for_sync(&self.shutdown).await {
+            return;
+        }
+        while let Some(item) = queue.get().await {
+            let synced = AssertUnwindSafe(sync(item.clone())).catch_unwind().await;
+            // Else a few objects that a fault trips over would leave no worker for all others.
+            let Ok(synced) = synced else {
+                tracing::error!(controller = name, ?item, "sync panicked");
+                queue.add_rate_limited(item.clone());
+                queue.done(&item);
+                continue;
+            };
+            match synced {
+                Ok(()) => queue.forget(&item),
+                // Nothing can be made in a namespace that goes, and what is there goes with it.
+                Err(error) if error.client().is_some_and(|e| e.is_namespace_terminating()) => {
+                    queue.forget(&item);
                 }
-                while let Some(item) = queue.get().await {
-                    // On the heap only while there is something to do: of some syncs the state takes 50 KB for each worker.
-                    let synced = AssertUnwindSafe(Box::pin(sync(item.clone()))).catch_unwind().await;
-                    // Else a few objects that a fault trips over would leave no worker for all others.
-                    let Ok(synced) = synced else {
-                        tracing::error!(controller = name, ?item, "sync panicked");
-                        queue.add_rate_limited(item.clone());
-                        queue.done(&item);
-                        continue;
-                    };
-                    match synced {
-                        Ok(()) => queue.forget(&item),
-                        // Nothing can be made in a namespace that goes, and what is there goes with it.
-                        Err(error) if error.client().is_some_and(|e| e.is_namespace_terminating()) => {
-                            queue.forget(&item);
-                        }
-                        Err(error) => {
-                            if error.is_race() {
-                                tracing::debug!(controller = name, ?item, error = %error.chain(), "sync again");
-                            } else {
-                                tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
-                            }
-                            match error {
-                                // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
-                                Error::Behind(_) => queue.add_after(item.clone(), BEHIND),
-                                _ => queue.add_rate_limited(item.clone()),
-                            }
-                        }
+                Err(error) => {
+                    if error.is_race() {
+                        tracing::debug!(controller = name, ?item, error = %error.chain(), "sync again");
+                    } else {
+                        tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
                     }
-                    queue.done(&item);
+                    match error {
+                        // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
+                        Error::Behind(_) => queue.add_after(item.clone(), BEHIND),
+                        _ => queue.add_rate_limited(item.clone()),
+                    }
                 }
-            });
+            }
+            queue.done(&item);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What the API server would do to a pod, for one that comes from a file: defaults and validation.
 
+use api::Read;
 use api::core::v1::Pod;
 use apimachinery::codec::normal::normalize;
 use apimachinery::field::{self, ErrorList, Path};
@@ -40,7 +41,7 @@ pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
     if let Some(what) = api_reference(&pod) {
         return Err(format!("a static pod may not refer to objects of the API, and it has {what}"));
     }
-    tree::from_value(pod).map_err(|e| e.to_string())
+    Pod::read_exactly(&pod.to_string()).map_err(|e| e.to_string())
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::Read;
 use api::core::v1::{self, PersistentVolume};
 use api::meta::v1::DeleteOptions;
 use client::{Key, Kind, key_of};
@@ -58,7 +59,7 @@ fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
         "spec": {"activeDeadlineSeconds": deadline(volume, least), "restartPolicy": "Never", "volumes": [source],
             "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh"], "args": ["-c", SCRUB],
                 "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}]}]}});
-    tree::from_value(pod).ok()
+    v1::Pod::read_exactly(&pod.to_string()).ok()
 }
 
 impl Controller {
