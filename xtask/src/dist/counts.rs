@@ -13,6 +13,11 @@ pub fn raw() -> PathBuf {
     target().join("dist/counts")
 }
 
+/// The counts up to the end of the last stage, put together.
+fn so_far() -> PathBuf {
+    target().join("dist/stage.profdata")
+}
+
 /// All counts, for the compiler.
 pub fn profile() -> PathBuf {
     target().join("dist/counts.profdata")
@@ -40,23 +45,18 @@ impl Counts {
 
     /// Notes which functions have run so far, in processes that have ended.
     pub fn end_stage(&mut self) -> Result<()> {
-        let so_far = target().join("dist/stage.profdata");
-        self.merge(&so_far)?;
-        let covered = output(Command::new(&self.tool).args(["show", "--covered"]).arg(so_far))?;
+        execute(Command::new(&self.tool).args(["merge", "-o"]).arg(so_far()).arg(raw()))?;
+        let covered = output(Command::new(&self.tool).args(["show", "--covered"]).arg(so_far()))?;
         ensure!(!covered.is_empty(), "nothing was counted in {}", raw().display());
         self.covered.push_str(&covered);
         Ok(())
     }
 
-    /// Writes [`profile`] and [`order`].
+    /// Writes [`profile`] and [`order`], of the stages that have ended.
     pub fn keep(self) -> Result<()> {
-        self.merge(&profile())?;
+        std::fs::rename(so_far(), profile()).with_context(|| format!("writing {}", profile().display()))?;
         std::fs::write(order(), symbols(&self.covered).join("\n"))
             .with_context(|| format!("writing {}", order().display()))
-    }
-
-    fn merge(&self, into: &Path) -> Result<()> {
-        execute(Command::new(&self.tool).args(["merge", "-o"]).arg(into).arg(raw()))
     }
 }
 
