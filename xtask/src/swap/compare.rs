@@ -358,15 +358,19 @@ fn errors(text: &mut String, component: &str, logs: &Pair<String>) -> Result<()>
         writeln!(text, "| {place} | {} | {} | {} |", cell(&here), cell(&there), example.replace('|', "\\|"))?;
     }
     let panics = logs.each_ref().map(|log| log.lines().filter(|line| line.contains("panic")).count());
-    let lost = logs.each_ref().map(|log| {
-        log.lines().filter(|line| line.contains("lost lease") || line.contains("leaderelection lost")).count()
-    });
+    let lost = logs.each_ref().map(|log| elections_lost(log));
     writeln!(
         text,
         "\npanics: {} and {}; leader elections lost: {} and {}",
         panics[0], panics[1], lost[0], lost[1]
     )?;
     Ok(())
+}
+
+/// Upstream's scheduler says it with a capital letter, its controller manager without.
+fn elections_lost(log: &str) -> usize {
+    let log = log.to_lowercase();
+    log.lines().filter(|line| line.contains("lost lease") || line.contains("leaderelection lost")).count()
 }
 
 fn lines(log: &str) -> BTreeMap<String, (usize, String)> {
@@ -423,6 +427,12 @@ mod tests {
                 BTreeSet::from_iter(flat)
             });
         assert_eq!(fewer.symmetric_difference(&more).count(), 1);
+    }
+
+    #[test]
+    fn lost_elections_of_both_components_count() {
+        let log = "] \"Leaderelection lost\"\n] \"leaderelection lost/stopped\"\nleaderelection.go:1] fine";
+        assert_eq!(elections_lost(log), 2);
     }
 
     #[test]
