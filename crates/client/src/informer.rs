@@ -62,7 +62,7 @@ struct Inner<K> {
 struct Kept<K> {
     store: Store<K>,
     /// What has come of the list that is on its way.
-    listed: Mutex<Store<K>>,
+    listed: Store<K>,
     /// Held while the store changes and handlers run: so handlers see changes in order, and one that is added
     /// later neither misses a change nor sees one twice.
     handlers: Mutex<Vec<Handler<K>>>,
@@ -126,7 +126,7 @@ impl<K: Object> Informer<K> {
             field_selector: params.field_selector,
             ..ListParams::default()
         };
-        let (listed, handlers, synced) = (Mutex::default(), Mutex::default(), CancellationToken::new());
+        let (listed, handlers, synced) = (Store::new(), Mutex::default(), CancellationToken::new());
         let kept = Kept { store: Store::new(), listed, handlers, trim, synced };
         let namespace = namespace.into();
         let reflector = Reflector { client, gvr, namespace, params, accept_list, accept_watch, entropy };
@@ -225,28 +225,24 @@ impl<K: Object> Kept<K> {
     fn handlers(&self) -> MutexGuard<'_, Vec<Handler<K>>> {
         self.handlers.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn listed(&self) -> MutexGuard<'_, Store<K>> {
-        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<K: Object> Keeper for Kept<K> {
     fn begin(&self) {
-        *self.listed() = Store::new();
+        self.listed.take();
     }
 
     fn listed(&self, change: Change, object: &str) -> Result<()> {
         let object = self.read(object)?;
         match change {
-            Change::Put => drop(self.listed().put(object)),
-            Change::Remove => drop(self.listed().remove(&key_of(&*object))),
+            Change::Put => drop(self.listed.put(object)),
+            Change::Remove => drop(self.listed.remove(&key_of(&*object))),
         }
         Ok(())
     }
 
     fn complete(&self) {
-        let items = std::mem::take(&mut *self.listed());
+        let items = self.listed.take();
         let mut handlers = self.handlers();
         for key in self.store.keys() {
             if items.get_key(&key).is_none()
@@ -292,16 +288,16 @@ mod tests {
         let named = |name: &str| format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
         let names = || kept.store.keys().into_iter().map(|key| key.name).collect::<Vec<_>>();
         kept.changed(Change::Put, &named("old")).unwrap();
-        Keeper::listed(&kept, Change::Put, &named("of-a-broken-list")).unwrap();
+        kept.listed(Change::Put, &named("of-a-broken-list")).unwrap();
         kept.begin();
         for name in ["c", "b", "a"] {
-            Keeper::listed(&kept, Change::Put, &named(name)).unwrap();
+            kept.listed(Change::Put, &named(name)).unwrap();
         }
-        Keeper::listed(&kept, Change::Remove, &named("b")).unwrap();
+        kept.listed(Change::Remove, &named("b")).unwrap();
         assert_eq!(names(), ["old"]);
         kept.complete();
         assert_eq!(names(), ["a", "c"]);
-        assert!(kept.listed().is_empty(), "nothing is held twice");
+        assert!(kept.listed.is_empty(), "nothing is held twice");
     }
 
     #[test]

@@ -42,8 +42,8 @@ pub struct Metrics {
     running: Arc<Mutex<BTreeMap<String, Running>>>,
 }
 
-/// Since when items of a queue are worked on, each under a number of its own.
-type Running = Arc<Mutex<BTreeMap<u64, Instant>>>;
+/// Since when items of a queue are worked on. No more than it has workers.
+type Running = Arc<Mutex<Vec<Instant>>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -113,7 +113,7 @@ impl Metrics {
     /// Brings up to date what changes by itself: to be called before the registry is read.
     pub fn refresh(&self) {
         for (name, running) in &*lock(&self.running) {
-            let times: Vec<f64> = lock(running).values().map(|begun| begun.elapsed().as_secs_f64()).collect();
+            let times: Vec<f64> = lock(running).iter().map(|begun| begun.elapsed().as_secs_f64()).collect();
             let labels = vec![("name", name.clone())];
             self.unfinished.get_or_create(&labels).set(times.iter().sum());
             self.longest.get_or_create(&labels).set(times.into_iter().fold(0.0, f64::max));
@@ -137,7 +137,7 @@ impl Metrics {
     }
 
     /// What one queue counts with.
-    pub(crate) fn queue<T>(&self, name: &str) -> Meter<T> {
+    pub(crate) fn queue(&self, name: &str) -> Meter {
         let labels = vec![("name", name.to_owned())];
         Meter {
             depth: self.depth.get_or_create_owned(&labels),
@@ -145,32 +145,25 @@ impl Metrics {
             retries: self.retries.get_or_create_owned(&labels),
             waited: self.waited.get_or_create_owned(&labels),
             worked: self.worked.get_or_create_owned(&labels),
-            added: BTreeMap::new(),
-            begun: BTreeMap::new(),
-            taken: 0,
             running: lock(&self.running).entry(name.to_owned()).or_default().clone(),
         }
     }
 }
 
-/// The counters of one queue, and since when items wait and are worked on.
-pub(crate) struct Meter<T> {
+/// The counters of one queue.
+pub(crate) struct Meter {
     depth: Gauge,
     adds: Counter,
     retries: Counter,
     waited: Histogram,
     worked: Histogram,
-    added: BTreeMap<T, Instant>,
-    begun: BTreeMap<T, u64>,
-    taken: u64,
     running: Running,
 }
 
-impl<T: Ord + Clone> Meter<T> {
+impl Meter {
     /// An item was added; `depth` items wait now.
-    pub(crate) fn added(&mut self, item: &T, depth: usize) {
+    pub(crate) fn added(&self, depth: usize) {
         self.adds.inc();
-        self.added.entry(item.clone()).or_insert_with(Instant::now);
         self.set_depth(depth);
     }
 
@@ -178,25 +171,21 @@ impl<T: Ord + Clone> Meter<T> {
         self.retries.inc();
     }
 
-    /// A worker took an item.
-    pub(crate) fn taken(&mut self, item: &T, depth: usize) {
-        let now = Instant::now();
-        if let Some(added) = self.added.remove(item) {
-            self.waited.observe((now - added).as_secs_f64());
-        }
-        self.taken += 1;
-        self.begun.insert(item.clone(), self.taken);
-        lock(&self.running).insert(self.taken, now);
+    /// A worker took an item that has waited since `added`.
+    pub(crate) fn taken(&self, added: Instant, now: Instant, depth: usize) {
+        self.waited.observe((now - added).as_secs_f64());
+        lock(&self.running).push(now);
         self.set_depth(depth);
     }
 
-    /// The worker is done with it.
-    pub(crate) fn done(&mut self, item: &T, depth: usize) {
-        let begun = self.begun.remove(item).and_then(|number| lock(&self.running).remove(&number));
-        if let Some(begun) = begun {
-            self.worked.observe(begun.elapsed().as_secs_f64());
-        }
+    /// A worker is done with an item that it took at `begun`.
+    pub(crate) fn done(&self, begun: Instant, depth: usize) {
+        self.worked.observe(begun.elapsed().as_secs_f64());
         self.set_depth(depth);
+        let mut running = lock(&self.running);
+        if let Some(at) = running.iter().position(|since| *since == begun) {
+            running.swap_remove(at);
+        }
     }
 
     fn set_depth(&self, depth: usize) {

@@ -1,7 +1,6 @@
 //! The work queue of a controller.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::Hash;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -35,13 +34,13 @@ struct Inner<T> {
     changed: Notify,
 }
 
-impl<T: Ord + Hash + Clone> Default for WorkQueue<T> {
+impl<T: Ord + Clone> Default for WorkQueue<T> {
     fn default() -> Self {
         WorkQueue::new()
     }
 }
 
-impl<T: Ord + Hash + Clone> WorkQueue<T> {
+impl<T: Ord + Clone> WorkQueue<T> {
     /// An empty queue.
     pub fn new() -> WorkQueue<T> {
         WorkQueue { inner: Arc::new(Inner { core: Mutex::new(Core::default()), changed: Notify::new() }) }
@@ -55,16 +54,13 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
     }
 
     /// Counts from now on what goes through, under this name.
-    pub fn measure(&self, metrics: &Metrics, name: &str)
-    where
-        T: Send + 'static,
-    {
+    pub fn measure(&self, metrics: &Metrics, name: &str) {
         self.core().meter = Some(metrics.queue(name));
     }
 
     /// Adds an item, unless it waits in the queue already.
     pub fn add(&self, item: T) {
-        if self.core().add(item) {
+        if self.core().add(item, Instant::now()) {
             self.inner.changed.notify_one();
         }
     }
@@ -109,8 +105,9 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
             changed.as_mut().enable();
             let next = {
                 let mut core = self.core();
-                core.advance(Instant::now());
-                if let Some(item) = core.take() {
+                let now = Instant::now();
+                core.advance(now);
+                if let Some(item) = core.take(now) {
                     // This may have been the only one who waited for what is delayed.
                     if !core.queue.is_empty() || !core.delayed.is_empty() {
                         self.inner.changed.notify_one();
@@ -168,9 +165,10 @@ impl<T: Ord + Hash + Clone> WorkQueue<T> {
 /// The synchronous heart: time comes in as an argument.
 struct Core<T> {
     queue: VecDeque<T>,
-    /// In the queue, or to be put there when processing ends.
-    dirty: BTreeSet<T>,
-    processing: BTreeSet<T>,
+    /// In the queue, or to be put there when processing ends; and since when.
+    dirty: BTreeMap<T, Instant>,
+    /// With a worker, and since when.
+    processing: BTreeMap<T, Instant>,
     /// Delayed items by the time they are due; the number keeps the order of equal times.
     delayed: BTreeMap<(Instant, u64), T>,
     due: BTreeMap<T, (Instant, u64)>,
@@ -179,15 +177,15 @@ struct Core<T> {
     /// After the first failure, and the longest.
     delays: (Duration, Duration),
     closed: bool,
-    meter: Option<Meter<T>>,
+    meter: Option<Meter>,
 }
 
 impl<T> Default for Core<T> {
     fn default() -> Self {
         Core {
             queue: VecDeque::new(),
-            dirty: BTreeSet::new(),
-            processing: BTreeSet::new(),
+            dirty: BTreeMap::new(),
+            processing: BTreeMap::new(),
             delayed: BTreeMap::new(),
             due: BTreeMap::new(),
             added: 0,
@@ -201,18 +199,18 @@ impl<T> Default for Core<T> {
 
 impl<T: Ord + Clone> Core<T> {
     /// Whether there is more to take now.
-    fn add(&mut self, item: T) -> bool {
-        if self.closed || self.dirty.contains(&item) {
+    fn add(&mut self, item: T, now: Instant) -> bool {
+        if self.closed || self.dirty.contains_key(&item) {
             return false;
         }
-        let queued = !self.processing.contains(&item);
+        let queued = !self.processing.contains_key(&item);
         if queued {
             self.queue.push_back(item.clone());
         }
-        if let Some(meter) = &mut self.meter {
-            meter.added(&item, self.queue.len());
+        if let Some(meter) = &self.meter {
+            meter.added(self.queue.len());
         }
-        self.dirty.insert(item);
+        self.dirty.insert(item, now);
         queued
     }
 
@@ -246,7 +244,7 @@ impl<T: Ord + Clone> Core<T> {
             }
             let item = entry.remove();
             self.due.remove(&item);
-            self.add(item);
+            self.add(item, now);
         }
     }
 
@@ -254,24 +252,25 @@ impl<T: Ord + Clone> Core<T> {
         self.delayed.first_key_value().map(|(key, _)| key.0)
     }
 
-    fn take(&mut self) -> Option<T> {
+    fn take(&mut self, now: Instant) -> Option<T> {
         let item = self.queue.pop_front()?;
-        self.dirty.remove(&item);
-        self.processing.insert(item.clone());
-        if let Some(meter) = &mut self.meter {
-            meter.taken(&item, self.queue.len());
+        let (same, added) = self.dirty.remove_entry(&item)?;
+        self.processing.insert(same, now);
+        if let Some(meter) = &self.meter {
+            meter.taken(added, now, self.queue.len());
         }
         Some(item)
     }
 
     /// Whether there is more to take now.
     fn done(&mut self, item: &T) -> bool {
-        let again = self.processing.remove(item) && self.dirty.contains(item);
+        let Some(begun) = self.processing.remove(item) else { return false };
+        let again = self.dirty.contains_key(item);
         if again {
             self.queue.push_back(item.clone());
         }
-        if let Some(meter) = &mut self.meter {
-            meter.done(item, self.queue.len());
+        if let Some(meter) = &self.meter {
+            meter.done(begun, self.queue.len());
         }
         again
     }
@@ -331,6 +330,31 @@ mod tests {
             "workqueue_work_duration_seconds_sum{name=\"q\"} 50.0",
         ] {
             assert!(text.contains(line), "{line} is not in {text}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unfinished_work_is_that_of_all_queues_of_a_name() {
+        let (queues, metrics) = ([WorkQueue::new(), WorkQueue::new()], Metrics::default());
+        let mut registry = prometheus_client::registry::Registry::default();
+        metrics.register(&mut registry);
+        for queue in &queues {
+            queue.measure(&metrics, "q");
+            for item in ["a", "b"] {
+                queue.add(item);
+                assert_eq!(queue.get().await, Some(item));
+            }
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        for (queue, item, sum, longest) in
+            [(0, "a", 40, 20), (0, "a", 40, 20), (0, "b", 20, 10), (1, "b", 10, 10)]
+        {
+            queues[queue].done(&item);
+            metrics.refresh();
+            let mut text = String::new();
+            prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+            assert!(text.contains(&format!("unfinished_work_seconds{{name=\"q\"}} {sum}.0")), "{text}");
+            assert!(text.contains(&format!("running_processor_seconds{{name=\"q\"}} {longest}.0")), "{text}");
         }
     }
 

@@ -102,6 +102,11 @@ impl<K: Object> Store<K> {
         self.read().objects.iter().map(Ordered::key).collect()
     }
 
+    /// Moves all objects and indexes to a new store, and leaves this one empty.
+    pub(crate) fn take(&self) -> Store<K> {
+        Store { inner: Arc::new(RwLock::new(std::mem::take(&mut self.write()))), kind: PhantomData }
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Core> {
         self.inner.read().unwrap_or_else(|poisoned| poisoned.into_inner())
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::hash::Hash;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +71,7 @@ impl Context {
     /// every informer that this controller asked for has its first list. `name` is what the queue is counted under, upstream's.
     pub(crate) fn work<T, F, Fut>(&self, name: &'static str, queue: &WorkQueue<T>, workers: usize, sync: F)
     where
-        T: Ord + Hash + Clone + std::fmt::Debug + Send + 'static,
+        T: Ord + Clone + std::fmt::Debug + Send + 'static,
         F: Fn(T) -> Fut + Clone + Send + 'static,
         Fut: Future<Output = Result<()>> + Send + 'static,
     {
@@ -88,7 +87,7 @@ impl Context {
 
     async fn worker<T>(self, name: &'static str, queue: WorkQueue<T>, sync: SyncFn<T>)
     where
-        T: Ord + Hash + Clone + std::fmt::Debug,
+        T: Ord + Clone + std::fmt::Debug,
     {
         if !self.informers.wait_for_sync(&self.shutdown).await {
             return;
