@@ -41,7 +41,7 @@ pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
     if let Some(what) = api_reference(&pod) {
         return Err(format!("a static pod may not refer to objects of the API, and it has {what}"));
     }
-    Pod::read_exactly(&pod.to_string()).map_err(|e| e.to_string())
+    Pod::read(&pod.to_string()).map_err(|e| e.to_string())
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -110,6 +110,13 @@ mod tests {
             let got = checked(manifest(key, value), "n").err().unwrap_or_default();
             assert!(got.contains(expect) && got.is_empty() == expect.is_empty(), "{expect}: {got}");
         }
+    }
+
+    #[test]
+    fn a_time_that_the_api_takes_is_taken() {
+        let mut pod = manifest("hostname", json!("h"));
+        pod["metadata"]["creationTimestamp"] = json!("9999-12-31T23:59:59Z");
+        assert_eq!(checked(pod, "n").err(), None);
     }
 
     #[test]
