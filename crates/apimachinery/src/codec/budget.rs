@@ -20,6 +20,9 @@ const ENTRY: usize = size_of::<(Text, Value)>();
 /// Of a list.
 const ELEMENT: usize = size_of::<Value>();
 
+/// So many entries or elements a map or list may have room for when it gets its first.
+pub(super) const FIRST_ROOM: usize = 4;
+
 /// How an object is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
@@ -88,9 +91,9 @@ impl Budget {
         self.grow(before, ELEMENT)
     }
 
-    /// The first takes room for four. While it grows, each is there in the old place, and twice in the new.
+    /// While it grows, each is there in the old place, and twice in the new.
     fn grow(&mut self, before: usize, size: usize) -> Result<(), Exhausted> {
-        self.spend(if before == 0 { 4 * size } else { 3 * size })
+        self.spend(if before == 0 { FIRST_ROOM * size } else { 3 * size })
     }
 
     /// All that is inside a value which is there already.

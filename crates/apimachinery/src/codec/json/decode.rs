@@ -3,6 +3,7 @@
 use tree::{Map, Value};
 
 use super::super::MOST_SAID;
+use super::super::budget::FIRST_ROOM;
 use super::super::normal::{self, Misfit, Scalar, Step, Trail};
 use super::super::{Decoded, Error, whole};
 use super::lex::{Lexer, Token};
@@ -122,6 +123,10 @@ impl<'s, 'a> Decoder<'s, 'a> {
             };
             let field = &ty.fields[at];
             self.lexer.budget.entry(object.len())?;
+            // Only now that the budget has paid for it.
+            if object.is_empty() {
+                object = Map::with_capacity(ty.fields.len().min(FIRST_ROOM));
+            }
             if seen.insert(at) {
                 self.strict("duplicate", &key);
                 object.remove(&*field.name);
@@ -154,6 +159,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
     fn value(&mut self, shape: &'s Shape, token: Token<'a>) -> Result<Option<Value>, Error> {
         Ok(match (shape, token) {
             (_, Token::Null) => None,
+            (Shape::String, Token::String(text)) => Some(Value::String(text.into())),
             (Shape::FieldsV1, token) => {
                 Some(Value::String(super::compact_rest(&mut self.lexer, token)?.into()))
             }

@@ -119,7 +119,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// In an object: the next key with its colon, or `None` and the object is over.
-    #[inline]
+    #[inline(always)]
     pub(super) fn key(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, Error> {
         self.space();
         match (self.peek(), first) {
@@ -277,7 +277,7 @@ impl<'a> Lexer<'a> {
         Ok(&self.text[begin..self.at])
     }
 
-    #[inline]
+    #[inline(always)]
     fn string(&mut self) -> Result<Cow<'a, str>, Error> {
         self.at += 1;
         let begin = self.at;

@@ -148,12 +148,20 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
 
     /// The value itself. A visitor that makes values puts together the very same, but reads JSON that is carried as
     /// text twice over and asks of every key whether it is a special one.
+    #[inline(always)]
     fn build(self) -> Result<Value, Error> {
         match self.what {
-            What::Message(ty, bytes) => self.build_message(ty, bytes),
+            What::One(Shape::String, datum) => Ok(Value::String(tree::Text::new(read::text(datum.bytes()?)))),
             What::One(Shape::Message(id), datum) => self.build_message(self.type_of(*id), datum.bytes()?),
+            _ => self.build_other(),
+        }
+    }
+
+    /// All but texts and messages, which are most and are spared this call.
+    fn build_other(self) -> Result<Value, Error> {
+        match self.what {
+            What::Message(ty, bytes) => self.build_message(ty, bytes),
             What::Zero(Shape::Message(id)) => self.build_message(self.type_of(*id), &[]),
-            What::One(Shape::String, datum) => Ok(Value::String(read::text(datum.bytes()?).into())),
             What::One(Shape::FieldsV1, datum) => match read::wrapped(datum.bytes()?)? {
                 b"" | b"null" => Ok(Value::Null),
                 raw => json::compacted(raw).map(Value::from).map_err(|e| Error::Json(e.to_string())),
@@ -406,7 +414,15 @@ struct Fields<'c, 's, 'a> {
 }
 
 impl<'s, 'a> Fields<'_, 's, 'a> {
+    /// The name of the next field, whose value is kept. Here, so that not every type has a copy of [`Fields::advance`].
+    fn next_name(&mut self) -> Result<Option<&'s str>, Error> {
+        let Some((field, what)) = self.advance()? else { return Ok(None) };
+        self.value = Some(what);
+        Ok(Some(&field.name))
+    }
+
     /// The next field that normal form has.
+    #[inline(always)]
     fn advance(&mut self) -> Result<Option<(&'s Field, What<'s, 'a>)>, Error> {
         let ty = self.ty;
         loop {
@@ -430,6 +446,7 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
     }
 
     /// What normal form holds for a field whose entries are `from..to`.
+    #[inline(always)]
     fn settle(&self, field: &'s Field, from: usize, to: usize) -> Result<Option<What<'s, 'a>>, Error> {
         let nulls = self.node.context.nulls;
         if from == to {
@@ -463,10 +480,7 @@ impl<'de> MapAccess<'de> for Fields<'_, '_, '_> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
-        let Some((field, what)) = self.advance()? else { return Ok(None) };
-        self.value = Some(what);
-        let name: StrDeserializer<Error> = (*field.name).into_deserializer();
-        seed.deserialize(name).map(Some)
+        self.next_name()?.map(|name| seed.deserialize(StrDeserializer::new(name))).transpose()
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {

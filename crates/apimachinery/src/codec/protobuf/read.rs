@@ -13,7 +13,8 @@ use crate::time::{self, Moment};
 pub(super) enum Datum<'a> {
     Varint(u64),
     Fixed64(u64),
-    Fixed32(u32),
+    /// No field of the API is one.
+    Fixed32,
     Bytes(&'a [u8]),
 }
 
@@ -51,6 +52,7 @@ impl<'a> Datum<'a> {
 
 /// What Go would write of a text: bytes that are no UTF-8 are replaced. Nearly always there are none, which
 /// `from_utf8_lossy` alone takes long to find out.
+#[inline]
 pub(super) fn text(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
@@ -105,8 +107,26 @@ impl<'a> Fields<'a> {
     }
 
     /// The next tag and value.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Result<Option<(u32, Datum<'a>)>, Error> {
+        match self.short() {
+            Some((tag, bytes)) => Ok(Some((tag, Datum::Bytes(bytes)))),
+            None if self.rest.is_empty() => Ok(None),
+            None => self.any(),
+        }
+    }
+
+    /// The next field, if it is a text or message whose tag and length take a byte each, as most do.
+    #[inline]
+    fn short(&mut self) -> Option<(u32, &'a [u8])> {
+        let [key @ 0..0x80, length @ 0..0x80, rest @ ..] = self.rest else { return None };
+        let (bytes, rest) = rest.split_at_checked(usize::from(*length)).filter(|_| key & 7 == 2)?;
+        self.rest = rest;
+        Some((u32::from(key >> 3), bytes))
+    }
+
+    /// [`Fields::next`] of whatever sort.
+    fn any(&mut self) -> Result<Option<(u32, Datum<'a>)>, Error> {
         loop {
             if self.rest.is_empty() {
                 return Ok(None);
@@ -128,8 +148,8 @@ impl<'a> Fields<'a> {
                     continue;
                 }
                 5 => {
-                    let bytes = self.take(4)?;
-                    Datum::Fixed32(u32::from_le_bytes(bytes.try_into().map_err(|_| Error::Truncated)?))
+                    self.take(4)?;
+                    Datum::Fixed32
                 }
                 _ => return Err(Error::WireType),
             };
@@ -321,4 +341,21 @@ pub(super) fn union(bytes: &[u8], or_bool: bool) -> Result<Union<'_>, Error> {
         }
     }
     Ok(union)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_fields_are_read_as_any() {
+        let mut message = [1; 140];
+        for start in 0..=u16::MAX {
+            message[..2].copy_from_slice(&start.to_le_bytes());
+            for length in [0, 1, 2, 3, 128, 129, 140] {
+                let (mut one, mut other) = (Fields::new(&message[..length]), Fields::new(&message[..length]));
+                assert_eq!((one.next(), one.rest), (other.any(), other.rest));
+            }
+        }
+    }
 }

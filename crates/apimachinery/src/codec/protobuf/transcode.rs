@@ -410,6 +410,7 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
 }
 
 /// A value field that is there and left out of JSON: `omit` is not `Never`.
+#[inline(always)]
 pub(super) fn is_omitted(field: &Field, datum: Datum) -> Result<bool, Error> {
     Ok(match &field.shape {
         Shape::String => datum.bytes()?.is_empty(),

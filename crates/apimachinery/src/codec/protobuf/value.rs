@@ -131,9 +131,9 @@ impl Out {
     }
 
     fn text(&mut self, tag: u16, bytes: &[u8]) {
+        let end = self.len();
         self.put(bytes);
-        self.varint(bytes.len() as u64);
-        self.key(tag, 2);
+        self.close(tag, end);
     }
 
     fn int(&mut self, tag: u16, value: i64) {
@@ -143,8 +143,13 @@ impl Out {
 
     /// Makes what was put since there were `end` bytes the contents of a field.
     fn close(&mut self, tag: u16, end: usize) {
-        self.varint((self.len() - end) as u64);
-        self.key(tag, 2);
+        match (tag, self.len() - end) {
+            (..0x10, length @ ..0x80) => self.put(&[(tag as u8) << 3 | 2, length as u8]),
+            (_, length) => {
+                self.varint(length as u64);
+                self.key(tag, 2);
+            }
+        }
     }
 }
 

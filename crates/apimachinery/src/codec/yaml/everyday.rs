@@ -17,17 +17,19 @@ const MOST: usize = 30_000;
 /// The document, if every line of it is of the plain sort. It is what [`super::document`] reads, and no key is there twice.
 pub(super) fn read(text: &str) -> Option<Value> {
     let text = text.strip_prefix("---\n").unwrap_or(text);
-    if !text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {
+    // Without an early end, the compiler takes many in a step.
+    if !text.bytes().fold(true, |plain, byte| plain & ((b' '..=b'~').contains(&byte) | (byte == b'\n'))) {
         return None;
     }
-    let mut lines = Vec::new();
-    for line in text.lines() {
-        let content = line.trim_start_matches(' ');
+    let (mut lines, mut begin) = (Vec::new(), 0);
+    for end in memchr::memchr_iter(b'\n', text.as_bytes()).chain([text.len()]) {
+        let line = &text[std::mem::replace(&mut begin, end + 1)..end];
+        let content = line.trim_ascii_start();
         if !content.is_empty() && !content.starts_with('#') {
             if lines.len() == MOST {
                 return None;
             }
-            lines.push((line.len() - content.len(), content.trim_end_matches(' ')));
+            lines.push((line.len() - content.len(), content.trim_ascii_end()));
         }
     }
     let (indent, _) = *lines.first()?;
@@ -87,7 +89,7 @@ impl<'a> Reader<'a> {
     }
 
     fn map(&mut self, indent: usize, depth: usize) -> Option<Value> {
-        let mut map = Map::new();
+        let mut map = Map::with_capacity(2);
         while let Some(line) = self.line(indent).ok()? {
             let (key, rest) = entry(line)?;
             self.next += 1;
@@ -109,31 +111,31 @@ impl<'a> Reader<'a> {
 
 /// What follows the dash of a list's element.
 fn item(line: &str) -> Option<&str> {
-    line.strip_prefix("- ").map(|rest| rest.trim_start_matches(' '))
+    line.strip_prefix("- ").map(|rest| rest.trim_ascii_start())
 }
 
 /// A key that is a text without quotes, and what follows it on its line.
 fn entry(line: &str) -> Option<(&str, &str)> {
-    let (key, rest) = line.split_once(':')?;
-    let is_plain = key.starts_with(|c: char| c.is_ascii_alphabetic())
-        && key.bytes().all(|byte| matches!(byte, b'-' | b'.' | b'/' | b'_') || byte.is_ascii_alphanumeric())
-        && resolve(key).is_none();
-    let rest = if rest.is_empty() { rest } else { rest.strip_prefix(' ')?.trim_start_matches(' ') };
+    let is_of_key = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'/' | b'_');
+    let (key, rest) = line.split_at(line.bytes().position(|byte| !is_of_key(byte))?);
+    let rest = rest.strip_prefix(':')?;
+    let is_plain = key.starts_with(|c: char| c.is_ascii_alphabetic()) && resolve(key).is_none();
+    let rest = if rest.is_empty() { rest } else { rest.strip_prefix(' ')?.trim_ascii_start() };
     is_plain.then_some((key, rest))
 }
 
 /// A scalar that ends with its line.
 fn scalar(text: &str) -> Option<Value> {
-    let quoted = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     match text {
         "{}" => return Some(Value::Object(Map::new())),
         "[]" => return Some(Value::Array(List::new())),
         _ => {}
     }
-    if let Some(inner) = quoted('"').or_else(|| quoted('\'')) {
+    if let [b'"', .., b'"'] | [b'\'', .., b'\''] = text.as_bytes() {
+        let inner = &text[1..text.len() - 1];
         return (!inner.contains(['"', '\'', '\\'])).then(|| inner.into());
     }
-    if text.contains(": ") || text.contains(" #") || text.ends_with(':') {
+    if text.as_bytes().array_windows().any(|pair| pair == b": " || pair == b" #") || text.ends_with(':') {
         return None;
     }
     let begins_plainly = match text.as_bytes() {
