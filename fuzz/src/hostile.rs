@@ -40,6 +40,7 @@ fn list(before: &str, item: &str, after: &str) -> Vec<u8> {
 }
 
 const POD: &str = r#"{"apiVersion":"v1","kind":"Pod","spec":{"containers":["#;
+const TOLERATIONS: &str = r#"{"apiVersion":"v1","kind":"Pod","spec":{"tolerations":["#;
 const ROLE: &str = r#"{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"Role","rules":[{"verbs":["#;
 const REVISION: &str = r#"{"apiVersion":"apps/v1","kind":"ControllerRevision","data":"#;
 const MAP: &str = r#"{"apiVersion":"v1","kind":"ConfigMap","data":{"#;
@@ -59,6 +60,8 @@ fn json() -> Vec<(&'static str, Vec<u8>)> {
         ("objects of one", list("[", r#"{"a":0}"#, "]")),
         ("empty containers", list(POD, "{}", "]}}")),
         ("containers that are null", list(POD, "null", "]}}")),
+        ("messages of one field", list(TOLERATIONS, r#"{"key":"a"}"#, "]}}")),
+        ("messages of an unknown field", list(TOLERATIONS, r#"{"":0}"#, "]}}")),
         ("verbs", list(ROLE, r#""""#, "]}]}")),
         ("free content", list(&format!("{REVISION}["), r#"{"a":0}"#, "]}")),
         ("one key again and again", repeated(MAP, &pairs, r#""z":""}}"#)),
