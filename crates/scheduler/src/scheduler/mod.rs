@@ -215,12 +215,11 @@ impl Scheduler {
                 tokio::task::yield_now().await;
             }
             let next = shared.core().queue.next();
-            let until = shared.started + next.unwrap_or(Duration::from_secs(3600));
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
                 () = wake => {}
-                () = tokio::time::sleep_until(until) => {}
+                () = tokio::time::sleep_until(shared.started + next.unwrap_or_default()), if next.is_some() => {}
             }
         }
         shared.handle.waiting.close();

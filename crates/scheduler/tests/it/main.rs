@@ -29,13 +29,14 @@ impl Entropy for Fixed {
     }
 }
 
-fn start(api: &Api) -> CancellationToken {
+fn scheduler(api: &Api) -> Scheduler {
     let informers = SharedInformers::new(api.client(), Arc::new(Fixed));
-    let scheduler =
-        Scheduler::build(Config::default(), api.client(), Arc::new(Fixed), Arc::new(Fixed), informers)
-            .unwrap();
+    Scheduler::build(Config::default(), api.client(), Arc::new(Fixed), Arc::new(Fixed), informers).unwrap()
+}
+
+fn start(api: &Api) -> CancellationToken {
     let shutdown = CancellationToken::new();
-    tokio::spawn(scheduler.run(shutdown.clone()));
+    tokio::spawn(scheduler(api).run(shutdown.clone()));
     shutdown
 }
 
@@ -78,6 +79,24 @@ async fn waiting_pods_are_bound() {
         api.events().iter().any(|event| event.starts_with("Scheduled p0: Successfully assigned n/p0 to n"))
     );
     shutdown.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_scheduler_sleeps_however_old_it_is() {
+    let api = Api::default();
+    api.put("nodes", node("one", "1"));
+    let (mut run, mut polls) = (scheduler(&api).run(CancellationToken::new()), 0);
+    let counted = tokio::spawn(std::future::poll_fn(move |context| {
+        polls += 1;
+        // Else virtual time would stand still, and the test never end.
+        assert!(polls < 1000, "it does not sleep");
+        run.as_mut().poll(context)
+    }));
+    pass(25 * 3600).await;
+    assert!(!counted.is_finished());
+    api.put("pods", pod("p", "1"));
+    pass(1).await;
+    assert_eq!(node_of(&api, "p"), "one");
 }
 
 #[tokio::test(start_paused = true)]
