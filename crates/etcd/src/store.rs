@@ -45,7 +45,7 @@ pub struct Config {
     /// So many files that are no longer needed, of a segment's size at most, are kept to be written over;
     /// unless it is none, a longer one for snapshots, too.
     pub spare_files: usize,
-    /// Recent events are kept in memory up to so many bytes, for watchers.
+    /// Recent events are kept in memory up to so many bytes, for watchers, until the second compaction beyond them.
     pub window_bytes: usize,
     /// Operations in one branch of a transaction; etcd's `--max-txn-ops`.
     pub max_txn_ops: usize,

@@ -232,6 +232,7 @@ impl Writer {
             let revision = self.core.head.revision;
             self.shared.view.store(Arc::new(self.core.head.clone()));
             self.shared.hub.publish(group.batches, revision);
+            self.shared.hub.compacted(self.core.head.compact_revision);
             self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
             self.upkeep.committed(&group.entries, &self.log);
         }

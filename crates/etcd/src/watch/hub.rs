@@ -35,6 +35,25 @@ struct State {
     window_from: i64,
     /// Bytes dropped from the window since the groups were swept.
     dropped: usize,
+    /// The revision of the last compaction.
+    compacted: i64,
+}
+
+impl State {
+    /// Takes the oldest batch out of the window.
+    fn drop_oldest(&mut self) {
+        let Some(batch) = self.window.pop_front() else { return };
+        let size = batch.size();
+        self.window_bytes -= size;
+        self.dropped += size;
+        self.window_from = batch.revision + 1;
+    }
+
+    /// Has the groups let go of what has left the window.
+    fn sweep(&mut self) {
+        self.dropped = 0;
+        self.groups.all().for_each(|group| group.forget_before(self.window_from));
+    }
 }
 
 /// Groups by the shape of their range, so that the groups of a key are found without asking each.
@@ -57,6 +76,7 @@ impl Hub {
                 window_limit,
                 window_from: revision + 1,
                 dropped: 0,
+                compacted: 0,
             }),
             revision: AtomicI64::new(revision),
             stopped: AtomicBool::new(false),
@@ -87,22 +107,29 @@ impl Hub {
             state.window_bytes += batch.size();
             state.window.push_back(batch);
         }
-        while state.window_bytes > state.window_limit
-            && let Some(batch) = state.window.pop_front()
-        {
-            let size = batch.size();
-            state.window_bytes -= size;
-            state.dropped += size;
-            state.window_from = batch.revision + 1;
+        while state.window_bytes > state.window_limit && !state.window.is_empty() {
+            state.drop_oldest();
         }
         if state.dropped > state.window_limit / SWEEP {
-            state.dropped = 0;
-            state.groups.all().for_each(|group| group.forget_before(state.window_from));
+            state.sweep();
         }
         self.revision.store(revision, Ordering::Release);
         drop(state);
         wake.into_iter().for_each(Waker::wake);
         self.commits.notify_waiters();
+    }
+
+    /// Lets go of what the compaction before this one has taken; else a quiet store would hold the events of many
+    /// hours. What this one takes stays, for watchers that are just behind. The same revision again changes nothing.
+    pub(crate) fn compacted(&self, revision: i64) {
+        let mut state = self.state.lock();
+        let before = std::mem::replace(&mut state.compacted, revision);
+        if before < revision {
+            while state.window.front().is_some_and(|batch| batch.revision < before) {
+                state.drop_oldest();
+            }
+            state.sweep();
+        }
     }
 
     /// Becomes ready when something has become visible after it was enabled, or when nothing will any more.

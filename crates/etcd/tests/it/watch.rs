@@ -145,6 +145,32 @@ fn who_catches_up_holds_few_of_the_versions_before() {
     assert_eq!(drain(&mut slow).len(), 7);
 }
 
+fn compact(store: &Store, writer: &mut Writer, revision: i64) -> i64 {
+    let store = store.clone();
+    let mut asked: Pin<Box<dyn Future<Output = _>>> = Box::pin(async move { store.compact(revision).await });
+    assert!(super::world::poll(&mut asked).is_none());
+    while writer.step(Duration::ZERO).busy {}
+    super::world::poll(&mut asked).expect("answered").expect("compacted")
+}
+
+#[test]
+fn events_leave_memory_with_the_second_compaction_beyond_them() {
+    let (store, mut writer) = open(1 << 20);
+    let [mut quick, mut slow, mut late] = [(); 3].map(|()| store.watch(Watch::new(KeyRange::all())));
+    for n in 0..4 {
+        put(&store, &mut writer, "/a", n.to_string()).expect("put");
+    }
+    let seen: Vec<_> = drain(&mut quick).iter().flatten().map(Arc::downgrade).collect();
+    compact(&store, &mut writer, 4);
+    put(&store, &mut writer, "/a", "4").expect("put");
+    assert_eq!(revisions(&drain(&mut slow)), [2, 3, 4, 5, 6]);
+    compact(&store, &mut writer, 6);
+    let held: Vec<_> = seen.iter().filter_map(|batch| Some(batch.upgrade()?.revision)).collect();
+    assert_eq!(held, [4, 5]);
+    assert_eq!(revisions(&drain(&mut quick)), [6]);
+    assert!(matches!(drain(&mut late)[..], [Err(Error::Compacted { compact_revision: 6 })]));
+}
+
 #[test]
 fn a_watcher_that_is_too_late_is_told() {
     let (store, mut writer) = open(500);
@@ -152,14 +178,7 @@ fn a_watcher_that_is_too_late_is_told() {
     for n in 0..100 {
         put(&store, &mut writer, "/a", n.to_string()).expect("put");
     }
-    let compact = {
-        let store = store.clone();
-        let mut asked: Pin<Box<dyn Future<Output = _>>> = Box::pin(async move { store.compact(50).await });
-        assert!(super::world::poll(&mut asked).is_none());
-        while writer.step(Duration::ZERO).busy {}
-        super::world::poll(&mut asked).expect("answered")
-    };
-    assert_eq!(compact.expect("compacted"), 101);
+    assert_eq!(compact(&store, &mut writer, 50), 101);
     for (start, expected) in
         [(0, Some(50)), (1, Some(50)), (49, Some(50)), (50, None), (101, None), (200, None)]
     {
