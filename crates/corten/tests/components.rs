@@ -6,10 +6,12 @@
 
 #[path = "../src/certificates/issue.rs"]
 mod issue;
+#[path = "e2e/ports.rs"]
+mod ports;
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -19,6 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use cri::containerd::{self, Containerd, Images};
 use issue::{Authority, Pair, Subject};
 use network::cni;
+use ports::free_port;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -105,10 +108,6 @@ fn eventually<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
-}
-
-fn free_port(address: IpAddr) -> u16 {
-    TcpListener::bind((address, 0)).unwrap().local_addr().unwrap().port()
 }
 
 /// The API server is at the bridge's address, which a proxy of the machine's cannot reach.
@@ -207,7 +206,7 @@ impl Machine {
         let mut containers = containerd::Config::below(&dir.join("c"));
         containers.cni_conf_dir = network.conf_dir.clone();
         containers.cni_bin_dir = plugins().unwrap();
-        let port = free_port(address);
+        let port = free_port();
         let stop = CancellationToken::new();
         let mut machine = Machine {
             programs: Vec::new(),
@@ -425,7 +424,7 @@ impl Machine {
             "bootstrap-kubelet.conf",
             &format!("{before}user: {{token: abcdef.0123456789abcdef}}}}]}}\n"),
         );
-        let healthz = free_port([127, 0, 0, 1].into());
+        let healthz = free_port();
         self.write(
             "kubelet.yaml",
             &format!(
@@ -439,7 +438,7 @@ impl Machine {
                  rotateCertificates: true\ncgroupDriver: cgroupfs\n\
                  evictionHard: {{memory.available: 100Mi}}\n",
                 address = self.address,
-                port = free_port(self.address),
+                port = free_port(),
                 ca = self.path("ca.crt"),
                 pid = std::process::id(),
                 logs = self.path("logs"),
@@ -594,7 +593,7 @@ fn five_programs() {
         return;
     }
     let mut m = Machine::new();
-    let ports: Vec<u16> = (0..4).map(|_| free_port([127, 0, 0, 1].into())).collect();
+    let ports: Vec<u16> = (0..4).map(|_| free_port()).collect();
     m.api_server();
     m.controller_manager(ports[0]);
     let flags = m.control_flags("kube-scheduler", ports[1]);
@@ -823,7 +822,7 @@ fn a_lax_umask_lets_no_others_write() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("sa.key"), issue::service_account_key().unwrap().0).unwrap();
-    let (port, log) = (free_port([127, 0, 0, 1].into()), dir.path().join("log"));
+    let (port, log) = (free_port(), dir.path().join("log"));
     let script = format!(
         "umask 0; exec \"$0\" kube-apiserver --cert-dir=certs --data-dir=store --secure-port={port} \
          --service-account-signing-key-file=sa.key --bind-address=127.0.0.1 --advertise-address=192.0.2.1"
@@ -845,7 +844,7 @@ fn the_api_server_finds_or_makes_its_certificate() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("sa.key"), issue::service_account_key().unwrap().0).unwrap();
     let serves = || {
-        let (port, log) = (free_port([127, 0, 0, 1].into()), dir.path().join("log"));
+        let (port, log) = (free_port(), dir.path().join("log"));
         let flags = "kube-apiserver --cert-dir=certs --data-dir=store --service-account-signing-key-file=sa.key \
                      --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --runtime-config=api/v1";
         let mut command = Command::new(CORTEN);
@@ -870,7 +869,7 @@ fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_h
     let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n";
     write("who", head);
     write("tokens", "t,root,0,system:masters");
-    let (port, log) = (free_port([127, 0, 0, 1].into()), dir.path().join("log"));
+    let (port, log) = (free_port(), dir.path().join("log"));
     let command = || {
         let flags = "kube-apiserver --cert-dir=certs --data-dir=store --service-account-signing-key-file=sa.key \
                      --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --authentication-config=who --token-auth-file=tokens";

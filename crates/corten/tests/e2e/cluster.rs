@@ -3,16 +3,15 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::TcpListener;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tree::Value;
+
+pub use crate::ports::free_port;
 
 pub const CORTEN: &str = env!("CARGO_BIN_EXE_corten");
 /// The image that all pods of these tests run.
@@ -274,17 +273,6 @@ pub fn container_processes(id: &str) -> Vec<i32> {
 /// The etcd that all clusters are to use in place of their embedded stores; each has a part of it to itself.
 pub fn etcd_servers() -> Option<String> {
     std::env::var("CORTEN_TEST_ETCD_SERVERS").ok()
-}
-
-/// A port that nobody uses at this moment. It is below those that the kernel hands out, which any connection may take
-/// before a cluster has started.
-pub fn free_port() -> u16 {
-    const PORTS: Range<u16> = 20_000..30_000;
-    static TRIED: AtomicUsize = AtomicUsize::new(0);
-    // Tests that run at the same time begin at different ones.
-    let first = std::process::id() as usize * 17;
-    let next = |_| PORTS.start + ((first + TRIED.fetch_add(1, Ordering::Relaxed)) % PORTS.len()) as u16;
-    PORTS.map(next).find(|port| TcpListener::bind(("0.0.0.0", *port)).is_ok()).expect("a free port")
 }
 
 /// Writes an archive with busybox, and with curl: a static busybox cannot look names up.

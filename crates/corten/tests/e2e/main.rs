@@ -15,6 +15,7 @@ mod joined;
 mod lifecycle;
 mod network;
 mod operation;
+mod ports;
 mod registry;
 mod scaling;
 mod streaming;
