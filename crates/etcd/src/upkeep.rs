@@ -87,7 +87,7 @@ impl Upkeep {
     }
 
     /// Takes note of entries that have become durable.
-    pub(crate) fn committed(&mut self, entries: &[Entry], log: &Log) {
+    pub(crate) fn committed(&mut self, entries: &[Entry], shared: &Shared, log: &Log) {
         let end = log.end().position;
         let before = self.end.replace(end).unwrap_or(Position::new(end.segment(), 0));
         self.replay += match end.segment() == before.segment() {
@@ -99,6 +99,7 @@ impl Upkeep {
             .flat_map(|entry| &entry.effects)
             .any(|effect| matches!(effect, Effect::Compact { .. }))
         {
+            shared.hub.compacted(shared.view.load().compact_revision);
             self.trim = Some(None);
         }
     }

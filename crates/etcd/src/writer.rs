@@ -232,9 +232,8 @@ impl Writer {
             let revision = self.core.head.revision;
             self.shared.view.store(Arc::new(self.core.head.clone()));
             self.shared.hub.publish(group.batches, revision);
-            self.shared.hub.compacted(self.core.head.compact_revision);
             self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
-            self.upkeep.committed(&group.entries, &self.log);
+            self.upkeep.committed(&group.entries, &self.shared, &self.log);
         }
         for (reply, answer) in group.answers {
             // The asker may have gone.

@@ -167,13 +167,12 @@ impl Replica {
     }
 
     fn show(&mut self, view: View, applied: &[Entry], batches: Vec<Arc<Batch>>) {
-        let (revision, compacted) = (view.revision, view.compact_revision);
+        let revision = view.revision;
         self.shared.sequence.store(self.log.end().next_seq.saturating_sub(1), Ordering::Relaxed);
         self.shared.view.store(Arc::new(view));
         self.shared.hub.publish(batches, revision);
-        self.shared.hub.compacted(compacted);
         self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
-        self.upkeep.committed(applied, &self.log);
+        self.upkeep.committed(applied, &self.shared, &self.log);
     }
 
     /// Remembers where the revisions of an entry lie in the log.
