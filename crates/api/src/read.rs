@@ -55,6 +55,39 @@ fn shallow(object: &str) -> String {
     object.chars().filter(stays).collect()
 }
 
+/// Makes a type of the caller's, which deserializes and has a field `metadata`, one that requests and informers take for a kind.
+#[macro_export]
+macro_rules! stands_for {
+    ($own:ty, $kind:ty) => {
+        impl $crate::Read for $own {
+            fn read_exactly(json: &str) -> serde_json::Result<Self> {
+                serde_json::from_str(json)
+            }
+        }
+
+        impl $crate::Resource for $own {
+            const API_VERSION: &'static str = <$kind as $crate::Resource>::API_VERSION;
+            const GROUP: &'static str = <$kind as $crate::Resource>::GROUP;
+            const KIND: &'static str = <$kind as $crate::Resource>::KIND;
+            const VERSION: &'static str = <$kind as $crate::Resource>::VERSION;
+            const URL_PATH_SEGMENT: &'static str = <$kind as $crate::Resource>::URL_PATH_SEGMENT;
+            type Scope = <$kind as $crate::Resource>::Scope;
+        }
+
+        impl $crate::Metadata for $own {
+            type Ty = $crate::meta::v1::ObjectMeta;
+
+            fn metadata(&self) -> &Self::Ty {
+                &self.metadata
+            }
+
+            fn metadata_mut(&mut self) -> &mut Self::Ty {
+                &mut self.metadata
+            }
+        }
+    };
+}
+
 macro_rules! read {
     ($($type:ty),* $(,)?) => {$(
         impl Read for $type {

@@ -6,10 +6,8 @@
 
 use std::sync::Arc;
 
-use api::apps::v1::ControllerRevision;
 use api::core::v1::PodTemplateSpec;
 use api::meta::v1::{DeleteOptions, ObjectMeta};
-use api::runtime::RawExtension;
 use apimachinery::codec::{json, normal};
 use apimachinery::patch::strategic;
 use client::{Client, Kind, Store};
@@ -19,6 +17,7 @@ use tree::Value;
 
 use crate::context::{name, namespace};
 use crate::error::Doing;
+use crate::workloads::{ControllerRevision, Json};
 use crate::{Error, Result, owners};
 
 /// The label by which pods know their revision (a DaemonSet's by its hash, a StatefulSet's by its name).
@@ -48,14 +47,9 @@ fn patch(mut template: Value, defaults: bool) -> Value {
     tree::json!({"spec": {"template": template}})
 }
 
-/// Data as a revision holds it.
-pub(crate) fn raw(data: &Value) -> Option<RawExtension> {
-    serde_json::to_value(data).ok().map(RawExtension)
-}
-
 /// What a revision holds.
 pub(crate) fn held(revision: &ControllerRevision) -> Option<Value> {
-    tree::to_value(&revision.data.as_ref()?.0).ok()
+    revision.data.as_ref()?.value()
 }
 
 /// Whether a revision holds this data: as it is, or (it may be of an older version, which wrote other zeros and
@@ -183,7 +177,7 @@ pub(crate) fn of<K: Kind>(
             owner_references: Some(vec![owners::controller_ref(owner)]),
             ..ObjectMeta::default()
         },
-        data: raw(&data),
+        data: Json::of(&data),
         revision: number,
     }
 }

@@ -59,6 +59,7 @@ mod ttlafterfinished;
 mod tuning;
 mod validatingadmissionpolicystatus;
 mod volume;
+mod workloads;
 mod written;
 
 pub use certificates::signer::{AuthorityFiles, Signers};

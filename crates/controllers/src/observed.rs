@@ -13,6 +13,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tree::{Value, json};
 
+use crate::workloads::{ControllerRevision, ReplicaSet};
+
 /// What the volume with a pod's token is called, before its random part.
 const TOKEN: &str = "\"kube-api-access-";
 /// What takes the place of the random part.
@@ -45,7 +47,7 @@ impl Pod {
 }
 
 /// A [`PodSpec`] without what the [`Pod`] keeps apart. Those fields are covered, so that who reads them here is told by the
-/// compiler, and does not find them empty.
+/// compiler, and does not find them empty. Of containers' variables only those that name a Secret are kept.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Spec {
     rest: PodSpec,
@@ -198,7 +200,7 @@ impl<K: Labelled> Labelled for Arc<K> {
     }
 }
 
-labelled!(api::apps::v1::ControllerRevision, api::apps::v1::ReplicaSet, api::core::v1::Pod);
+labelled!(ControllerRevision, ReplicaSet, api::core::v1::Pod);
 
 impl Labelled for Pod {
     fn labels(&self) -> Option<&Labels> {
@@ -206,32 +208,7 @@ impl Labelled for Pod {
     }
 }
 
-impl api::Read for Pod {
-    fn read_exactly(json: &str) -> serde_json::Result<Pod> {
-        serde_json::from_str(json)
-    }
-}
-
-impl api::Resource for Pod {
-    const API_VERSION: &'static str = "v1";
-    const GROUP: &'static str = "";
-    const KIND: &'static str = "Pod";
-    const VERSION: &'static str = "v1";
-    const URL_PATH_SEGMENT: &'static str = "pods";
-    type Scope = api::NamespaceResourceScope;
-}
-
-impl api::Metadata for Pod {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
+api::stands_for!(Pod, v1::Pod);
 
 impl kinds::pod::AnyPod for Pod {
     fn meta(&self) -> &ObjectMeta {
@@ -279,7 +256,15 @@ impl TryFrom<Read> for Pod {
 }
 
 fn read_spec(text: &str) -> serde_json::Result<Spec> {
-    Ok(Spec { rest: PodSpec::read(text)?, node_name: AskThePod, volumes: AskThePod })
+    let mut rest = PodSpec::read(text)?;
+    for container in rest.init_containers.iter_mut().flatten().chain(&mut rest.containers) {
+        // Each has room for every sort of source.
+        if let Some(variables) = &mut container.env {
+            variables.retain(|one| one.value_from.as_ref().is_some_and(|from| from.secret_key_ref.is_some()));
+            variables.shrink_to_fit();
+        }
+    }
+    Ok(Spec { rest, node_name: AskThePod, volumes: AskThePod })
 }
 
 fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
@@ -408,6 +393,14 @@ mod tests {
             {"name": "v", "secret": {"secretName": "b"}},
             {"name": "w", "projected": {"sources": [{"secret": {"name": "c"}}, {"configMap": {"name": "m"}}]}}]}));
         assert_eq!(read.secrets(), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn variables_are_kept_for_their_secrets() {
+        let read = pod(&json!({"containers": [{"env": [
+            {"name": "A", "value": "a"}, {"name": "B", "valueFrom": {"secretKeyRef": {"name": "b"}}}]}]}));
+        assert_eq!(read.secrets(), ["b"]);
+        assert_eq!(read.spec.unwrap().containers[0].env.as_ref().unwrap().capacity(), 1);
     }
 
     #[test]

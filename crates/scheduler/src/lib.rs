@@ -16,6 +16,7 @@ pub mod framework;
 mod grades;
 pub mod node;
 pub mod nominated;
+pub mod owners;
 pub mod plugins;
 pub mod pod;
 pub mod queue;

@@ -8,7 +8,7 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::batch::v1::{CronJob, CronJobStatus, Job};
+use api::batch::v1::{self, CronJob, CronJobStatus};
 use api::meta::v1::DeleteOptions;
 use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of, reference};
 use jiff::Timestamp;
@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use crate::context::{Context, name, namespace, uid};
 use crate::error::Doing;
 use crate::metrics::Metric;
+use crate::workloads::Job;
 use crate::written::Written;
 use crate::{Error, Result, clock_jumps, owners};
 use plan::Next;
@@ -209,7 +210,7 @@ impl Controller {
             Err(error) if error.is_namespace_terminating() => return Ok(()),
             // Made before, and the status was not written any more; or it is somebody else's.
             Err(error) if error.is_already_exists() => {
-                let found = self.client.get::<Job>(namespace(cron), name(&wanted)).await;
+                let found = self.client.get::<v1::Job>(namespace(cron), name(&wanted)).await;
                 let found = found.doing(|| format!("looking at the Job {} that is there", name(&wanted)))?;
                 let own = owners::controller_of(&found.metadata).is_some_and(|owner| owner.uid == uid(cron));
                 if !own || plan::is_active(status, uid(&found)) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::batch::v1::{CronJob, CronJobStatus, Job};
+use api::batch::v1::{self, CronJob, CronJobStatus};
 use api::core::v1::ObjectReference;
 use api::meta::v1::ObjectMeta;
 use apimachinery::field::quote;
@@ -14,6 +14,7 @@ use kinds::cron;
 
 use super::schedule::Schedule;
 use crate::context::{name, uid};
+use crate::workloads::Job;
 use crate::{job, owners};
 
 /// When the job should have been started, as an annotation of it.
@@ -189,7 +190,7 @@ fn job_name(cron: &CronJob, at: Timestamp) -> String {
 }
 
 /// The job of a time.
-pub(crate) fn job(cron: &CronJob, at: Timestamp) -> Job {
+pub(crate) fn job(cron: &CronJob, at: Timestamp) -> v1::Job {
     let spec = cron.spec.clone();
     let zone = spec.time_zone.as_deref().and_then(cron::time_zone).unwrap_or(TimeZone::UTC);
     let local = at.to_zoned(zone);
@@ -197,7 +198,7 @@ pub(crate) fn job(cron: &CronJob, at: Timestamp) -> Job {
     let template = spec.job_template.metadata.unwrap_or_default();
     let mut annotations = template.annotations.unwrap_or_default();
     annotations.insert(SCHEDULED.into(), local.strftime(format).to_string());
-    Job {
+    v1::Job {
         metadata: ObjectMeta {
             name: Some(job_name(cron, at)),
             namespace: cron.metadata.namespace.clone(),

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::apps::v1::{ControllerRevision, DaemonSet};
+use api::apps::v1::DaemonSet;
 use api::core::v1::Node;
 use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
@@ -20,6 +20,7 @@ use client::{Event, EventType, Key, Store, WorkQueue, key_of};
 use crate::context::{Context, name, namespace, selector, uid, write_shared_status};
 use crate::observed::Pod;
 use crate::pod_control::PodControl;
+use crate::workloads::ControllerRevision;
 use crate::{Result, history, owners, pods};
 use failures::Failures;
 use placement::{Daemon, Verdict};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::apps::v1::{ControllerRevision, DaemonSet};
+use api::apps::v1::DaemonSet;
 
 use apimachinery::labels::Selector;
 use client::Patch;
@@ -14,6 +14,7 @@ use crate::context::{name, namespace};
 use crate::error::Doing;
 use crate::history::REVISION_HASH;
 use crate::observed::{Labelled, Pod};
+use crate::workloads::ControllerRevision;
 use crate::{Error, Result, history, owners};
 
 /// The hash by which pods are told to be of a revision.

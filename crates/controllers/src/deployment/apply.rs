@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use client::{EventType, Patch, key_of};
 use kinds::pod_template;
@@ -12,6 +11,7 @@ use super::size::{self, Step, size};
 use super::{Controller, Rollout, revision, set_revision, status};
 use crate::context::{name, namespace, uid};
 use crate::error::Doing;
+use crate::workloads::{Deployment, ReplicaSet, ReplicaSetSpec};
 use crate::{Result, owners};
 
 impl Controller {
@@ -21,7 +21,7 @@ impl Controller {
             return Ok(());
         }
         let next = revision::next_revision(&rollout.old);
-        let mut set = new_set(&rollout.d);
+        let mut set = new_set(&rollout.d)?;
         let size = size::new_size(&rollout.d, size::total(&rollout.old), 0);
         set.spec.get_or_insert_default().replicas = Some(size);
         revision::annotate_new(&rollout.d, &mut set, next, false);
@@ -67,7 +67,7 @@ impl Controller {
         let template = found.spec.as_ref().and_then(|spec| spec.template.as_ref());
         let same = template
             .zip(rollout.d.spec.as_ref())
-            .is_some_and(|(template, spec)| pod_template::equal_ignoring_hash(template, &spec.template));
+            .is_some_and(|(template, spec)| template.equals_ignoring_hash(&spec.template));
         if ours && same {
             rollout.new = Some(found);
             return self.note_revision(rollout).await;
@@ -168,10 +168,10 @@ impl Controller {
 }
 
 /// The ReplicaSet for the Deployment's template, not yet sized.
-fn new_set(d: &Deployment) -> ReplicaSet {
+fn new_set(d: &Deployment) -> Result<ReplicaSet> {
     let spec = d.spec.clone().unwrap_or_default();
     let collisions = d.status.as_ref().and_then(|status| status.collision_count);
-    let hash = pod_template::hash(&spec.template, collisions);
+    let hash = pod_template::hash(&spec.template.typed()?, collisions);
     let labelled = |labels: Option<BTreeMap<String, String>>| {
         let mut labels = labels.unwrap_or_default();
         labels.insert(pod_template::TEMPLATE_HASH.into(), hash.clone());
@@ -185,7 +185,7 @@ fn new_set(d: &Deployment) -> ReplicaSet {
     selector.match_labels = labelled(selector.match_labels.take());
     let room = 253 - 1 - hash.len();
     let stem: String = name(d).chars().take(room).collect();
-    ReplicaSet {
+    Ok(ReplicaSet {
         metadata: ObjectMeta {
             name: Some(format!("{stem}-{hash}")),
             namespace: d.metadata.namespace.clone(),
@@ -200,5 +200,5 @@ fn new_set(d: &Deployment) -> ReplicaSet {
             template: Some(template),
         }),
         status: None,
-    }
+    })
 }

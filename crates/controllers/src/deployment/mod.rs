@@ -12,8 +12,6 @@ mod status;
 
 use std::sync::Arc;
 
-use api::apps::v1::{Deployment, ReplicaSet};
-
 use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
 use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
@@ -21,6 +19,7 @@ use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 use crate::context::{Context, name, selector};
 use crate::error::Doing;
 use crate::observed::Pod;
+use crate::workloads::{Deployment, ReplicaSet};
 use crate::written::Written;
 use crate::{Error, Result, owners, pods};
 use plan::Way;

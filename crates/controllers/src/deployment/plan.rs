@@ -1,9 +1,8 @@
 //! Which way a sync goes, and what is noted of a pause. Pure.
 
-use api::apps::v1::{Deployment, DeploymentSpec};
-
 use super::size::{self, wanted};
 use super::{Rollout, revision, rollback, status};
+use crate::workloads::{Deployment, DeploymentSpec};
 
 /// What a sync does.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,11 +67,11 @@ pub(super) fn pause_note(d: &Deployment) -> Option<(&'static str, &'static str)>
 
 #[cfg(test)]
 mod tests {
-    use api::apps::v1::ReplicaSet;
     use tree::json;
 
     use super::status::{NEW_AVAILABLE, PAUSED, RESUMED, TIMED_OUT};
     use super::*;
+    use crate::workloads::ReplicaSet;
 
     /// Of a size, and sized for a Deployment of another.
     fn set((replicas, desired): (i32, &str)) -> ReplicaSet {

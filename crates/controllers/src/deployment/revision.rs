@@ -1,9 +1,7 @@
 //! Revisions: which ReplicaSet is a Deployment's newest, and the annotations that tell.
 
-use api::apps::v1::{Deployment, ReplicaSet};
-use kinds::pod_template::equal_ignoring_hash;
-
 use super::size::{age_key, max_surge, wanted};
+use crate::workloads::{Deployment, ReplicaSet};
 
 /// The revision of a ReplicaSet, and of the Deployment that it is the newest of.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -33,7 +31,7 @@ pub(super) fn split(d: &Deployment, mut sets: Vec<ReplicaSet>) -> (Option<Replic
     let Some(spec) = &d.spec else { return (None, sets) };
     let place = sets.iter().position(|rs| {
         let template = rs.spec.as_ref().and_then(|spec| spec.template.as_ref());
-        template.is_some_and(|template| equal_ignoring_hash(template, &spec.template))
+        template.is_some_and(|template| template.equals_ignoring_hash(&spec.template))
     });
     (place.map(|place| sets.remove(place)), sets)
 }

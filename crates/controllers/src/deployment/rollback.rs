@@ -1,15 +1,15 @@
 //! Rolling back by annotation, which is what clients of the first API versions ask for. Today's `kubectl rollout undo`
 //! writes the old template itself.
 
-use api::apps::v1::{Deployment, ReplicaSet};
 use client::EventType;
-use kinds::pod_template::{TEMPLATE_HASH, equal_ignoring_hash};
+use kinds::pod_template::TEMPLATE_HASH;
 
 use super::revision::{NOT_COPIED, revision};
 use super::{Controller, Rollout};
 use crate::Result;
 use crate::context::name;
 use crate::error::Doing;
+use crate::workloads::{Deployment, ReplicaSet};
 
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
@@ -40,7 +40,7 @@ fn plan(d: &Deployment, sets: &[&ReplicaSet], to: i64) -> Outcome {
     let (Some(set), Some(mut template), Some(spec)) = (found, template, &mut deployment.spec) else {
         return Outcome { deployment, event: missing("Unable to find the revision to rollback to.") };
     };
-    if equal_ignoring_hash(&template, &spec.template) {
+    if template.equals_ignoring_hash(&spec.template) {
         let message =
             format!("The rollback revision contains the same template as current deployment {:?}", name(d));
         let event = (EventType::Warning, "DeploymentRollbackTemplateUnchanged", message);

@@ -1,12 +1,12 @@
 //! How large each ReplicaSet of a Deployment should be: rolling updates, proportional scaling, and the numbers
 //! they rest on.
 
-use api::apps::v1::{Deployment, ReplicaSet};
 use api::intstr::IntOrString;
 use apimachinery::intstr;
 
 use super::revision::{DESIRED_REPLICAS, MAX_REPLICAS};
 use crate::context::name;
+use crate::workloads::{Deployment, ReplicaSet};
 
 /// One ReplicaSet's new size.
 #[derive(Clone, Debug, PartialEq, Eq)]

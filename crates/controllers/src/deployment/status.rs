@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
+use api::apps::v1::{DeploymentCondition, DeploymentStatus};
 use api::meta::v1::Time;
 use jiff::Timestamp;
 
 use super::size::{available, max_unavailable, sum, total, wanted};
 use crate::context::{name, unless_zero};
+use crate::workloads::{Deployment, ReplicaSet};
 
 pub(super) const AVAILABLE: &str = "Available";
 pub(super) const PROGRESSING: &str = "Progressing";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
+use api::apps::v1::StatefulSet;
 use api::core::v1::ReplicationController;
 use api::meta::v1::OwnerReference;
 use api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
@@ -16,6 +16,7 @@ use crate::context::{Context, name, namespace, selector, selector_text, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
 use crate::scales::{ScaleError, Scales};
+use crate::workloads::{Deployment, ReplicaSet};
 use crate::{Result, owners};
 
 pub(crate) fn start(context: &Context) {

@@ -1,10 +1,11 @@
 //! What a Job's spec says and what its pods carry, with what holds where nothing is said.
 
-use api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use api::batch::v1::{JobCondition, JobStatus};
 use api::meta::v1::ObjectMeta;
 
 use crate::observed::Pod;
 use crate::pods;
+use crate::workloads::{Job, JobSpec};
 
 /// Keeps a pod until its end has been counted.
 pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";

@@ -1,6 +1,6 @@
 //! What is counted of Jobs, under upstream's names.
 
-use api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use api::batch::v1::{JobCondition, JobStatus};
 
 use client::Event;
 use tokio::time::Instant;
@@ -10,6 +10,7 @@ use super::plan::Change;
 use super::{Controller, facts, pod_failure_policy};
 use crate::metrics::Metric;
 use crate::observed::Pod;
+use crate::workloads::{Job, JobSpec};
 use crate::{Error, Result, pods};
 
 const SYNCS: Metric = Metric::counter("job_controller_job_syncs_total", "Looks at Jobs.");

@@ -20,8 +20,6 @@ mod sync;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::batch::v1::Job;
-
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
@@ -29,6 +27,7 @@ use crate::context::{Context, namespace, selector, uid};
 use crate::expectations::Expectations;
 use crate::observed::Pod;
 use crate::owners;
+use crate::workloads::Job;
 use crate::written::Written;
 
 pub(crate) use facts::finished;

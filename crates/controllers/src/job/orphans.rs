@@ -1,7 +1,5 @@
 //! Pods with the Job controller's finalizer that no Job will count.
 
-use api::batch::v1::Job;
-
 use client::{Key, Patch, key_of};
 use tree::{Value, json};
 
@@ -10,6 +8,7 @@ use crate::Result;
 use crate::error::Doing;
 use crate::observed::Pod;
 use crate::owners;
+use crate::workloads::Job;
 
 /// Takes the finalizer away and nothing else.
 pub(super) fn without_finalizer() -> Patch {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use api::batch::v1::{JobCondition, JobStatus};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -20,6 +20,7 @@ use super::surplus::surplus;
 use crate::context::whole_seconds;
 use crate::observed::Pod;
 use crate::pods;
+use crate::workloads::{Job, JobSpec};
 
 /// So many pods at most are made or deleted in one sync.
 pub(crate) const BURST: usize = 500;
@@ -244,8 +245,7 @@ fn limits(
 
 /// Where containers restart within their pods, the restarts are what the limit is about.
 fn restarts_exceed(pods: &[Arc<Pod>], spec: &JobSpec, limit: i32) -> bool {
-    let policy = spec.template.spec.as_ref().and_then(|pod| pod.restart_policy.as_deref());
-    if policy != Some("OnFailure") {
+    if !spec.template.restarts_on_failure() {
         return false;
     }
     let running = pods.iter().filter(|pod| matches!(pods::phase(pod), "Running" | "Pending"));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use api::batch::v1::Job;
 use api::core::v1::{self, Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodSpec};
 use api::meta::v1::ObjectMeta;
 use apimachinery::names::BASE_MAX;
@@ -12,14 +11,19 @@ use super::pod_failure_policy::{Verdict, judge};
 use crate::context::name;
 use crate::observed::Pod;
 use crate::owners;
+use crate::workloads::Job;
 
 /// Where a container finds its completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// A pod from the template. `index` is the completion index that it is for; `replaced` the pod of that index
 /// that failed last, where an index has a limit of its own.
-pub(crate) fn pod(job: &Job, index: Option<i32>, replaced: Option<&Pod>) -> v1::Pod {
-    let template = job.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
+pub(crate) fn pod(
+    job: &Job,
+    template: v1::PodTemplateSpec,
+    index: Option<i32>,
+    replaced: Option<&Pod>,
+) -> v1::Pod {
     let meta = template.metadata.unwrap_or_default();
     let mut finalizers = meta.finalizers.unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
@@ -98,6 +102,10 @@ fn count_failures(annotations: &mut BTreeMap<String, String>, job: &Job, replace
 mod tests {
     use super::*;
     use tree::{Value, json};
+
+    fn pod(job: &Job, index: Option<i32>, replaced: Option<&Pod>) -> v1::Pod {
+        super::pod(job, job.spec.as_ref().unwrap().template.typed().unwrap(), index, replaced)
+    }
 
     fn job(spec: Value) -> Job {
         let mut job = json!({"metadata": {"name": "j", "namespace": "n", "uid": "u"},

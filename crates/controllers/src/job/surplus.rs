@@ -3,11 +3,10 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use api::batch::v1::JobSpec;
-
 use super::facts;
 use crate::observed::Pod;
 use crate::pods;
+use crate::workloads::JobSpec;
 
 /// At least `number` of the pods, those first that have got least far. Of an Indexed Job also every pod whose
 /// index another one has, or the Job has not.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::batch::v1::{Job, JobCondition, JobStatus};
+use api::batch::v1::{JobCondition, JobStatus};
 
 use api::meta::v1::DeleteOptions;
 use client::{EventType, Key, key_of};
@@ -18,6 +18,7 @@ use crate::context::{name, namespace, selector, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
 use crate::slow_start::slow_start;
+use crate::workloads::Job;
 use crate::{Error, Result, owners, pods};
 
 impl Controller {
@@ -123,10 +124,16 @@ impl Controller {
     }
 
     async fn create(&self, key: &Key, job: &Job, pods: Vec<Missing>) -> (Done, Option<Error>) {
+        let template = &match job.spec.as_ref().map(|spec| spec.template.typed()).transpose() {
+            Ok(template) => template.unwrap_or_default(),
+            Err(error) => return (Done::default(), Some(error)),
+        };
         let wanted = pods.len();
         self.expectations.expect_creations(key, wanted);
         let create = |Missing { index, replaced }| async move {
-            self.client.create_brief(&super::pod::pod(job, index, replaced.as_deref())).await
+            self.client
+                .create_brief(&super::pod::pod(job, template.clone(), index, replaced.as_deref()))
+                .await
         };
         let answers = slow_start(pods, create).await;
         (answers.len()..wanted).for_each(|_| self.expectations.creation_seen(key));

@@ -6,7 +6,6 @@ mod replicated;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::v1::ReplicaSet;
 use api::core::v1::ReplicationController;
 use apimachinery::labels::Selector;
 use client::{Event, Key, Store, WorkQueue, key_of};
@@ -15,6 +14,7 @@ use crate::context::{Context, namespace, selector, write_status};
 use crate::metrics::Metric;
 use crate::observed::Pod;
 use crate::pod_control::PodControl;
+use crate::workloads::ReplicaSet;
 use crate::{Error, Result, owners, pods};
 use plan::Scale;
 use replicated::Replicated;
@@ -114,8 +114,8 @@ impl<K: Replicated> Controller<K> {
             failure = match plan::scale(&set, &active, &self.related(&set), now) {
                 Scale::Right => None,
                 Scale::Create(number) => {
+                    let pod = plan::pod(&set, owners::controller_ref(&*owner))?;
                     self.control.expectations.expect_creations(&key, number);
-                    let pod = plan::pod(&set, owners::controller_ref(&*owner));
                     self.control.create(&key, &*owner, number, |_| pod.clone()).await.err()
                 }
                 Scale::Delete(chosen) => {

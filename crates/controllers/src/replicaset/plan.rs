@@ -4,7 +4,7 @@ use api::core::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
+use api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 
 use api::meta::v1::OwnerReference;
 use jiff::Timestamp;
@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use crate::context::{unless_zero, whole_seconds};
 use crate::observed::Pod;
 use crate::pods;
+use crate::workloads::ReplicaSet;
 
 /// So many pods at most are made or deleted in one sync.
 const BURST: usize = 500;
@@ -119,9 +120,9 @@ pub(crate) fn status(
 }
 
 /// A pod from the template.
-pub(crate) fn pod(rs: &ReplicaSet, owner: OwnerReference) -> v1::Pod {
+pub(crate) fn pod(rs: &ReplicaSet, owner: OwnerReference) -> crate::Result<v1::Pod> {
     let template = rs.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
-    pods::from_template(&rs.metadata, template, owner)
+    Ok(pods::from_template(&rs.metadata, template.typed()?, owner))
 }
 
 #[cfg(test)]

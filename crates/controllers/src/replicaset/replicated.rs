@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
+use api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 use api::core::v1::{
     ReplicationController, ReplicationControllerCondition, ReplicationControllerSpec,
     ReplicationControllerStatus,
@@ -11,6 +11,8 @@ use api::core::v1::{
 use api::meta::v1::LabelSelector;
 use client::Kind;
 use serde::Serialize;
+
+use crate::workloads::{ReplicaSet, ReplicaSetSpec};
 
 /// A kind that asks for a number of pods.
 pub(crate) trait Replicated: Kind + Serialize {
@@ -61,7 +63,8 @@ impl Replicated for ReplicationController {
     const CONTROLLER: &'static str = "replication-controller";
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
-        let spec = self.spec.clone().unwrap_or_default();
+        let none = ReplicationControllerSpec::default();
+        let spec = self.spec.as_ref().unwrap_or(&none);
         let status = self.status.clone().map(|status| ReplicaSetStatus {
             replicas: status.replicas,
             fully_labeled_replicas: status.fully_labeled_replicas,
@@ -76,8 +79,8 @@ impl Replicated for ReplicationController {
             spec: Some(ReplicaSetSpec {
                 min_ready_seconds: spec.min_ready_seconds,
                 replicas: spec.replicas,
-                selector: LabelSelector { match_labels: spec.selector, match_expressions: None },
-                template: spec.template,
+                selector: LabelSelector { match_labels: spec.selector.clone(), match_expressions: None },
+                template: spec.template.as_ref().map(Into::into),
             }),
             status,
         })

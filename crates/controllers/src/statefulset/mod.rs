@@ -11,7 +11,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
+use api::apps::v1::{StatefulSet, StatefulSetStatus};
 use api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 
@@ -19,6 +19,7 @@ use crate::context::{Context, name, namespace, selector, write_status};
 use crate::error::Doing;
 use crate::metrics::{Metric, text};
 use crate::observed::Pod;
+use crate::workloads::ControllerRevision;
 use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, Seen};
@@ -203,8 +204,7 @@ impl Controller {
         let template = set.spec.as_ref().map_or(&none, |spec| &spec.template);
         let data = history::data(template);
         let number = history::next_number(revisions);
-        let raw = history::raw(&data);
-        let same = |revision: &ControllerRevision| revision.data == raw;
+        let same = |revision: &ControllerRevision| history::held(revision).as_ref() == Some(&data);
         match (revisions.last(), revisions.iter().rfind(|revision| same(revision))) {
             (Some(last), Some(found)) if Arc::ptr_eq(last, found) => return Ok(found.clone()),
             (_, Some(found)) => return history::renumber(&self.client, found, number).await.map(Arc::new),

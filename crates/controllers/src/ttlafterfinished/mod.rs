@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::batch::v1::Job;
 use api::meta::v1::{DeleteOptions, Preconditions};
 use client::{Client, Event, Key, Store, WorkQueue, key_of};
 use jiff::{SignedDuration, Timestamp};
@@ -11,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::context::Context;
 use crate::error::Doing;
 use crate::metrics::Metric;
+use crate::workloads::Job;
 use crate::{Result, clock_jumps, job};
 
 const LATE: Metric = Metric::histogram(

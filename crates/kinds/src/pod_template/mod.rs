@@ -34,8 +34,8 @@ pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String 
     safe_encode(&hash.to_string())
 }
 
-/// Whether two templates are the same but for [`TEMPLATE_HASH`], in what they mean.
-pub fn equal_ignoring_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
+/// Whether two templates, in JSON, are the same but for [`TEMPLATE_HASH`], in what they mean.
+pub fn equal_ignoring_hash(a: Value, b: Value) -> bool {
     api::schema().find(TEMPLATE).is_some_and(|ty| same(&Shape::Message(ty), &plain(a), &plain(b)))
 }
 
@@ -46,8 +46,7 @@ pub fn safe_encode(text: &str) -> String {
     text.bytes().map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()])).collect()
 }
 
-fn plain(template: &PodTemplateSpec) -> Value {
-    let mut value = tree::to_value(template).unwrap_or_default();
+fn plain(mut value: Value) -> Value {
     if let Some(labels) = value.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         labels.remove(TEMPLATE_HASH);
     }
@@ -94,8 +93,7 @@ mod tests {
     #[test]
     fn sameness() {
         let check = |a: Value, b: Value, same: bool| {
-            let (a, b) = (template(a), template(b));
-            assert_eq!(equal_ignoring_hash(&a, &b), same);
+            assert_eq!(equal_ignoring_hash(a, b), same);
         };
         let containers = json!([{"name": "c", "image": "i"}]);
         let spec = json!({"containers": containers});
@@ -117,21 +115,23 @@ mod tests {
     fn an_empty_selector_is_not_an_absent_one() {
         let with = |term: Value| {
             let apart = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
-            template(json!({"spec": {"containers": [], "affinity": {"podAntiAffinity": apart}}}))
+            json!({"spec": {"containers": [], "affinity": {"podAntiAffinity": apart}}})
         };
         let absent = with(json!({"topologyKey": "z"}));
         let empty = with(json!({"topologyKey": "z", "namespaceSelector": {}}));
-        assert!(!equal_ignoring_hash(&absent, &empty) && !equal_ignoring_hash(&empty, &absent));
+        assert!(
+            !equal_ignoring_hash(absent.clone(), empty.clone())
+                && !equal_ignoring_hash(empty.clone(), absent)
+        );
         let spelt = with(json!({"topologyKey": "z", "namespaceSelector": {"matchLabels": {}}}));
-        assert!(equal_ignoring_hash(&empty, &spelt));
+        assert!(equal_ignoring_hash(empty, spelt));
     }
 
     #[test]
     fn quantities_are_the_same_by_their_amounts() {
-        let with = |limits: Value| {
-            template(json!({"spec": {"containers": [{"name": "c", "resources": {"limits": limits}}]}}))
-        };
-        let check = |limits: Value| equal_ignoring_hash(&with(json!({"memory": "1Gi"})), &with(limits));
+        let with =
+            |limits: Value| json!({"spec": {"containers": [{"name": "c", "resources": {"limits": limits}}]}});
+        let check = |limits: Value| equal_ignoring_hash(with(json!({"memory": "1Gi"})), with(limits));
         assert!(check(json!({"memory": "1073741824"})));
         assert!(!check(json!({"memory": "1G"})));
         assert!(!check(json!({"cpu": "1Gi"})));

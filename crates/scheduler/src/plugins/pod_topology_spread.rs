@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::apps::v1::{ReplicaSet, StatefulSet};
-use api::core::v1::{ReplicationController, Service, TopologySpreadConstraint};
+use api::core::v1::{Service, TopologySpreadConstraint};
 use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
 use client::{Event, Informer, Kind, SharedInformers};
@@ -23,6 +22,7 @@ use crate::framework::{
     PreFilter, Rejection, Resource,
 };
 use crate::node::{Node, NodeId, NodeInfo};
+use crate::owners::{ReplicaSet, ReplicationController, StatefulSet};
 use crate::pod::PodInfo;
 use crate::topology::{Domain, TopologyKey};
 
@@ -126,7 +126,7 @@ impl Owners {
         fn follow<K: Kind, S: PartialEq + 'static>(
             informers: &SharedInformers,
             version: &Arc<AtomicU64>,
-            selector: fn(&K) -> S,
+            selector: fn(&K) -> Option<&S>,
         ) -> Informer<K> {
             let (informer, version) = (informers.get::<K>(), version.clone());
             informer.add_handler(move |event| {
@@ -138,18 +138,10 @@ impl Owners {
             informer
         }
         Owners {
-            services: follow(informers, &version, |it: &Service| {
-                it.spec.as_ref().map(|spec| spec.selector.clone())
-            }),
-            controllers: follow(informers, &version, |it: &ReplicationController| {
-                it.spec.as_ref().map(|spec| spec.selector.clone())
-            }),
-            replica_sets: follow(informers, &version, |it: &ReplicaSet| {
-                it.spec.as_ref().map(|spec| spec.selector.clone())
-            }),
-            stateful_sets: follow(informers, &version, |it: &StatefulSet| {
-                it.spec.as_ref().map(|spec| spec.selector.clone())
-            }),
+            services: follow(informers, &version, |it: &Service| it.spec.as_ref()?.selector.as_ref()),
+            controllers: follow(informers, &version, ReplicationController::selector),
+            replica_sets: follow(informers, &version, ReplicaSet::selector),
+            stateful_sets: follow(informers, &version, StatefulSet::selector),
             version,
         }
     }
@@ -170,16 +162,16 @@ impl Owners {
         let of_owner = match (&*owner.api_version, &*owner.kind) {
             ("v1", "ReplicationController") => {
                 let owner = self.controllers.store().get(namespace, &owner.name);
-                set.extend(owner.and_then(|owner| owner.spec.clone()?.selector).unwrap_or_default());
+                set.extend(owner.and_then(|owner| owner.selector().cloned()).unwrap_or_default());
                 None
             }
             ("apps/v1", "ReplicaSet") => {
                 let owner = self.replica_sets.store().get(namespace, &owner.name);
-                owner.and_then(|owner| Some(selector(Some(&owner.spec.as_ref()?.selector))))
+                owner.and_then(|owner| Some(selector(Some(owner.selector()?))))
             }
             ("apps/v1", "StatefulSet") => {
                 let owner = self.stateful_sets.store().get(namespace, &owner.name);
-                owner.and_then(|owner| Some(selector(Some(&owner.spec.as_ref()?.selector))))
+                owner.and_then(|owner| Some(selector(Some(owner.selector()?))))
             }
             _ => None,
         };
