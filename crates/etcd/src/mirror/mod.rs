@@ -392,6 +392,7 @@ impl Mirror {
         if revision > self.view.compact_revision && revision <= self.view.revision {
             self.trim(revision);
             self.shared.view.store(Arc::new(self.view.clone()));
+            self.shared.hub.compacted(revision);
         }
     }
 

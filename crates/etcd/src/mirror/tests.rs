@@ -139,3 +139,16 @@ async fn only_what_it_has_followed_is_known_to_be_quiet() {
     assert_eq!(first("/registry/quiet/", loaded), None);
     assert_eq!(first("/registry/gone/", loaded + 1), None);
 }
+
+#[tokio::test]
+async fn events_leave_memory_with_the_second_compaction_beyond_them() {
+    let (_there, address) = member().await;
+    let (store, mirror) = open([address.clone(), address]).await;
+    tokio::spawn(mirror.run());
+    let watch = Watch::new(KeyRange::prefix("/registry/")).start_revision(put(&store).await);
+    let event = Arc::downgrade(&store.watch(watch).next_published().unwrap().unwrap());
+    for held in [true, false] {
+        store.compact(put(&store).await).await.unwrap();
+        assert_eq!(event.upgrade().is_some(), held);
+    }
+}
