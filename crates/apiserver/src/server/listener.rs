@@ -71,7 +71,7 @@ async fn accept(
 ) {
     let connections = TaskTracker::new();
     connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
-    connections.spawn(super::upkeep::metrics(server.clone(), shutdown.clone()));
+    connections.spawn(super::upkeep::sweep(server.clone(), shutdown.clone()));
     connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
     let sends_retry_after = server.ending.sends_retry_after;
     // Tells the connections to go.

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ApiServer;
 
-/// How often series of metrics are looked at. Not at once: whoever collects them may still get their last values.
+/// How often metrics and encodings are looked at. Not at once: whoever collects metrics may still get their last values.
 const SWEEP: Duration = Duration::from_secs(300);
 
 /// Forgets, every `--etcd-compaction-interval`, what was superseded longer ago than that. Until `shutdown`.
@@ -33,10 +33,11 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
     }
 }
 
-/// Forgets the metrics of what has gone. Until `shutdown`.
-pub(super) async fn metrics(server: Arc<ApiServer>, shutdown: CancellationToken) {
+/// Forgets the metrics of what has gone, and encodings that nobody reads. Until `shutdown`.
+pub(super) async fn sweep(server: Arc<ApiServer>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
         crate::metrics::forget_gone(&server);
+        server.storage.forget_unread_encodings();
     }
 }
 

@@ -4,7 +4,7 @@
 //! a slice of it, a list's item the same slice without `kind` and `apiVersion`, its metadata a slice in that.
 //! Frames in other forms and rows of tables are kept beside it once somebody wants them; protobuf answers and
 //! lists are not: the stored bytes are spliced (`splice`). The buffers hang on the store's key-values, so they
-//! die with the revision; [`Encodings`] keeps their sum below a limit.
+//! die with the revision; [`Encodings`] keeps their sum below a limit, and lets go of those that nobody reads.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -534,6 +534,24 @@ impl Encodings {
         })
     }
 
+    /// Lets go of what nobody has asked for again since the last call: most objects are sent to their watchers once, and then
+    /// rest. What a webhook has made stays, since the webhook may be away when it is wanted.
+    pub fn forget_unread(&self) {
+        // Not under the lock, which every new encoding takes.
+        let mut old = std::mem::take(&mut *lock(&self.queue));
+        old.retain(|cell| {
+            let Some(cell) = cell.upgrade() else { return false };
+            let stays = cell.read_lately.swap(false, Relaxed)
+                || lock(&cell.kept).iter().any(|kept| matches!(kept, Kept::Converted(..)));
+            if !stays {
+                cell.forget();
+            }
+            stays
+        });
+        let mut queue = lock(&self.queue);
+        old.into_iter().rev().for_each(|cell| queue.push_front(cell));
+    }
+
     fn make_room(&self, new: Option<&Arc<Cell>>) {
         if new.is_none() && self.used.load(Relaxed) <= self.limit {
             return;
@@ -645,6 +663,26 @@ mod tests {
         drop((first, second));
         read();
         assert_eq!(encodings.made(), 2);
+    }
+
+    #[test]
+    fn what_nobody_reads_is_let_go() {
+        let encodings = Encodings::new(4000);
+        let [busy, resting, converted] = [(); 3].map(|()| KeyValue::default());
+        let read = |kv| encodings.frame(kv, 0, || frame(r#""metadata":{}}"#)).unwrap().size();
+        let size = read(&busy);
+        for _ in 0..3 {
+            read(&busy);
+            read(&resting);
+            encodings.forget_unread();
+            assert_eq!(encodings.used(), size);
+        }
+        assert_eq!(encodings.made(), 1 + 3);
+        encodings.forget_unread();
+        assert_eq!(encodings.used(), 0);
+        encodings.keep_converted(&converted, 1, Arc::default());
+        encodings.forget_unread();
+        assert!(encodings.converted(&converted, 1).is_some());
     }
 
     #[test]

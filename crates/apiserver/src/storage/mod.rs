@@ -106,6 +106,11 @@ impl Storage {
         self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.knows_the_rules())
     }
 
+    /// See [`Encodings::forget_unread`].
+    pub fn forget_unread_encodings(&self) {
+        self.encodings.forget_unread();
+    }
+
     /// Bytes of JSON kept now.
     pub fn encoding_bytes(&self) -> usize {
         self.encodings.used()
