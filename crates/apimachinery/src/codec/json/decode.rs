@@ -123,10 +123,6 @@ impl<'s, 'a> Decoder<'s, 'a> {
             };
             let field = &ty.fields[at];
             self.lexer.budget.entry(object.len())?;
-            // Only now that the budget has paid for it.
-            if object.is_empty() {
-                object = Map::with_capacity(ty.fields.len().min(FIRST_ROOM));
-            }
             if seen.insert(at) {
                 self.strict("duplicate", &key);
                 object.remove(&*field.name);
@@ -139,6 +135,10 @@ impl<'s, 'a> Decoder<'s, 'a> {
             let found = self.value(&field.shape, token)?;
             self.trail.pop();
             if let Some(value) = normal::settle(self.schema, field, found) {
+                // Only now that the budget has paid for it.
+                if object.is_empty() {
+                    object = Map::with_capacity(ty.fields.len().min(FIRST_ROOM));
+                }
                 object.insert(field.name.clone(), value);
             }
         }
