@@ -30,6 +30,7 @@ mod recorder;
 mod reflector;
 mod request;
 pub mod reviews;
+mod selection;
 mod shared;
 mod store;
 pub mod streaming;
@@ -54,6 +55,7 @@ pub use plugin::{Issued, Plugin};
 pub use queue::WorkQueue;
 pub use recorder::{EventType, Recorder};
 pub use request::{ListParams, Patch, background, foreground, orphan, with_grace, with_uid};
+pub use selection::{ByLabels, BySelector, service_selector};
 pub use shared::SharedInformers;
 pub use store::Store;
 pub use transport::{

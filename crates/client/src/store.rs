@@ -5,7 +5,7 @@
 use std::any::Any;
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_set};
 use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -59,6 +59,11 @@ impl<K: Object> Store<K> {
         self.read().in_namespace(namespace).map(Ordered::object).collect()
     }
 
+    /// Whether a namespace has any.
+    pub fn has_any_in(&self, namespace: &str) -> bool {
+        self.read().in_namespace(namespace).next().is_some()
+    }
+
     /// How many there are.
     pub fn len(&self) -> usize {
         self.read().objects.len()
@@ -77,9 +82,19 @@ impl<K: Object> Store<K> {
 
     /// The objects under a value of an index; none if there is no index of that name.
     pub fn by_index(&self, name: &str, value: &str) -> Vec<Arc<K>> {
+        self.read().under(name, value).map(Ordered::object).collect()
+    }
+
+    /// Those under any of several values, at one moment.
+    pub(crate) fn by_index_any(&self, name: &str, values: impl Iterator<Item = String>) -> Vec<Arc<K>> {
         let core = self.read();
-        let found = core.indexes.get(name).and_then(|index| index.found.get(value));
-        found.map(|objects| objects.iter().map(Ordered::object).collect()).unwrap_or_default()
+        let found: BTreeSet<_> = values.flat_map(|value| core.under(name, &value)).collect();
+        found.into_iter().map(Ordered::object).collect()
+    }
+
+    /// How many [`Store::by_index`] would give.
+    pub(crate) fn count_by_index(&self, name: &str, value: &str) -> usize {
+        self.read().under(name, value).len()
     }
 
     /// The values that an index has at the moment.
@@ -262,6 +277,14 @@ impl Index {
 impl Core {
     fn get(&self, namespace: &str, name: &str) -> Option<&Ordered> {
         self.objects.get(&(namespace, name) as &dyn Place)
+    }
+
+    fn under(&self, index: &str, value: &str) -> btree_set::Iter<'_, Ordered> {
+        self.indexes
+            .get(index)
+            .and_then(|index| index.found.get(value))
+            .map(BTreeSet::iter)
+            .unwrap_or_default()
     }
 
     fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Ordered> {

@@ -8,6 +8,7 @@ use api::Read as _;
 use api::core::v1::{self, ContainerState, PodIP, PodResourceClaimStatus, PodSpec, ResourceRequirements};
 use api::meta::v1::{ObjectMeta, Time};
 use apimachinery::codec::json::skim;
+use client::{ByLabels, Informer};
 use kinds::pod::references::{Kind, references};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -33,6 +34,11 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
+    /// For those who have a selector.
+    pub(crate) fn by_labels(pods: &Informer<Pod>) -> ByLabels<Pod> {
+        ByLabels::new(pods.store(), Pod::labels)
+    }
+
     /// `spec.volumes`. The one with the token may have another pod's name for it.
     pub(crate) fn volumes(&self) -> &[Volume] {
         self.volumes.as_deref().map(|volumes| volumes.list.as_slice()).unwrap_or_default()

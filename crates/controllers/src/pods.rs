@@ -69,6 +69,14 @@ pub(crate) fn counts_as_before(event: &Event<Pod>) -> bool {
     parts(old) == parts(new)
 }
 
+/// The pod as it was, if its labels have changed.
+pub(crate) fn relabelled(event: &Event<Pod>) -> Option<&Pod> {
+    match event {
+        Event::Updated { old, new } if old.metadata.labels != new.metadata.labels => Some(old),
+        _ => None,
+    }
+}
+
 /// An event that shows a pod ready that was not.
 pub(crate) fn became_ready(event: &Event<Pod>) -> bool {
     matches!(event, Event::Updated { old, new } if !is_ready(old) && is_ready(new))

@@ -7,10 +7,10 @@ use std::time::Duration;
 use api::core::v1::{ObjectReference, Service, ServicePort};
 use api::intstr::IntOrString;
 use api::meta::v1::ObjectMeta;
-use client::{Event, Informer, Key, Store, WorkQueue, key_of};
+use client::{ByLabels, BySelector, Event, Informer, Key, WorkQueue, key_of, service_selector};
 use jiff::Timestamp;
 
-use crate::context::{matches_set, name, namespace, uid};
+use crate::context::{name, namespace, uid};
 use crate::observed::Pod;
 use crate::pods;
 
@@ -95,15 +95,12 @@ impl TriggerTimes {
 }
 
 /// The pods that a Service selects; `None` if the Service looks after its endpoints otherwise.
-pub(crate) fn selected(service: &Service, pods: &Store<Pod>) -> Option<Vec<Arc<Pod>>> {
+pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>) -> Option<Vec<Arc<Pod>>> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
-    let selector = spec.selector.as_ref()?;
-    let mut found = pods.list_namespace(namespace(service));
-    found.retain(|pod| matches_set(selector, pod.metadata.labels.as_deref()));
-    Some(found)
+    spec.selector.is_some().then(|| pods.matching(namespace(service), &service_selector(service)))
 }
 
 /// Whether a pod can have a place among the endpoints.
@@ -185,20 +182,22 @@ pub(crate) fn follow(
 ) {
     let into = queue.clone();
     services.add_handler(move |event| into.add(key_of(&**event.object())));
-    let (known, into) = (services.store().clone(), queue.clone());
+    let (known, into) = (BySelector::new(services.store(), service_selector), queue.clone());
     pods.add_handler(move |event| queue_services(event, &known, &into, batch));
 }
 
 /// Queues the Services that a pod belongs or belonged to, if the change can concern their endpoints.
-fn queue_services(event: &Event<Pod>, services: &Store<Service>, queue: &WorkQueue<Key>, batch: Duration) {
-    let states: Vec<&Arc<Pod>> = match event {
-        Event::Added(pod) | Event::Deleted(pod) => vec![pod],
-        Event::Updated { old, new } if relevant(old) == relevant(new) => return,
-        Event::Updated { old, new } => vec![old, new],
-    };
-    for service in services.list_namespace(namespace(&**event.object())) {
-        let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { continue };
-        if states.iter().any(|pod| matches_set(selector, pod.metadata.labels.as_deref())) {
+fn queue_services(
+    event: &Event<Pod>,
+    services: &BySelector<Service>,
+    queue: &WorkQueue<Key>,
+    batch: Duration,
+) {
+    if matches!(event, Event::Updated { old, new } if relevant(old) == relevant(new)) {
+        return;
+    }
+    for pod in pods::relabelled(event).into_iter().chain([&**event.object()]) {
+        for service in services.selecting(namespace(pod), pod.metadata.labels.as_deref()) {
             queue.add_after(key_of(&*service), batch);
         }
     }

@@ -28,7 +28,7 @@ impl Written {
         self.lock().remove(key);
     }
 
-    /// Whether this is the state that was written last, so that it says nothing new.
+    /// Whether this is the state that was written last, so that it says nothing new. It may be, though this says no.
     pub(crate) fn is_own<K: Kind>(&self, object: &K) -> bool {
         let versions = self.lock();
         versions.get(&key_of(object)).is_some_and(|(written, _)| *written == version(object))
@@ -36,12 +36,12 @@ impl Written {
 
     /// Whether the store is behind what was written, for any object that `concerns`.
     pub(crate) fn behind<K: Kind>(&self, store: &Store<K>, concerns: impl Fn(&Key) -> bool) -> bool {
-        let mut versions = self.lock();
-        versions.retain(|_, (_, at)| at.elapsed() < EXPIRES);
-        versions
-            .iter()
-            .filter(|(key, _)| concerns(key))
-            .any(|(key, (written, _))| store.get_key(key).is_none_or(|object| version(&*object) < *written))
+        let (mut versions, now) = (self.lock(), Instant::now());
+        // What has shown is forgotten, or every sync of a burst would go through all writes of it.
+        versions.retain(|key, (written, at)| {
+            now - *at < EXPIRES && store.get_key(key).is_none_or(|object| version(&*object) < *written)
+        });
+        versions.keys().any(concerns)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (u64, Instant)>> {

@@ -139,11 +139,16 @@ pub fn find<'a, V: AsRef<PersistentVolume>>(
     volumes: &'a [V],
     search: Search,
 ) -> Option<&'a V> {
+    // First, since most are other claims'.
+    let volumes = volumes.iter().filter(|volume| {
+        let volume = (*volume).as_ref();
+        volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none()) || is_reserved_for(volume, claim)
+    });
     if matches!(search, Search::Node { .. }) {
-        return best(claim, volumes.iter(), search);
+        return best(claim, volumes, search);
     }
     let mut by_modes: BTreeMap<(usize, BTreeSet<&String>), Vec<&V>> = BTreeMap::new();
-    for volume in volumes.iter().filter(|volume| offers_access(claim, (*volume).as_ref())) {
+    for volume in volumes.filter(|volume| offers_access(claim, (*volume).as_ref())) {
         let modes = access_modes(volume.as_ref());
         by_modes.entry((modes.len(), modes)).or_default().push(volume);
     }
@@ -171,7 +176,6 @@ fn best<'a, V: AsRef<PersistentVolume>>(
             |taken: &BTreeSet<String>| volume.metadata.name.as_ref().is_some_and(|n| taken.contains(n));
         let reserved = is_reserved_for(volume, claim);
         if matches!(search, Search::Node { taken: names, .. } if taken(names))
-            || spec.claim_ref.is_some() && !reserved
             || size < wanted
             || modes_differ(claim, volume)
             || spec.volume_attributes_class_name.as_deref().unwrap_or_default() != attributes

@@ -135,6 +135,14 @@ impl Requirement {
         &self.values
     }
 
+    /// The value that the label must have, if only one will do.
+    pub fn exact_value(&self) -> Option<&str> {
+        match (self.operator, self.values.as_slice()) {
+            (Operator::Equals | Operator::DoubleEquals | Operator::In, [one]) => Some(one),
+            _ => None,
+        }
+    }
+
     /// Whether it holds for a label with this value, or without it.
     pub fn matches(&self, label: Option<&str>) -> bool {
         let has = |label: &str| self.values.iter().any(|v| v == label);
@@ -257,11 +265,7 @@ impl Selector {
 
     /// The value that a match must have at `key`, if the selector fixes it.
     pub fn requires_exact_match(&self, key: &str) -> Option<&str> {
-        let requirement = self.requirements.iter().find(|r| r.key == key)?;
-        match (requirement.operator, requirement.values.as_slice()) {
-            (Operator::Equals | Operator::DoubleEquals | Operator::In, [one]) => Some(one),
-            _ => None,
-        }
+        self.requirements.iter().find(|r| r.key == key)?.exact_value()
     }
 }
 

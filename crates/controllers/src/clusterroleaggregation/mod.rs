@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use api::rbac::v1::{ClusterRole, PolicyRule};
-use client::{Client, Key, Patch, Store, WorkQueue, key_of};
+use apimachinery::labels::Selector;
+use client::{Client, Event, Key, Patch, Store, WorkQueue, key_of};
 use tree::json;
 
 use crate::Result;
@@ -13,16 +14,22 @@ use crate::error::Doing;
 
 const WORKERS: usize = 1;
 const MANAGER: &str = "clusterrole-aggregation-controller";
+/// The index of the roles that are made of others, all under one value.
+const AGGREGATED: &str = "aggregated";
 
 pub(crate) fn start(context: &Context) {
     let roles = context.informers.get::<ClusterRole>();
     let controller = Arc::new(Controller { client: context.client.clone(), roles: roles.store().clone() });
     let queue = WorkQueue::new();
     let (handler_queue, store) = (queue.clone(), roles.store().clone());
-    roles.add_handler(move |_| {
-        // Any role may be part of any aggregated one, and there are few of these.
-        for role in store.list() {
-            if role.aggregation_rule.is_some() {
+    store.add_index(AGGREGATED, |role| role.aggregation_rule.iter().map(|_| String::new()).collect());
+    roles.add_handler(move |event| {
+        let new = event.object();
+        let old = if let Event::Updated { old, .. } = event { old } else { new };
+        let selects =
+            |by: Selector| [old, new].iter().any(|role| by.matches_map(role.metadata.labels.as_ref()));
+        for role in store.by_index(AGGREGATED, "") {
+            if name(&*role) == name(&**new) || selectors(&role).any(selects) {
                 handler_queue.add(key_of(&*role));
             }
         }
@@ -38,12 +45,14 @@ struct Controller {
     roles: Store<ClusterRole>,
 }
 
+fn selectors(role: &ClusterRole) -> impl Iterator<Item = Selector> {
+    role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten()).map(selector)
+}
+
 /// The rules that an aggregated role should have: each once, in the order of its selectors and then of names.
 fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
     let mut rules: Vec<PolicyRule> = Vec::new();
-    let selectors =
-        role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
-    for selector in selectors.map(selector) {
+    for selector in selectors(role) {
         for other in all {
             if name(&**other) == name(role) || !selector.matches_map(other.metadata.labels.as_ref()) {
                 continue;

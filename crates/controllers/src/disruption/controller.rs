@@ -8,7 +8,10 @@ use api::apps::v1::StatefulSet;
 use api::core::v1::ReplicationController;
 use api::meta::v1::OwnerReference;
 use api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
-use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of};
+use apimachinery::labels::Selector;
+use client::{
+    ByLabels, BySelector, Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of,
+};
 use jiff::SignedDuration;
 
 use super::plan;
@@ -27,7 +30,9 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         recorder: context.recorder("controllermanager"),
         budgets: budgets.store().clone(),
+        by_selector: BySelector::new(budgets.store(), budget_selector),
         pods: all_pods.store().clone(),
+        by_labels: Pod::by_labels(&all_pods),
         old_sets: context.informers.get::<ReplicationController>().store().clone(),
         sets: context.informers.get::<ReplicaSet>().store().clone(),
         deployments: context.informers.get::<Deployment>().store().clone(),
@@ -52,12 +57,18 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
+fn budget_selector(budget: &PodDisruptionBudget) -> Selector {
+    budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map_or(Selector::nothing(), selector)
+}
+
 struct Controller {
     context: Context,
     client: Client,
     recorder: Recorder,
     budgets: Store<PodDisruptionBudget>,
+    by_selector: BySelector<PodDisruptionBudget>,
     pods: Store<Pod>,
+    by_labels: ByLabels<Pod>,
     old_sets: Store<ReplicationController>,
     sets: Store<ReplicaSet>,
     deployments: Store<Deployment>,
@@ -92,20 +103,10 @@ struct Wanted {
 impl Controller {
     fn pod_changed(&self, event: &Event<Pod>) {
         let pod = event.object();
-        let old = if let Event::Updated { old, .. } = event { old } else { pod };
+        let of = |pod: &Pod| self.by_selector.selecting(namespace(pod), pod.metadata.labels.as_deref());
+        let (before, found) = (crate::pods::relabelled(event).map(of).unwrap_or_default(), of(pod));
         // All that count it or have counted it: one that is not told lets other pods be evicted by what is no longer so.
-        let mut found = Vec::new();
-        for budget in self.budgets.list_namespace(namespace(&**pod)) {
-            let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector)
-            else {
-                continue;
-            };
-            let selects = selector.matches_map(pod.metadata.labels.as_deref());
-            if selects || selector.matches_map(old.metadata.labels.as_deref()) {
-                self.queue.add(key_of(&*budget));
-            }
-            found.extend(selects.then_some(budget));
-        }
+        before.iter().chain(&found).for_each(|budget| self.queue.add(key_of(&**budget)));
         if let [budget, _, ..] = found.as_slice() {
             let (ns, pod_name, chosen) = (namespace(&**pod), name(&**pod), name(&**budget));
             let message = format!(
@@ -123,9 +124,7 @@ impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(budget) = self.budgets.get_key(&key) else { return Ok(()) };
         let spec = budget.spec.clone().unwrap_or_default();
-        let selector = spec.selector.as_ref().map_or(apimachinery::labels::Selector::nothing(), selector);
-        let mut pods = self.pods.list_namespace(&key.namespace);
-        pods.retain(|pod| selector.matches_map(pod.metadata.labels.as_deref()));
+        let pods = self.by_labels.matching(&key.namespace, &budget_selector(&budget));
         if pods.is_empty() {
             self.recorder.event(&*budget, EventType::Normal, "NoPods", "No matching pods found");
         }

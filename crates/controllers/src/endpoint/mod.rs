@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::core::v1::{Endpoints, Service};
 use api::meta::v1::DeleteOptions;
-use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
+use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
 use crate::context::Context;
 use crate::error::Doing;
@@ -26,7 +26,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-controller"),
         services: services.store().clone(),
-        pods: pods.store().clone(),
+        pods: Pod::by_labels(&pods),
         endpoints: endpoints.store().clone(),
         queue: WorkQueue::new(),
         written: Written::default(),
@@ -65,7 +65,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     services: Store<Service>,
-    pods: Store<Pod>,
+    pods: ByLabels<Pod>,
     endpoints: Store<Endpoints>,
     queue: WorkQueue<Key>,
     written: Written,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
-use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue};
+use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue};
 
 use crate::context::Context;
 use crate::metrics::{Metric, text};
@@ -66,7 +66,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-slice-controller"),
         services: services.store().clone(),
-        pods: pods.store().clone(),
+        pods: Pod::by_labels(&pods),
         nodes: nodes.store().clone(),
         slices: all_slices.store().clone(),
         queue: WorkQueue::new(),
@@ -151,7 +151,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     services: Store<Service>,
-    pods: Store<Pod>,
+    pods: ByLabels<Pod>,
     nodes: Store<Node>,
     slices: Store<EndpointSlice>,
     queue: WorkQueue<Key>,

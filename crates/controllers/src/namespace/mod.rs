@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context) {
         if let Event::Deleted(pod) = event
             && let Some(found) = this.namespaces.get("", namespace(&**pod))
             && this.is_due(&found)
-            && this.pods.list_namespace(namespace(&**pod)).is_empty()
+            && !this.pods.has_any_in(namespace(&**pod))
         {
             this.queue.add(key_of(&*found));
         }

@@ -19,7 +19,7 @@ use api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricStatu
 
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
-use client::{ApiResource, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
+use client::{ApiResource, ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
@@ -77,7 +77,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         recorder: context.recorder("horizontal-pod-autoscaler"),
         autoscalers: autoscalers.store().clone(),
-        pods: context.informers.get::<Pod>().store().clone(),
+        pods: Pod::by_labels(&context.informers.get()),
         scales: Scales::new(context.client.clone()),
         known: Mutex::default(),
     });
@@ -111,7 +111,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     autoscalers: Store<HorizontalPodAutoscaler>,
-    pods: Store<Pod>,
+    pods: ByLabels<Pod>,
     scales: Scales,
     known: Mutex<BTreeMap<Key, Known>>,
 }
@@ -333,8 +333,7 @@ impl Controller {
                 format!("couldn't convert selector into a corresponding internal selector object: {error}");
             ("InvalidSelector", "InvalidSelector", why)
         })?;
-        let mut pods = self.pods.list_namespace(&key.namespace);
-        pods.retain(|pod| selector.matches_map(pod.metadata.labels.as_deref()));
+        let pods = self.pods.matching(&key.namespace, &selector);
         let mut known = self.known();
         known.entry(key.clone()).or_default().selector = Some(selector.clone());
         let selects = |known: &Known| {

@@ -10,7 +10,7 @@ use api::core::v1::ReplicationController;
 use apimachinery::labels::Selector;
 use client::{Event, Key, Store, WorkQueue, key_of};
 
-use crate::context::{Context, namespace, selector, write_status};
+use crate::context::{Context, selector, write_status};
 use crate::metrics::Metric;
 use crate::observed::Pod;
 use crate::pod_control::PodControl;
@@ -39,6 +39,7 @@ fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers
     context.metrics.show(&AGES);
     let sets = context.informers.get::<K>();
     let all_pods = context.informers.get::<Pod>();
+    sets.store().add_index(owners::INDEX, |set| vec![owners::index_value(set.metadata())]);
     all_pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
     let controller = Arc::new(Controller {
         context: context.clone(),
@@ -149,13 +150,12 @@ impl<K: Replicated> Controller<K> {
 
     /// All pods of all sets of the same owner: companions when pods to delete are chosen.
     fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
-        let Some(owner) = owners::controller_of(&set.metadata) else {
+        if owners::controller_of(&set.metadata).is_none() {
             return self.pods.by_index(owners::INDEX, &owners::owned_by(set));
-        };
-        let siblings = self.sets.list_namespace(namespace(set));
+        }
+        let siblings = self.sets.by_index(owners::INDEX, &owners::index_value(&set.metadata));
         siblings
             .iter()
-            .filter(|other| owners::controller_of(other.metadata()).is_some_and(|o| o.uid == owner.uid))
             .flat_map(|other| self.pods.by_index(owners::INDEX, &owners::owned_by(&**other)))
             .collect()
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use api::core::v1::{Service, TopologySpreadConstraint};
 use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
-use client::{Event, Informer, Kind, SharedInformers};
+use client::{BySelector, Event, Informer, Kind, SharedInformers, service_selector};
 use serde::Deserialize;
 
 use super::plans::Plans;
@@ -50,7 +50,7 @@ pub struct PodTopologySpread {
 
 /// Who says which pods belong together.
 struct Owners {
-    services: Informer<Service>,
+    services: BySelector<Service>,
     controllers: Informer<ReplicationController>,
     replica_sets: Informer<ReplicaSet>,
     stateful_sets: Informer<StatefulSet>,
@@ -137,8 +137,9 @@ impl Owners {
             });
             informer
         }
+        let services = follow(informers, &version, |it: &Service| it.spec.as_ref()?.selector.as_ref());
         Owners {
-            services: follow(informers, &version, |it: &Service| it.spec.as_ref()?.selector.as_ref()),
+            services: BySelector::new(services.store(), service_selector),
             controllers: follow(informers, &version, ReplicationController::selector),
             replica_sets: follow(informers, &version, ReplicaSet::selector),
             stateful_sets: follow(informers, &version, StatefulSet::selector),
@@ -150,13 +151,8 @@ impl Owners {
     fn selector(&self, pod: &PodInfo) -> Selector {
         let (namespace, labels) = (pod.namespace(), &pod.group.labels);
         let mut set: BTreeMap<String, String> = BTreeMap::new();
-        for service in self.services.store().list_namespace(namespace) {
-            let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
-                continue;
-            };
-            if selector.iter().all(|(key, value)| labels.get(key) == Some(value)) {
-                set.extend(selector.clone());
-            }
+        for service in self.services.selecting(namespace, Some(labels)) {
+            set.extend(service.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default());
         }
         let Some(owner) = &pod.group.controller else { return Selector::from_set(set) };
         let of_owner = match (&*owner.api_version, &*owner.kind) {

@@ -16,6 +16,7 @@ use crate::volume::{claim_phase, migration};
 
 /// What a decision about a claim rests on.
 pub(super) struct Seen<'a> {
+    /// If the claim names one, no other is looked at.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     /// The class that the claim names, if there is one of that name.
     pub(super) class: Option<&'a StorageClass>,
@@ -45,8 +46,13 @@ pub(super) enum Plan {
     Nothing,
 }
 
+/// The volume that a claim names; empty if any will do.
+pub(super) fn wanted(claim: &PersistentVolumeClaim) -> &str {
+    claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
+}
+
 pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
+    let wanted = wanted(claim);
     let volume = seen.volumes.iter().find(|volume| name(&***volume) == wanted);
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         bound(claim, wanted, volume)

@@ -229,8 +229,12 @@ impl Controller {
             .filter(|pod| pods::node_name(pod).is_empty() && !is_over(pod))
             .map(|pod| name(&**pod).to_owned())
             .collect();
+        let volumes = match claim::wanted(&claim) {
+            "" => self.volumes.list(),
+            wanted => Vec::from_iter(self.volumes.get(&Key::new("", wanted))),
+        };
         let seen = claim::Seen {
-            volumes: &self.volumes.list(),
+            volumes: &volumes,
             class: class.as_deref(),
             default_class: default.as_deref(),
             waiting: &waiting,

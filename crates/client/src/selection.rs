@@ -1,0 +1,160 @@
+//! Between selectors and what they select, in both directions, without going through a whole namespace.
+//!
+//! Both rest on the labels whose value a selector fixes. An index only narrows the search: the selector decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use apimachinery::labels::Selector;
+
+use crate::{Object, Store};
+
+type Labels = BTreeMap<String, String>;
+
+/// The objects of a store by their labels. All who ask this of one store share an index.
+pub struct ByLabels<K> {
+    store: Store<K>,
+    labels: fn(&K) -> Option<&Labels>,
+}
+
+impl<K: Object> ByLabels<K> {
+    const INDEX: &str = "labels";
+
+    /// `labels` must be the same for all.
+    pub fn new(store: &Store<K>, labels: fn(&K) -> Option<&Labels>) -> ByLabels<K> {
+        store.add_index(Self::INDEX, move |object| places(object.namespace(), labels(object)).collect());
+        ByLabels { store: store.clone(), labels }
+    }
+
+    /// Those of a namespace that a selector matches, by name.
+    pub fn matching(&self, namespace: &str, selector: &Selector) -> Vec<Arc<K>> {
+        let places = fixed(selector).map(|label| place(namespace, label));
+        let mut found = match places.min_by_key(|place| self.store.count_by_index(Self::INDEX, place)) {
+            Some(rarest) => self.store.by_index(Self::INDEX, &rarest),
+            None => self.store.list_namespace(namespace),
+        };
+        found.retain(|object| selector.matches_map((self.labels)(object)));
+        found
+    }
+}
+
+/// The objects of a store by what they select. All who ask this of one store share an index.
+pub struct BySelector<K> {
+    store: Store<K>,
+    selector: fn(&K) -> Selector,
+}
+
+impl<K: Object> BySelector<K> {
+    const INDEX: &str = "selector";
+    /// Stands for the label of a selector that fixes none.
+    const ANY: (&str, &str) = ("", "");
+
+    /// `selector` must be the same for all.
+    pub fn new(store: &Store<K>, selector: fn(&K) -> Selector) -> BySelector<K> {
+        store.add_index(Self::INDEX, move |object| {
+            let selector = selector(object);
+            // Any one would do. The longest is more likely an application's name than a word like `web`.
+            let label = fixed(&selector).max_by_key(|(_, value)| value.len()).unwrap_or(Self::ANY);
+            if selector.is_nothing() { Vec::new() } else { vec![place(object.namespace(), label)] }
+        });
+        BySelector { store: store.clone(), selector }
+    }
+
+    /// Those of a namespace that select what has these labels, by name.
+    pub fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<Arc<K>> {
+        let places = places(namespace, labels).chain([place(namespace, Self::ANY)]);
+        let mut found = self.store.by_index_any(Self::INDEX, places);
+        found.retain(|object| (self.selector)(object).matches_map(labels));
+        found
+    }
+}
+
+/// What a Service selects; without a selector, nothing.
+pub fn service_selector(service: &api::core::v1::Service) -> Selector {
+    let set = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    set.map_or(Selector::nothing(), Selector::from_set)
+}
+
+/// The labels that every match has.
+fn fixed(selector: &Selector) -> impl Iterator<Item = (&str, &str)> {
+    selector.requirements().iter().filter_map(|one| Some((one.key(), one.exact_value()?)))
+}
+
+fn places(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = String> {
+    labels.into_iter().flatten().map(|(key, value)| place(namespace, (key, value)))
+}
+
+/// The value first: it differs soonest.
+fn place(namespace: &str, (key, value): (&str, &str)) -> String {
+    [value, key, namespace].join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::PartialObject;
+
+    const LABELS: [&str; 7] = ["", "a=1", "a=", "a=2", "b=1", "a=1,b=22", "a=1,b=1,c=3"];
+    const SELECTORS: [&str; 11] = [
+        "",
+        "(",
+        "a=1",
+        "a=",
+        "a!=1",
+        "a",
+        "!a",
+        "a in (1,2)",
+        "a notin (1),b=1",
+        "a=1,b in (22)",
+        "a=1,a=2",
+    ];
+
+    fn selector(object: &PartialObject) -> Selector {
+        Selector::parse(&object.kind).unwrap_or(Selector::nothing())
+    }
+
+    fn labels(object: &PartialObject) -> Option<&Labels> {
+        object.metadata.labels.as_ref()
+    }
+
+    #[test]
+    fn both_ways_find_what_a_search_through_all_finds() {
+        let store = Store::new();
+        let (by_labels, by_selector) = (ByLabels::new(&store, labels), BySelector::new(&store, selector));
+        // Each round gives every object other labels and another selector.
+        for round in 0..3 {
+            for number in 0..40 {
+                let pairs =
+                    LABELS[(number + round) % LABELS.len()].split(',').filter_map(|l| l.split_once('='));
+                let mut object = PartialObject::default();
+                object.metadata.namespace = Some(["m", "n"][number % 2].into());
+                object.metadata.name = Some(number.to_string());
+                object.metadata.labels = Some(pairs.map(|(key, value)| (key.into(), value.into())).collect());
+                object.kind = SELECTORS[(number + round) % SELECTORS.len()].into();
+                store.put(Arc::new(object));
+            }
+            for one in store.list_namespace("n") {
+                let [mut matching, mut selecting] = [(); 2].map(|()| store.list_namespace("n"));
+                matching.retain(|other| selector(&one).matches_map(labels(other)));
+                assert_eq!(by_labels.matching("n", &selector(&one)), matching);
+                selecting.retain(|other| selector(other).matches_map(labels(&one)));
+                assert_eq!(by_selector.selecting("n", labels(&one)), selecting);
+            }
+        }
+    }
+
+    #[test]
+    fn only_those_with_the_rarest_label_are_looked_at() {
+        let store = Store::new();
+        ByLabels::new(&store, labels);
+        for name in ["x", "y"] {
+            let object = tree::json!({"metadata": {"name": name, "labels": {"a": "all", "b": name}}});
+            store.put(Arc::new(tree::from_value(object).unwrap()));
+        }
+        let watched = ByLabels::new(&store, |object| {
+            assert_eq!(object.name(), "x");
+            labels(object)
+        });
+        assert_eq!(watched.matching("", &Selector::parse("a=all,b=x").unwrap()).len(), 1);
+    }
+}
