@@ -30,5 +30,14 @@ async fn a_sum_follows_its_parts() {
     world.fake.delete("clusterroles", "", "a", json!({}));
     world.settle().await;
     assert_eq!(view(), ["nodes"]);
+    world.fake.put("clusterroles", part("c", "secrets"));
+    world.settle().await;
+    assert_eq!(view(), ["nodes", "secrets"]);
+    world.fake.edit("clusterroles", "", "c", |role| role["metadata"]["labels"][PART] = json!("false"));
+    world.settle().await;
+    assert_eq!(view(), ["nodes"]);
+    world.fake.edit("clusterroles", "", "view", |role| role["rules"][0]["resources"][0] = json!("*"));
+    world.settle().await;
+    assert_eq!(view(), ["nodes"]);
     world.stop().await;
 }

@@ -67,6 +67,25 @@ async fn every_budget_follows_a_pod_that_comes_or_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_with_other_labels_changes_its_service() {
+    let world = World::start().await;
+    for name in ["a", "b"] {
+        let spec = json!({"selector": {"app": name}, "clusterIP": "None", "ipFamilies": ["IPv4"]});
+        world.fake.put("services", json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec}));
+    }
+    let has_it = |name| !world.fake.get("endpoints", "n", name).unwrap()["subsets"][0].is_null();
+    let metadata = json!({"name": "p", "namespace": "n", "labels": {"app": "a"}});
+    let status = json!({"phase": "Running", "podIP": "10.1.0.1", "podIPs": [{"ip": "10.1.0.1"}]});
+    world.fake.put("pods", json!({"metadata": metadata, "spec": {"nodeName": "node"}, "status": status}));
+    world.settle().await;
+    assert_eq!([has_it("a"), has_it("b")], [true, false]);
+    world.fake.edit("pods", "n", "p", |pod| pod["metadata"]["labels"]["app"] = json!("b"));
+    world.settle().await;
+    assert_eq!([has_it("a"), has_it("b")], [false, true]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn budgets_know_what_they_allow() {
     let world = World::start().await;
     let budget = |name: &str, label: &str, spec: Value| {
