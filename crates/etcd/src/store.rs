@@ -187,7 +187,7 @@ impl Store {
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::History`].
     pub fn range(&self, request: &Range) -> Result<RangeResponse, Error> {
-        let mut found = self.read_at(request.revision, |view, load| range::page(view, request, load))?;
+        let mut found = self.shared.read(|view, load| range::page(view, request, load))?;
         if let (Some(transformer), false) = (&self.transformer, request.keys_only) {
             transformer.read_all(&mut found.kvs);
         }
@@ -210,25 +210,7 @@ impl Store {
             Some(read) => wanted(&read).then_some(read),
             None => wanted(kv).then(|| Arc::clone(kv)),
         };
-        self.read_at(revision, |view, load| range::select(view, (keys, revision, limit), load, &pick))
-    }
-
-    fn read_at<T>(
-        &self,
-        revision: i64,
-        read: impl Fn(&View, Load<'_>) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let mut tries = 0;
-        loop {
-            match read(&self.shared.view.load_full(), &|revision, key| self.shared.version(revision, key)) {
-                // A compaction took away the place in the log that our view names, but not the version: a
-                // newer view has it elsewhere.
-                Err(Error::Compacted { .. }) if revision >= self.compact_revision() && tries < 3 => {
-                    tries += 1
-                }
-                read => return read,
-            }
-        }
+        self.shared.read(|view, load| range::select(view, (keys, revision, limit), load, &pick))
     }
 
     /// See [`Txn`]. Answers when its changes are durable.
@@ -244,8 +226,7 @@ impl Store {
         }
         txn.validate(self.shared.config.max_txn_ops, self.shared.config.max_txn_bytes)?;
         let mut response = if txn.is_read_only() {
-            let view = self.shared.view.load_full();
-            Core::read_only(&view, &txn, &|revision, key| self.shared.version(revision, key))?
+            self.shared.read(|view, load| Core::read_only(view, &txn, load))?
         } else {
             match self.ask(Request::Txn(txn)).await? {
                 Reply::Txn(response) => response,
@@ -437,6 +418,12 @@ impl Store {
         self.shared.hub.revision()
     }
 
+    /// As [`Store::published`], and no reader or watcher has been given a later commit. May wait for one to be handed on.
+    pub fn settled(&self) -> i64 {
+        let published = self.published();
+        if self.revision() > published { self.shared.hub.settled() } else { published }
+    }
+
     /// Changes that wait for their turn.
     pub fn waiting(&self) -> usize {
         self.shared.queue.len()
@@ -602,6 +589,29 @@ impl Shared {
         }
     }
 
+    /// Makes the next view visible, and tells watchers what has led to it.
+    pub(crate) fn show(&self, view: View, batches: Vec<Arc<Batch>>) {
+        let (revision, view) = (view.revision, Arc::new(view));
+        // Freed last: nobody is to wait for that.
+        let _former = self.hub.publish(batches, revision, || self.view.swap(view));
+        self.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
+    }
+
+    /// Reads from the newest view. A compaction may meanwhile take away a place in the log that the view names, but not
+    /// the version: a newer view has it elsewhere, and is read then.
+    pub(crate) fn read<T>(&self, read: impl Fn(&View, Load<'_>) -> Result<T, Error>) -> Result<T, Error> {
+        let mut tries = 0;
+        loop {
+            let view = self.view.load_full();
+            match read(&view, &|revision, key| self.version(revision, key)) {
+                Err(Error::Compacted { .. }) if tries < 3 && !Arc::ptr_eq(&view, &self.view.load()) => {
+                    tries += 1
+                }
+                read => return read,
+            }
+        }
+    }
+
     /// Puts another state in the place of this one, which it is newer than.
     pub(crate) fn replace(&self, view: View, positions: Positions) {
         let revision = view.revision;
@@ -692,7 +702,8 @@ impl Shared {
 
     /// The version before an event, unless it has been compacted.
     fn before(&self, view: &View, key: &Bytes, revision: i64) -> Result<Option<Arc<KeyValue>>, Error> {
-        match range::before(view, key, revision, &|revision, key| self.version(revision, key)) {
+        let find = |view: &View, load: Load<'_>| range::before(view, key, revision, load);
+        match find(view, &|revision, key| self.version(revision, key)).or_else(|_| self.read(find)) {
             Err(Error::Compacted { .. }) => Ok(None),
             found => found,
         }

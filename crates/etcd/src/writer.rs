@@ -229,10 +229,7 @@ impl Writer {
             }
             let sequence = self.log.end().next_seq.saturating_sub(1);
             self.shared.sequence.store(sequence, Ordering::Relaxed);
-            let revision = self.core.head.revision;
-            self.shared.view.store(Arc::new(self.core.head.clone()));
-            self.shared.hub.publish(group.batches, revision);
-            self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
+            self.shared.show(self.core.head.clone(), group.batches);
             self.upkeep.committed(&group.entries, &self.shared, &self.log);
         }
         for (reply, answer) in group.answers {

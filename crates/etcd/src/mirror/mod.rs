@@ -36,6 +36,7 @@ use tonic::{Code, Status};
 
 use crate::client::{self, Client, Progress, Watcher};
 use crate::error::Error;
+use crate::log::segments::Positions;
 use crate::log::{Position, Segments};
 use crate::member;
 use crate::mvcc::sequence::{Reply, Request};
@@ -145,7 +146,7 @@ impl Mirror {
         transactions::check(&client, &names).await?;
         let (view, header) = load::load(&client, &names).await.map_err(MirrorError::Refused)?;
         let segments = Arc::new(Segments::default());
-        no_log(&segments, view.revision);
+        *segments.positions() = no_log(view.revision);
         let status = member::Status {
             cluster_id: header.cluster_id,
             member_id: header.member_id,
@@ -335,14 +336,11 @@ impl Mirror {
 
     /// Makes the view visible, then tells watchers, then those whose requests are in it.
     fn show(&mut self, batches: Vec<Arc<Batch>>) {
-        let revision = self.view.revision;
-        self.shared.view.store(Arc::new(self.view.clone()));
-        self.shared.hub.publish(batches, revision);
-        self.arrived(revision);
+        self.shared.show(self.view.clone(), batches);
+        self.arrived(self.view.revision);
     }
 
     fn arrived(&mut self, revision: i64) {
-        self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
         let later = self.waiting.split_off(&(revision + 1));
         for (reply, done) in std::mem::replace(&mut self.waiting, later).into_values().flatten() {
             self.answer(reply, done);
@@ -361,9 +359,7 @@ impl Mirror {
         }
         self.view = view;
         self.past.clear();
-        no_log(&self.shared.segments, self.view.revision);
-        self.shared.view.store(Arc::new(self.view.clone()));
-        self.shared.hub.replace(self.view.revision);
+        self.shared.replace(self.view.clone(), no_log(self.view.revision));
         self.arrived(self.view.revision);
         Ok(())
     }
@@ -459,8 +455,8 @@ fn tell(reply: oneshot::Sender<Answer>, answer: Answer) {
 }
 
 /// Says of everything through `revision`, and of what leaves the window of recent events, that it cannot be read back.
-fn no_log(segments: &Segments, revision: i64) {
-    let mut positions = segments.positions();
-    positions.list.clear();
+fn no_log(revision: i64) -> Positions {
+    let mut positions = Positions::default();
     positions.push(revision, Position::new(0, 0));
+    positions
 }

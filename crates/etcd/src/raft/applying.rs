@@ -8,6 +8,7 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType, SnapshotMetadata};
 use raft::{Ready, StateRole};
 
 use super::members;
+use super::reads::{Answer, Asker};
 use super::replica::Replica;
 use crate::error::Error;
 use crate::log::codec::Reader;
@@ -146,7 +147,7 @@ impl Replica {
             }
             let standing = &mut self.node.mut_store().standing;
             (standing.index, standing.term) = (entry.index, entry.term);
-            self.settle(&entry);
+            self.settle(&entry, &mut answers);
             if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == entry.term)
                 && !std::mem::replace(&mut leading.ready, true)
             {
@@ -167,11 +168,8 @@ impl Replica {
     }
 
     fn show(&mut self, view: View, applied: &[Entry], batches: Vec<Arc<Batch>>) {
-        let revision = view.revision;
         self.shared.sequence.store(self.log.end().next_seq.saturating_sub(1), Ordering::Relaxed);
-        self.shared.view.store(Arc::new(view));
-        self.shared.hub.publish(batches, revision);
-        self.shared.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
+        self.shared.show(view, batches);
         self.upkeep.committed(applied, &self.shared, &self.log);
     }
 
@@ -185,12 +183,12 @@ impl Replica {
         }
     }
 
-    /// Answers what was sequenced at this index by this member when it led, now that it is known whether it counts.
-    fn settle(&mut self, entry: &RaftEntry) {
+    /// The answers to what this member sequenced at this index when it led, now that it is known whether it counts.
+    fn settle(&mut self, entry: &RaftEntry, answers: &mut Vec<(Asker, Answer)>) {
         while let Some(outcome) = self.outcomes.pop_front_if(|outcome| outcome.index <= entry.index) {
             let counts = outcome.index == entry.index && outcome.term == entry.term;
             for (asker, answer) in outcome.answers {
-                self.answer(asker, if counts { answer } else { Err(Error::LeaderChanged) }, entry.index);
+                answers.push((asker, if counts { answer } else { Err(Error::LeaderChanged) }));
             }
         }
     }

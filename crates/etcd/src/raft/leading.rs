@@ -131,6 +131,8 @@ impl Replica {
             && let Some((to, asker)) = self.moved.take()
         {
             let answer = if to == self.leader { Ok(Reply::Done(0)) } else { Err(Error::Timeout) };
+            // Who is answered asks next who leads.
+            self.tell_status();
             self.answer(asker, answer, 0);
         }
     }

@@ -446,7 +446,7 @@ impl Replica {
         self.tell(to, &super::message::Message::Answer { call, index, answer });
     }
 
-    fn tell_status(&self) {
+    pub(super) fn tell_status(&self) {
         let (raft, tail) = (&self.node.raft, self.node.store());
         // Who waits for room hears nobody: what it knows of a leader is old, and its watches are to go elsewhere.
         let deaf = self.unwritten.is_some() && !raft.prs().is_singleton();

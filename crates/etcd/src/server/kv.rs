@@ -45,18 +45,14 @@ impl Server {
         permitted: impl Fn(&Rules, Option<&Who>) -> Result<(), Status>,
         read: impl Fn(&crate::mvcc::View, crate::mvcc::Load<'_>) -> Result<T, Error>,
     ) -> Result<T, Status> {
-        let load = |revision, key: &_| self.store().shared().version(revision, key);
+        let shared = self.store().shared();
         for _ in 0..TRIES {
             let rules = self.rules();
             permitted(&rules, self.who(caller, &rules)?.as_ref())?;
-            let view = self.store().view();
-            if !rules.are_of(&view.settings) {
-                continue;
-            }
-            match read(&view, &load) {
-                // A compaction took away the place in the log that this view names, but perhaps not the version.
-                Err(Error::Compacted { .. }) if self.store().compact_revision() > view.compact_revision => {}
-                read => return Ok(read?),
+            let found =
+                shared.read(|view, load| rules.are_of(&view.settings).then(|| read(view, load)).transpose());
+            if let Some(found) = found? {
+                return Ok(found);
             }
         }
         Err(errors::AUTH_OLD_REVISION)

@@ -98,10 +98,12 @@ impl Hub {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands on what has just become visible; `revision` is the newest.
-    pub(crate) fn publish(&self, batches: Vec<Arc<Batch>>, revision: i64) {
+    /// Hands on what `show` makes visible; `revision` is the newest. Both under one lock: who has read a revision and
+    /// asks here finds its events.
+    pub(crate) fn publish<T>(&self, batches: Vec<Arc<Batch>>, revision: i64, show: impl FnOnce() -> T) -> T {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
+        let shown = show();
         for batch in batches {
             state.groups.push(&batch, &mut wake);
             state.window_bytes += batch.size();
@@ -117,6 +119,7 @@ impl Hub {
         drop(state);
         wake.into_iter().for_each(Waker::wake);
         self.commits.notify_waiters();
+        shown
     }
 
     /// Lets go of what the compaction before this one has taken; else a quiet store would hold the events of many
@@ -325,6 +328,22 @@ mod tests {
             hub.leave(group, *place);
         }
         assert_eq!(hub.state.lock().groups.all().count(), 0);
+    }
+
+    #[test]
+    fn a_revision_is_not_read_before_the_hub_can_be_asked_for_it() {
+        let (store, _writer) = Store::open(Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
+        let mut next = crate::mvcc::View::clone(&store.view());
+        next.revision += 1;
+        let (before, asking) = (store.revision(), store.shared().hub.state.lock());
+        std::thread::scope(|threads| {
+            threads.spawn(|| store.shared().show(next, Vec::new()));
+            // For a writer that does not wait to get through. The outcome is the same after any time.
+            std::thread::sleep(Duration::from_millis(100));
+            assert_eq!(store.revision(), before);
+            drop(asking);
+        });
+        assert_eq!((store.revision(), store.settled()), (before + 1, before + 1));
     }
 
     /// Serves the store, and opens a stream of watches there.
