@@ -309,7 +309,14 @@ async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
     w.store.put(etcd::Put::new("/registry/limitranges/default/a", "k8s:enc:aesgcm:v1:lost:")).await.unwrap();
     assert_eq!(w.get("/api/v1/namespaces/default/limitranges/a").await.code, 500);
     round.await;
-    assert!(running.encryption.knows_the_rules().is_err());
+    let (encryption, era) = (&running.encryption, running.encryption.era());
+    assert!(encryption.knew_the_rules(era).is_err());
+
+    // Nor by a request that has passed it over, and is still on its way when all is well again.
+    w.store.delete(etcd::KeyRange::key("/registry/limitranges/default/a")).await.unwrap();
+    encryption.tend().await;
+    encryption.knew_the_rules(encryption.era()).unwrap();
+    assert_eq!(encryption.knew_the_rules(era).unwrap_err().code, 503);
 }
 
 #[tokio::test]

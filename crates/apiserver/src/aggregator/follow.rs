@@ -71,7 +71,7 @@ fn watch(server: &ApiServer) -> Option<WatchStream> {
     let store = server.storage.store();
     let resource = api::resource(OWN_GROUP, "v1", "apiservices")?;
     let range = crate::storage::range(resource, "", None).ok()?;
-    Some(store.watch(Watch::new(range).start_revision(store.revision() + 1)))
+    Some(store.watch(Watch::new(range).start_revision(store.published() + 1)))
 }
 
 /// The next event. Without a stream, or when it breaks, false after a while.
@@ -274,7 +274,7 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
 /// Streams of what may change where a Service leads.
 fn changes(server: &ApiServer, reference: &Reference) -> [Option<WatchStream>; 2] {
     let store = server.storage.store();
-    let from = store.revision() + 1;
+    let from = store.published() + 1;
     let stream = |group, plural, name| {
         let resource = api::resource(group, "v1", plural)?;
         let range = crate::storage::range(resource, &reference.namespace, name).ok()?;

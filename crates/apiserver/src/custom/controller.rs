@@ -74,7 +74,7 @@ pub async fn keep(server: Arc<ApiServer>) {
     while !server.shutdown.is_cancelled() {
         let store = server.storage.store();
         let mut known = Known::default();
-        let from = store.revision() + 1;
+        let from = store.published() + 1;
         let mut stream = store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(from));
         known.catch_up(&server, crds);
         let mut again: BTreeSet<String> = known.0.keys().cloned().collect();

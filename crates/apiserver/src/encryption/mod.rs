@@ -109,6 +109,10 @@ pub struct Encryption {
     upkeep: upkeep::Upkeep,
 }
 
+/// Ends when rules that were unreadable have become readable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Era(u64);
+
 /// What the store holds on to.
 struct Lens {
     current: ArcSwap<Providers>,
@@ -119,6 +123,8 @@ struct Lens {
     changes: Arc<AtomicU64>,
     /// `changes`, as of the last time that they may have mended a misreading.
     rereadings: AtomicU64,
+    /// How often `obstacle` has been lifted. Counted under its lock.
+    lifted: AtomicU64,
     /// How often somebody was shown something unreadable.
     misreadings: AtomicU64,
     /// Wakes the upkeep for that.
@@ -155,6 +161,7 @@ impl Encryption {
             clock,
             changes: Arc::default(),
             rereadings: AtomicU64::new(0),
+            lifted: AtomicU64::new(0),
             misreadings: AtomicU64::new(0),
             alarm: Notify::new(),
             obstacle: Mutex::default(),
@@ -179,11 +186,22 @@ impl Encryption {
             .is_some_and(|kv| providers.open(key, &kv.value).is_ok_and(|opened| opened.is_stale))
     }
 
+    /// To be taken before rules are read, for [`Encryption::knew_the_rules`].
+    pub fn era(&self) -> Era {
+        Era(self.lens.lifted.load(Ordering::Acquire))
+    }
+
     /// # Errors
-    /// 503 while something is unreadable that a request may have to be held against.
-    pub fn knows_the_rules(&self) -> Result<(), Status> {
+    /// 503 if something that a request may have to be held against is unreadable, or was at any time `since`.
+    pub fn knew_the_rules(&self, since: Era) -> Result<(), Status> {
         let refuse = |why: &String| Status::service_unavailable(format!("nothing is admitted while {why}"));
-        lock(&self.lens.obstacle).as_ref().map(refuse).map_or(Ok(()), Err)
+        lock(&self.lens.obstacle).as_ref().map(refuse).map_or(Ok(()), Err)?;
+        if self.era() != since {
+            return Err(Status::service_unavailable(
+                "a rule could not be decrypted when this request came, and can now: try again",
+            ));
+        }
+        Ok(())
     }
 }
 

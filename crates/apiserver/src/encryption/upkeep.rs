@@ -146,6 +146,9 @@ impl Encryption {
         let mut standing = lock(&self.lens.obstacle);
         // What a reader has met meanwhile may be newer than `stored`: it stands until the next round.
         *standing = found.first(is_rule).or(standing.take().filter(|met| Some(met) != known.as_ref()));
+        if known.is_some() && standing.is_none() {
+            self.lens.lifted.fetch_add(1, Ordering::AcqRel);
+        }
         drop(standing);
         if before.is_none() && stale > 0 {
             tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");

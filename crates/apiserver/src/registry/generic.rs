@@ -172,6 +172,7 @@ impl Scope<'_> {
     ) -> Result<(), Status> {
         let attributes = self.attributes(operation, old, options);
         let chain = &self.server.admission;
+        let era = self.server.storage.era();
         if chain.has(namespace_auto_provision::NAME) {
             apart(|| namespace_auto_provision::provide(self, &attributes, object)).await?;
         }
@@ -195,7 +196,7 @@ impl Scope<'_> {
             chain.conclude(&attributes, object, &mut watch)?;
             if !rounds.begin_second() {
                 self.restore_spoilt_owners(object, owners);
-                return Ok(());
+                return self.server.storage.knew_the_rules(era);
             }
         }
     }
@@ -226,6 +227,7 @@ impl Scope<'_> {
             name: if self.name.is_empty() { meta::name(object) } else { self.name },
             ..self.attributes(operation, old, options)
         };
+        let era = self.server.storage.era();
         let conversions = admission::policy::conversions::foreseen(self, &attributes, object).await;
         let chain = &self.server.admission;
         let mut watch = chain.begin(admission::Step::Validate, operation);
@@ -242,10 +244,10 @@ impl Scope<'_> {
             admission::webhook::validate(self, &attributes, object).await,
         )?;
         // Late, since any of the above may have been the first to meet something unreadable; and so may the quotas.
-        self.server.storage.knows_the_rules()?;
+        self.server.storage.knew_the_rules(era)?;
         let charged =
             watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)?;
-        self.server.storage.knows_the_rules().map(|()| charged)
+        self.server.storage.knew_the_rules(era).map(|()| charged)
     }
 
     /// The other versions, and the other groups' names, of what the request is about.

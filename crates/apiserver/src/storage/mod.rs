@@ -38,7 +38,7 @@ use tree::{List, Value};
 use self::{encoding::Encodings, keys::prefix_string, version::Written};
 use crate::{
     custom,
-    encryption::{self, Encryption},
+    encryption::{self, Encryption, Era},
     metrics::StoreTimes,
     registry::{Defaulted, conversion, meta, strategy},
 };
@@ -98,12 +98,17 @@ impl Storage {
         self.encryption.as_ref().is_some_and(|encryption| encryption.is_stale(&kv.key))
     }
 
-    /// See [`Encryption::knows_the_rules`].
+    /// See [`Encryption::era`].
+    pub fn era(&self) -> Era {
+        self.encryption.as_ref().map(|encryption| encryption.era()).unwrap_or_default()
+    }
+
+    /// See [`Encryption::knew_the_rules`].
     ///
     /// # Errors
     /// 503.
-    pub fn knows_the_rules(&self) -> Result<(), Status> {
-        self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.knows_the_rules())
+    pub fn knew_the_rules(&self, since: Era) -> Result<(), Status> {
+        self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.knew_the_rules(since))
     }
 
     /// See [`Encodings::forget_unread`].

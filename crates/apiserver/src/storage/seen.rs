@@ -19,9 +19,9 @@ pub struct Mark {
 }
 
 impl Seen {
-    /// Where the store is, if that is further.
+    /// Where the store is, if that is further. At least at every event that the caller has been woken by.
     pub fn behind(&self, store: &Store) -> Option<Mark> {
-        let now = Mark { revision: store.published(), rereadings: store.rereadings() };
+        let now = Mark { revision: store.settled(), rereadings: store.rereadings() };
         (self.revision.load(Ordering::Acquire) < now.revision || !self.leads_to(now)).then_some(now)
     }
 

@@ -271,12 +271,12 @@ mod tests {
             (World::real(), Flags::parse_from(["", "--etcd-servers=http://127.0.0.1:1"]).etcd);
         assert!(encryption(None, false, None, &store, &world).await.unwrap().is_none());
         let ours = encryption(None, false, Some(&shared), &store, &world).await.unwrap().unwrap();
-        ours.knows_the_rules().unwrap();
+        ours.knew_the_rules(ours.era()).unwrap();
 
         let key = "/registry/validatingwebhookconfigurations/a";
         store.put(etcd::Put::new(key, "k8s:enc:aesgcm:v1:theirs:")).await.unwrap();
         ours.store().get(key.as_bytes()).unwrap();
-        assert_eq!(ours.knows_the_rules().unwrap_err().code, 503);
+        assert_eq!(ours.knew_the_rules(ours.era()).unwrap_err().code, 503);
         store.stop();
         writer.join().unwrap();
     }

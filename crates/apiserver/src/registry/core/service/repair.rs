@@ -129,6 +129,7 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some((resource, cidrs)) = addresses::resources() else { return Ok(()) };
     let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
     let storage = &server.storage;
+    let era = storage.era();
     let (ports, stored) = (node_ports::listed(server)?, storage.read_all(resource, ""));
     let services = storage.read_all(services, "");
     let mut ranges = server.settings.service_cidrs.clone();
@@ -136,7 +137,7 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
         storage.kept_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
     );
     // What a Service holds that cannot be decrypted would look left over.
-    storage.knows_the_rules()?;
+    storage.knew_the_rules(era)?;
     let repairs = plan(&services, &stored, &ranges, server.clock.now());
     node_ports::repair(server, ports, &services).await?;
     let mut done = futures::stream::iter(repairs).map(|repair| mend(server, repair)).buffer_unordered(64);
