@@ -198,7 +198,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
     let _informer = tokio::spawn(async move { running.run(until).await });
 
     // Static pods run without the API.
-    let _files = tokio::spawn(static_pods::run(context.clone(), pods.clone(), stop.clone()));
+    static_pods::begin(&context, &pods, &stop);
     // Pods wait for the runtime; cleaning up waits for the pods.
     let mut ready = context.readiness.clone();
     if ready.wait_for(|r| r.runtime.is_ok()).await.is_err() {

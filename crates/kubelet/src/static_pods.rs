@@ -1,7 +1,7 @@
 //! Pods from files on the node. They run without the API server, which sees them as mirror pods.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::core::v1::{Node, Pod};
@@ -18,19 +18,24 @@ const SOURCE: &str = "file";
 /// How soon a mirror shows a change of its pod.
 const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
-pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+/// Starts the directory's pods before it returns: to housekeeping, what runs without a worker is left over.
+pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) {
     let Some(dir) = context.config.static_pod_path.clone() else { return };
-    let mut known: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
+    let known = read(&dir, &context.config.node_name);
+    start(pods, &known);
+    tokio::spawn(run(context.clone(), pods.clone(), dir, known, shutdown.clone()));
+}
+
+/// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
+async fn run(
+    context: Arc<Context>,
+    pods: Pods,
+    dir: PathBuf,
+    mut known: BTreeMap<String, Arc<Pod>>,
+    shutdown: CancellationToken,
+) {
     let mut mirroring: Option<AbortOnDropHandle<()>> = None;
     loop {
-        let found = read(&dir, &context.config.node_name);
-        for (uid, pod) in &known {
-            if !found.contains_key(uid) {
-                pods.remove(pod);
-            }
-        }
-        known = found;
         let read_again = tokio::time::Instant::now() + context.config.file_check_frequency;
         loop {
             start(&pods, &known);
@@ -55,6 +60,13 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
                 break;
             }
         }
+        let found = read(&dir, &context.config.node_name);
+        for (uid, pod) in &known {
+            if !found.contains_key(uid) {
+                pods.remove(pod);
+            }
+        }
+        known = found;
     }
 }
 

@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// One line of `/proc/PID/mountinfo` (proc_pid_mountinfo(5)).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,10 +125,29 @@ fn unescape(text: &str) -> PathBuf {
 
 /// The mounts this thread sees (its mount namespace may be its own), in the kernel's order: parents before children.
 pub fn list_mounts() -> Result<Vec<Mount>> {
+    static SKIPS: LazyLock<bool> =
+        LazyLock::new(|| skips_mounts(&fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default()));
+    let read = || fs::read("/proc/thread-self/mountinfo");
+    let text = if *SKIPS { twice_the_same(read) } else { read() };
+    let text = text.map_err(|e| Error::new("reading /proc/thread-self/mountinfo", e))?;
     // Paths are bytes; a lossy reading only garbles mounts whose names are not UTF-8, which we never make.
-    let text = fs::read("/proc/thread-self/mountinfo")
-        .map_err(|e| Error::new("reading /proc/thread-self/mountinfo", e))?;
     Ok(parse(&String::from_utf8_lossy(&text)))
+}
+
+/// Before Linux 5.8 (commit 9f6c61f96f2d) a reader misses a mount when an earlier one goes meanwhile.
+fn skips_mounts(release: &str) -> bool {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok());
+    numbers.next().zip(numbers.next()).is_none_or(|version| version < (5, 8))
+}
+
+fn twice_the_same(mut read: impl FnMut() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
+    let mut last = read()?;
+    for _ in 0..10 {
+        if std::mem::replace(&mut last, read()?) == last {
+            return Ok(last);
+        }
+    }
+    Err(io::Error::other("the mounts keep changing"))
 }
 
 /// Whether something is mounted exactly at `path`. `false` when the path does not exist.
@@ -283,6 +303,17 @@ pub fn usage(path: &Path) -> Result<Usage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_old_kernel_is_asked_until_it_repeats_itself() {
+        let releases = ["4.18.0-553.el8", "5.7.19", "", "5.8-rc1", "5.15.0", "6.1.0\n"];
+        assert_eq!(releases.map(skips_mounts), [true, true, true, false, false, false]);
+        let ask = |answers: &str| {
+            let mut answers = answers.bytes().cycle();
+            twice_the_same(|| Ok(answers.next().into_iter().collect())).ok()
+        };
+        assert_eq!([ask("abccd"), ask("ab")], [Some(b"c".to_vec()), None]);
+    }
 
     #[test]
     fn parses_mountinfo() {

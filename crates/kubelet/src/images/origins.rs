@@ -174,7 +174,6 @@ impl Record {
 }
 
 pub struct Origins {
-    root_dir: PathBuf,
     /// By id.
     pulled: BTreeMap<String, Record>,
     imported: BTreeSet<String>,
@@ -187,7 +186,7 @@ impl Origins {
             let id = entry.file_name().to_string_lossy().into_owned();
             pulled.extend(Record::read(root_dir, &id)?.map(|record| (id, record)));
         }
-        Ok(Origins { root_dir: root_dir.to_owned(), pulled, imported: imported(root_dir)? })
+        Ok(Origins { pulled, imported: imported(root_dir)? })
     }
 
     /// Whether pulls can bring all of it back. An image goes with all its tags, whoever gave them.
@@ -198,18 +197,13 @@ impl Origins {
         self.pulled.get(&image.id).is_some_and(ours) && !is_named(image, &self.imported)
     }
 
-    /// Forgets the images that are not in `present`, which must be listed after [`Origins::read`], and have
-    /// not come since.
-    pub fn prune(&self, present: &[Image], has_come: impl Fn(&str) -> bool) {
-        for id in
-            self.pulled.keys().filter(|id| !has_come(id) && !present.iter().any(|image| image.id == **id))
-        {
-            forget_pull(&self.root_dir, id);
-        }
+    /// The images with a record that are not in `present`, which must be listed after [`Origins::read`].
+    pub fn gone(&self, present: &[Image]) -> impl Iterator<Item = &String> {
+        self.pulled.keys().filter(|id| !present.iter().any(|image| image.id == **id))
     }
 }
 
-/// The same image may come by another way next time.
+/// Removes the record of an image.
 pub fn forget_pull(root_dir: &Path, id: &str) {
     let _ = fs::remove_file(record(root_dir, id));
 }
@@ -257,10 +251,10 @@ mod tests {
 
         // Pulled by digest; removed by hand, it is nobody's when it comes again.
         pull(&[], image("3", &[]));
-        read().prune(&[image("3", &[])], |_| false);
-        read().prune(&[], |_| true);
+        let prune = |present: &[Image]| read().gone(present).for_each(|id| forget_pull(root, id));
+        prune(&[image("3", &[])]);
         assert!(may_go("3", &[]));
-        read().prune(&[], |_| false);
+        prune(&[]);
         assert!(!may_go("3", &[]));
     }
 

@@ -58,11 +58,13 @@ pub async fn answer(
             );
         }
     };
+    let mut opened = std::fs::File::open(&path);
     // For a moment of its rotation there is none.
-    if !path.exists() {
+    if opened.is_err() {
         tokio::time::sleep(LOOK).await;
+        opened = std::fs::File::open(&path);
     }
-    let file = match std::fs::File::open(&path) {
+    let file = match opened {
         Ok(file) => file,
         Err(error) => {
             return text(StatusCode::BAD_REQUEST, format!("failed to open log file {path:?}: {error}"));

@@ -119,9 +119,6 @@ fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
         Err(e) if e.raw_os_error() == Some(Errno::ELOOP as i32) => return lchown(path, None, Some(group)),
         held => held?,
     };
-    chown(&held.path, None, Some(group))?;
-    let more = if held.meta.is_dir() { 0o2770 } else { 0o660 };
-    fs::set_permissions(&held.path, fs::Permissions::from_mode(held.meta.mode() & 0o7777 | more))?;
     if held.meta.is_dir() {
         for entry in fs::read_dir(&held.path)? {
             let left =
@@ -132,7 +129,10 @@ fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
             }
         }
     }
-    Ok(())
+    // Last: to `OnRootMismatch`, a root that is right says that all below it is.
+    chown(&held.path, None, Some(group))?;
+    let more = if held.meta.is_dir() { 0o2770 } else { 0o660 };
+    fs::set_permissions(&held.path, fs::Permissions::from_mode(held.meta.mode() & 0o7777 | more))
 }
 
 /// Unmounts what a pod has mounted and removes its directory. Refuses to delete through a mount that will not go.
@@ -198,6 +198,8 @@ mod tests {
         assert_eq!(fs::metadata(&outside).expect("outside").mode() & 0o777, 0o700);
 
         fs::create_dir_all(volume.join("d/".repeat(257))).expect("levels");
+        fs::set_permissions(&volume, fs::Permissions::from_mode(0o700)).expect("mode");
         assert_eq!(own(&volume, group).expect_err("too deep").to_string(), "too many levels of directories");
+        assert_eq!(fs::metadata(&volume).expect("the volume").mode() & 0o777, 0o700, "it must not look done");
     }
 }

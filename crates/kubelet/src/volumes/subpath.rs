@@ -67,7 +67,11 @@ fn make(root: &Path, part: &str) -> io::Result<()> {
         if fs::symlink_metadata(at.join(name)).is_err() {
             let parent = resolve(root, &at)?;
             let new = parent.path.join(name);
-            fs::create_dir(&new)?;
+            match fs::create_dir(&new) {
+                // Another pod on this volume was quicker.
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                made => made?,
+            }
             let made = Held::new(&new)?;
             if !made.meta.is_dir() {
                 return Err(io::ErrorKind::NotADirectory.into());

@@ -143,6 +143,15 @@ impl Access {
         pulling.map_or(Ok(()), |pulling| fs::remove_file(pulling.0.as_path()))
     }
 
+    /// An image has gone, and may come by another way next time. `is_back` is asked under the lock of
+    /// [`Access::pulled`]: without its record, an image that was pulled anew would be for all.
+    pub fn forget(&self, id: &str, is_back: impl FnOnce() -> bool) {
+        let _held = self.lock();
+        if !is_back() {
+            origins::forget_pull(&self.root_dir, id);
+        }
+    }
+
     /// The intents of pulls that failed, were given up, or ended with an earlier kubelet.
     pub fn abandoned(&self) -> io::Result<Vec<PathBuf>> {
         let running = self.lock();
@@ -201,6 +210,17 @@ mod tests {
         assert!(may_use(root, &app, &[grant("b", "1")]) && may_use(root, &app, &[grant("b", "2")]));
         pull(root, std::slice::from_ref(&app), &app, None);
         assert!(may_use(root, &app, &[]));
+    }
+
+    #[test]
+    fn an_image_that_is_pulled_while_it_is_collected_stays_private() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (root, app) = (dir.path(), image("1", "r.io/app:1"));
+        pull(root, &[], &app, Some(grant("a", "1")));
+        for is_back in [true, false] {
+            Access::new(root, Verification::default()).forget(&app.id, || is_back);
+            assert_eq!(may_use(root, &app, &[]), !is_back);
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use api::core::v1::{Pod, PodStatus};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::origins::{self, Origins};
+use super::origins::Origins;
 use crate::context::Context;
 use crate::images::with_default_tag;
 use crate::pod::spec;
@@ -88,7 +88,7 @@ async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String
         tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
         match context.runtime.client.remove_image(&image.id).await {
             Ok(()) => {
-                origins::forget_pull(&context.config.root_dir, &image.id);
+                context.images.access.forget(&image.id, || uses.is_used_since(&image.id, begun));
                 freed = freed.saturating_add(image.size);
             }
             Err(error) => {
@@ -108,7 +108,9 @@ async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
         Origins::read(&config.root_dir).map_err(|e| format!("reading where images came from: {e}"))?;
     let listed = Instant::now();
     let mut images = context.runtime.client.list_images().await.map_err(|e| e.to_string())?;
-    origins.prune(&images, |id| uses.is_used_since(id, listed));
+    for id in origins.gone(&images) {
+        context.images.access.forget(id, || uses.is_used_since(id, listed));
+    }
     uses.prune(&images, listed);
     images.retain(|image| !image.pinned && (!config.image_gc.only_pulled || origins.can_be_pulled(image)));
     if images.is_empty() {
