@@ -208,14 +208,13 @@ impl<K: Object> Kept<K> {
     }
 
     fn put(&self, new: Arc<K>, handlers: &mut [Handler<K>]) {
+        // One went and another came while nobody looked. Whoever keeps something about the old one must hear that, and before
+        // anybody can act on the new one.
+        if let Some(old) = self.store.get(new.namespace(), new.name()).filter(|old| !old.is_same(&new)) {
+            self.store.remove(&key_of(&*old));
+            tell(handlers, &Event::Deleted(old));
+        }
         let event = match self.store.put(new.clone()) {
-            // One went and another came while nobody looked. Whoever keeps something about the old one must hear that.
-            Some(old) if !old.is_same(&new) => {
-                self.store.remove(&key_of(&*new));
-                tell(handlers, &Event::Deleted(old));
-                self.store.put(new.clone());
-                Event::Added(new)
-            }
             Some(old) => Event::Updated { old, new },
             None => Event::Added(new),
         };
@@ -244,15 +243,28 @@ impl<K: Object> Keeper for Kept<K> {
     fn complete(&self) {
         let items = self.listed.take();
         let mut handlers = self.handlers();
-        for key in self.store.keys() {
-            if items.get_key(&key).is_none()
-                && let Some(object) = self.store.remove(&key)
-            {
-                tell(&mut handlers, &Event::Deleted(object));
+        let mut gone = self.store.list();
+        gone.retain(|old| items.get(old.namespace(), old.name()).is_none());
+        let (mut events, mut successors) = (Vec::new(), Vec::new());
+        for new in items.list() {
+            match self.store.get(new.namespace(), new.name()) {
+                Some(old) if old.is_same(&new) => events.push(Event::Updated { old, new }),
+                Some(old) => {
+                    gone.push(old);
+                    successors.push(new);
+                }
+                None => events.push(Event::Added(new)),
             }
         }
-        for item in items.list() {
-            self.put(item, &mut handlers);
+        // At once: half of a list is a state that never was, and the first handler wakes those who would act on it.
+        self.store.change(&gone, events.iter().map(Event::object));
+        for old in gone {
+            tell(&mut handlers, &Event::Deleted(old));
+        }
+        // Only now, for the reason given in `put`.
+        self.store.change(&[], successors.iter());
+        for event in successors.into_iter().map(Event::Added).chain(events) {
+            tell(&mut handlers, &event);
         }
         drop(handlers);
         self.synced.cancel();
@@ -298,6 +310,32 @@ mod tests {
         kept.complete();
         assert_eq!(names(), ["a", "c"]);
         assert!(kept.listed.is_empty(), "nothing is held twice");
+    }
+
+    #[test]
+    fn whoever_is_woken_by_a_list_sees_all_of_it() {
+        let (kept, (tell, told)) = (kept(), std::sync::mpsc::channel());
+        let list = |uids: [&str; 2]| {
+            for uid in uids {
+                let object = tree::json!({"metadata": {"name": &uid[..1], "uid": uid}});
+                kept.listed(Change::Put, &object.to_string()).unwrap();
+            }
+            kept.complete();
+            told.try_iter().collect::<Vec<String>>()
+        };
+        let store = kept.store.clone();
+        kept.handlers().push(Box::new(move |event| {
+            let uid = |object: &Arc<Service>| object.metadata.uid.clone().unwrap();
+            let all: String = store.list().iter().map(uid).collect();
+            tell.send(format!("{} {all}", uid(event.object()))).unwrap();
+        }));
+        assert_eq!(list(["a", "b"]), ["a ab", "b ab"]);
+        assert_eq!(list(["c", "d"]), ["a cd", "b cd", "c cd", "d cd"]);
+        assert_eq!(
+            list(["c", "d2"]),
+            ["d c", "d2 cd2", "c cd2"],
+            "but a successor only after the end was told"
+        );
     }
 
     #[test]

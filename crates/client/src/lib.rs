@@ -30,7 +30,7 @@ mod recorder;
 mod reflector;
 mod request;
 pub mod reviews;
-mod selection;
+pub mod selection;
 mod shared;
 mod store;
 pub mod streaming;

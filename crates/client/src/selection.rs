@@ -28,8 +28,7 @@ impl<K: Object> ByLabels<K> {
 
     /// Those of a namespace that a selector matches, by name.
     pub fn matching(&self, namespace: &str, selector: &Selector) -> Vec<Arc<K>> {
-        let places = fixed(selector).map(|label| place(namespace, label));
-        let mut found = match places.min_by_key(|place| self.store.count_by_index(Self::INDEX, place)) {
+        let mut found = match rarest(&self.store, Self::INDEX, namespace, selector) {
             Some(rarest) => self.store.by_index(Self::INDEX, &rarest),
             None => self.store.list_namespace(namespace),
         };
@@ -80,7 +79,19 @@ fn fixed(selector: &Selector) -> impl Iterator<Item = (&str, &str)> {
     selector.requirements().iter().filter_map(|one| Some((one.key(), one.exact_value()?)))
 }
 
-fn places(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = String> {
+/// Of an index of [`places`], the least crowded one that has all matches of a selector. None if that fixes no label.
+pub fn rarest<K: Object>(
+    store: &Store<K>,
+    index: &str,
+    namespace: &str,
+    selector: &Selector,
+) -> Option<String> {
+    let places = fixed(selector).map(|label| place(namespace, label));
+    places.min_by_key(|place| store.count_by_index(index, place))
+}
+
+/// Values of an index, one for each label. Each has a space before its first `/`, so that keys can share the index.
+pub fn places(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = String> {
     labels.into_iter().flatten().map(|(key, value)| place(namespace, (key, value)))
 }
 

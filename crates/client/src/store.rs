@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::{Key, Object};
+use crate::{Key, Object, key_of};
 
 type IndexFn = Box<dyn Fn(&Ordered) -> Vec<String> + Send + Sync>;
 
@@ -86,9 +86,15 @@ impl<K: Object> Store<K> {
     }
 
     /// Those under any of several values, at one moment.
-    pub(crate) fn by_index_any(&self, name: &str, values: impl Iterator<Item = String>) -> Vec<Arc<K>> {
+    pub fn by_index_any(&self, name: &str, values: impl Iterator<Item = String>) -> Vec<Arc<K>> {
         let core = self.read();
-        let found: BTreeSet<_> = values.flat_map(|value| core.under(name, &value)).collect();
+        let mut sets: Vec<_> =
+            values.map(|value| core.under(name, &value)).filter(|set| set.len() > 0).collect();
+        // Mostly so, and in order already.
+        if let [only] = &mut sets[..] {
+            return only.map(Ordered::object).collect();
+        }
+        let found: BTreeSet<_> = sets.into_iter().flatten().collect();
         found.into_iter().map(Ordered::object).collect()
     }
 
@@ -110,6 +116,13 @@ impl<K: Object> Store<K> {
     /// Removes an object and hands it back.
     pub fn remove(&self, key: &Key) -> Option<Arc<K>> {
         self.write().remove(key).map(Ordered::into_object)
+    }
+
+    /// Removes some objects and sets others, so that no reader sees a part of it.
+    pub(crate) fn change<'a>(&self, gone: &[Arc<K>], set: impl Iterator<Item = &'a Arc<K>>) {
+        let mut core = self.write();
+        gone.iter().for_each(|object| drop(core.remove(&key_of(&**object))));
+        set.for_each(|object| drop(core.put(Ordered(object.clone()))));
     }
 
     /// The keys of all objects.

@@ -38,13 +38,15 @@ where
                 match message {
                     Message::Binary(bytes) => {
                         let written = async { to.write_all(&bytes).await.and(to.flush().await) };
-                        let Ok(()) = written.await else { return };
+                        let Ok(()) = written.await else { break };
                     }
                     // SPDY is no text.
                     Message::Text(_) => return,
                     _ => {}
                 }
             }
+            // If the backend takes nothing more, a slow client is still to get all that it has said.
+            while let Some(Ok(_)) = source.next().await {}
         });
         let mut down = pin!(async {
             let mut block = vec![0; BLOCK];
@@ -84,6 +86,21 @@ mod tests {
             assert_eq!(inner(protocol), expect);
             assert!(expect.is_none_or(|inner| outer(inner) == protocol));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_talks_to_a_backend_that_has_gone_gets_its_last_words() {
+        let ((near, far), (backend, mut kubelet)) = (tokio::io::duplex(1000), tokio::io::duplex(4 * BLOCK));
+        kubelet.write_all(&vec![0; 3 * BLOCK]).await.unwrap();
+        drop(kubelet);
+        let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
+        client.send(Message::binary(vec![1])).await.unwrap();
+        tokio::spawn(serve(near, backend));
+        let mut got = 0;
+        while let Some(Ok(Message::Binary(bytes))) = client.next().await {
+            got += bytes.len();
+        }
+        assert_eq!(got, 3 * BLOCK);
     }
 
     /// Who ends the tunnel, and what the other side gets of it.
