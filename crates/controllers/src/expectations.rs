@@ -2,11 +2,13 @@
 //! acts, and counting in them would act twice.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use client::{Key, WorkQueue};
+use client::{Key, Store, WorkQueue, key_of};
 use tokio::time::Instant;
+
+use crate::observed::Pod;
 
 /// After this time an expectation no longer holds things up: what was expected got lost.
 const EXPIRES: Duration = Duration::from_secs(5 * 60);
@@ -54,6 +56,15 @@ impl Expectations {
         }
     }
 
+    /// After deletions were expected: another's may have shown since the pods were chosen, and then no event is to come.
+    pub(crate) fn deletions_shown(&self, key: &Key, chosen: &[Arc<Pod>], pods: &Store<Pod>) {
+        for pod in chosen.iter().map(|pod| key_of(&**pod)) {
+            if pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
+                self.deletion_seen(key, &pod);
+            }
+        }
+    }
+
     /// It is gone; answers whoever wanted that.
     pub(crate) fn gone(&self, deleted: &Key) -> Vec<Key> {
         let wanted =
@@ -95,6 +106,21 @@ impl Expectations {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deletion_that_has_shown_is_not_waited_for() {
+        let (expectations, key, pods) = (Expectations::default(), Key::new("n", "rs"), Store::new());
+        let pod = |deleted: Option<&str>| -> Arc<Pod> {
+            let pod = tree::json!({"metadata": {"name": "p", "deletionTimestamp": deleted}});
+            Arc::new(api::Read::read(&pod.to_string()).unwrap())
+        };
+        for deleted in [None, Some("2027-01-01T00:00:00Z")] {
+            pods.put(pod(deleted));
+            expectations.expect_deletions(&key, BTreeSet::from([Key::new("", "p")]));
+            expectations.deletions_shown(&key, &[pod(None)], &pods);
+            assert_eq!(expectations.satisfied(&key), deleted.is_some());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn satisfied_when_seen_or_expired() {

@@ -10,7 +10,7 @@ use api::core::v1::PodTemplateSpec;
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use apimachinery::codec::{json, normal};
 use apimachinery::patch::strategic;
-use client::{Client, Kind, Store};
+use client::{Client, Kind};
 use kinds::pod_template::safe_encode;
 use serde::Serialize;
 use tree::Value;
@@ -96,16 +96,6 @@ pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRev
     whole["spec"]["template"] = changed["spec"]["template"].clone();
     normal::normalize(api::schema(), ty, &mut whole).map_err(|_| broken())?;
     K::read(&whole.to_string()).map_err(|_| broken())
-}
-
-/// The revisions of an owner and the orphans of its namespace; the store needs the index [`owners::INDEX`].
-pub(crate) fn candidates<K: Kind>(
-    store: &Store<ControllerRevision>,
-    owner: &K,
-) -> Vec<Arc<ControllerRevision>> {
-    let mut found = store.by_index(owners::INDEX, &owners::owned_by(owner));
-    found.extend(store.by_index(owners::INDEX, &owners::orphans(namespace(owner))));
-    found
 }
 
 /// By their numbers; among equals the older first, then by name.

@@ -72,9 +72,10 @@ pub(crate) type Labels<'a> = &'a [(&'static str, &'a str)];
 pub struct Metrics(Option<Arc<Mutex<BTreeMap<&'static str, Shown>>>>);
 
 /// Finds out values when somebody asks, by labels as [`text`] writes them.
-type Read = Box<dyn Fn() -> Vec<(String, f64)> + Send>;
+type Read = Arc<dyn Fn() -> Vec<(String, f64)> + Send + Sync>;
 
 /// A metric that has begun to count.
+#[derive(Clone)]
 struct Shown {
     metric: &'static Metric,
     /// By labels, as they are written.
@@ -82,6 +83,7 @@ struct Shown {
     read: Option<Read>,
 }
 
+#[derive(Clone)]
 enum Value {
     Number(f64),
     /// How many lie within each bound and above the one before, and their sum.
@@ -158,16 +160,18 @@ impl Metrics {
     pub(crate) fn read(
         &self,
         metric: &'static Metric,
-        read: impl Fn() -> Vec<(String, f64)> + Send + 'static,
+        read: impl Fn() -> Vec<(String, f64)> + Send + Sync + 'static,
     ) {
-        self.with(metric, |shown| shown.read = Some(Box::new(read)));
+        self.with(metric, |shown| shown.read = Some(Arc::new(read)));
     }
 
     /// All of them, in Prometheus' text format.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let Some(all) = &self.0 else { return out };
-        for shown in lock(all).values() {
+        // Not under the lock: to find out takes the locks of controllers, who may count while they hold them.
+        let all = lock(all).clone();
+        for shown in all.values() {
             let read =
                 shown.read.iter().flat_map(|read| read()).map(|(at, value)| (at, Value::Number(value)));
             let read: BTreeMap<String, Value> = read.collect();
@@ -204,6 +208,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn others_can_count_while_a_value_is_found_out() {
+        const FREE: Metric = Metric::gauge("free", "F.");
+        let metrics = Metrics::counting();
+        let all = metrics.0.clone().unwrap();
+        metrics.read(&FREE, move || vec![(String::new(), f64::from(all.try_lock().is_ok()))]);
+        assert!(metrics.text().ends_with("free 1\n"));
+    }
 
     #[test]
     fn texts() {

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tree::{Value, json};
 
-use crate::workloads::{ControllerRevision, ReplicaSet};
+use crate::workloads::{ControllerRevision, Job, ReplicaSet};
 
 /// What the volume with a pod's token is called, before its random part.
 const TOKEN: &str = "\"kube-api-access-";
@@ -206,7 +206,12 @@ impl<K: Labelled> Labelled for Arc<K> {
     }
 }
 
-labelled!(ControllerRevision, ReplicaSet, api::core::v1::Pod);
+labelled!(ControllerRevision, Job, ReplicaSet);
+labelled!(
+    api::core::v1::Pod,
+    api::core::v1::ReplicationController,
+    api::dynamic_resources::v1::ResourceClaim
+);
 
 impl Labelled for Pod {
     fn labels(&self) -> Option<&Labels> {

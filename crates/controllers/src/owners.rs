@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use api::apps::v1::{DaemonSet, StatefulSet};
+use api::core::v1::ReplicationController;
 use api::meta::v1::{ObjectMeta, OwnerReference};
 use apimachinery::labels::Selector;
-use client::{Client, Event, Kind, Patch, Store};
+use client::{BySelector, Client, Event, Kind, Patch, Store, selection};
 use tree::json;
 
-use crate::context::{name, namespace, sibling, uid};
+use crate::context::{name, namespace, selector, sibling, uid};
 use crate::error::Doing;
 use crate::observed::Labelled;
+use crate::workloads::{Deployment, Job, ReplicaSet};
 use crate::{Error, Result};
 
 /// The one owner that is marked as the controller.
@@ -29,26 +32,86 @@ pub(crate) fn controller_ref<K: Kind>(owner: &K) -> OwnerReference {
     }
 }
 
-/// The index under which [`index_value`] files objects.
-pub(crate) const INDEX: &str = "controller";
+/// Files objects under their controller; orphans under their namespace and each of their labels.
+const INDEX: &str = "controller";
 
-/// Where the index finds an object: under its namespace and its controller's uid, or with its namespace's orphans.
-pub(crate) fn index_value(meta: &ObjectMeta) -> String {
-    let namespace = meta.namespace.as_deref().unwrap_or_default();
-    match controller_of(meta) {
-        Some(owner) => format!("{namespace}/{}", owner.uid),
-        None => orphans(namespace),
+/// Prepares a store for [`owned`], [`siblings`] and [`candidates`].
+pub(crate) fn index<K: Kind + Labelled>(store: &Store<K>) {
+    store.add_index(INDEX, |object| {
+        let namespace = namespace(object);
+        match controller_of(object.metadata()) {
+            Some(owner) => vec![place(namespace, &owner.uid)],
+            None => selection::places(namespace, object.labels()).chain([place(namespace, "")]).collect(),
+        }
+    });
+}
+
+/// The uid alone would not do: anybody can name it in another namespace.
+fn place(namespace: &str, uid: &str) -> String {
+    [namespace, uid].join("/")
+}
+
+/// What an owner controls, by name.
+pub(crate) fn owned<O: Kind, K: Kind>(owner: &O, store: &Store<K>) -> Vec<Arc<K>> {
+    store.by_index(INDEX, &place(namespace(owner), uid(owner)))
+}
+
+/// All that have the controller of an object, if it has one.
+pub(crate) fn siblings<K: Kind>(object: &K, store: &Store<K>) -> Option<Vec<Arc<K>>> {
+    let owner = controller_of(object.metadata())?;
+    Some(store.by_index(INDEX, &place(namespace(object), &owner.uid)))
+}
+
+/// What an owner controls, and at least the orphans that its selector matches, by name.
+///
+/// Both are of one moment: between two looks an adoption could show, the object be in neither, and another be made for it.
+pub(crate) fn candidates<O: Kind, K: Kind>(owner: &O, selector: &Selector, store: &Store<K>) -> Vec<Arc<K>> {
+    let namespace = namespace(owner);
+    let orphans =
+        selection::rarest(store, INDEX, namespace, selector).unwrap_or_else(|| place(namespace, ""));
+    store.by_index_any(INDEX, [place(namespace, uid(owner)), orphans].into_iter())
+}
+
+/// A kind that adopts what its selector matches.
+pub(crate) trait Owner: Kind {
+    /// `spec.selector`; one that is missing or invalid matches nothing.
+    fn selector(&self) -> Selector;
+}
+
+macro_rules! owner {
+    ($($kind:ty),+) => {
+        $(impl Owner for $kind {
+            fn selector(&self) -> Selector {
+                self.spec.as_ref().map_or(Selector::nothing(), |spec| selector(&spec.selector))
+            }
+        })+
+    };
+}
+
+owner!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
+
+impl Owner for Job {
+    fn selector(&self) -> Selector {
+        self.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map_or(Selector::nothing(), selector)
     }
 }
 
-/// Where the index finds what an owner controls. The uid alone would not do: anybody can name it in another namespace.
-pub(crate) fn owned_by<K: Kind>(owner: &K) -> String {
-    format!("{}/{}", namespace(owner), uid(owner))
+impl Owner for ReplicationController {
+    fn selector(&self) -> Selector {
+        self.spec
+            .as_ref()
+            .and_then(|spec| spec.selector.as_ref())
+            .map_or(Selector::nothing(), Selector::from_set)
+    }
 }
 
-/// Where the index finds the orphans of a namespace.
-pub(crate) fn orphans(namespace: &str) -> String {
-    format!("{namespace}/")
+/// Who might adopt an orphan. The store is indexed for this when the first one is seen, which in many clusters is never.
+pub(crate) fn adopters<K: Owner, O: Kind + Labelled>(orphan: &O, store: &Store<K>) -> Vec<Arc<K>> {
+    let owners = BySelector::new(store, |owner| match owner.selector() {
+        all if all.is_everything() => Selector::nothing(),
+        some => some,
+    });
+    owners.selecting(namespace(orphan), orphan.labels())
 }
 
 /// The object of this kind that a controller reference names, if it is still that one.
@@ -59,11 +122,7 @@ pub(crate) fn owner_of<K: Kind>(meta: &ObjectMeta, store: &Store<K>) -> Option<A
 
 /// Whom a change of an object concerns: its owner, the one that it had before, and if it is an orphan all that
 /// might adopt it.
-pub(crate) fn concerned<K: Kind, O: Kind + Labelled>(
-    event: &Event<O>,
-    store: &Store<K>,
-    selector: impl Fn(&K) -> Selector,
-) -> Vec<Arc<K>> {
+pub(crate) fn concerned<K: Owner, O: Kind + Labelled>(event: &Event<O>, store: &Store<K>) -> Vec<Arc<K>> {
     let meta = event.object().metadata();
     let mut found: Vec<Arc<K>> = owner_of(meta, store).into_iter().collect();
     // An orphan that is gone may have been adopted while the informer's connection was broken.
@@ -82,12 +141,7 @@ pub(crate) fn concerned<K: Kind, O: Kind + Labelled>(
         }
     }
     if controller_of(meta).is_none() {
-        found.extend(store.list_namespace(meta.namespace.as_deref().unwrap_or_default()).into_iter().filter(
-            |owner| {
-                let selector = selector(owner);
-                !selector.is_everything() && selector.matches_map(event.object().labels())
-            },
-        ));
+        found.extend(adopters(&**event.object(), store));
     }
     found
 }
@@ -198,17 +252,55 @@ async fn may_adopt<O: Kind>(client: &Client, owner: &O) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use api::core::v1::Pod;
+
     use super::*;
+
+    fn set() -> ReplicaSet {
+        let set = json!({"metadata": {"uid": "set"}, "spec": {"selector": {"matchLabels": {"app": "db"}}}});
+        tree::from_value(set).unwrap()
+    }
+
+    fn pod(name: &str, app: &str, owner: Option<&str>) -> Arc<Pod> {
+        let owners = owner.map(|uid| json!([{"uid": uid, "controller": true}]));
+        let pod = json!({"metadata": {"name": name, "labels": {"app": app}, "ownerReferences": owners}});
+        Arc::new(tree::from_value(pod).unwrap())
+    }
+
+    #[test]
+    fn candidates_are_ones_own_and_the_orphans_that_may_match() {
+        let pods = Store::new();
+        index(&pods);
+        pods.put(pod("a", "db", None));
+        pods.put(pod("b", "web", None));
+        pods.put(pod("c", "web", Some("set")));
+        pods.put(pod("d", "db", Some("other")));
+        for (selector, expect) in [("app=db", "ac"), ("app=none", "c"), ("app", "abc")] {
+            let found = candidates(&set(), &Selector::parse(selector).unwrap(), &pods);
+            assert_eq!(found.iter().map(|pod| name(&**pod)).collect::<String>(), expect);
+        }
+    }
+
+    #[test]
+    fn what_is_being_adopted_or_released_is_found_once() {
+        let (set, pods, states) = (set(), Store::new(), [pod("a", "db", None), pod("a", "db", Some("set"))]);
+        index(&pods);
+        pods.put(states[0].clone());
+        std::thread::scope(|scope| {
+            let informer =
+                scope.spawn(|| (0..20_000).for_each(|turn| _ = pods.put(states[turn % 2].clone())));
+            while !informer.is_finished() {
+                assert_eq!(candidates(&set, &set.selector(), &pods).len(), 1);
+            }
+        });
+    }
 
     #[test]
     fn the_end_of_an_orphan_concerns_who_may_have_adopted_it() {
         let sets = Store::new();
-        sets.put(Arc::new(api::apps::v1::StatefulSet::default()));
+        sets.put(Arc::new(set()));
         for (app, expect) in [("db", 1), ("web", 0)] {
-            let pod: api::core::v1::Pod =
-                tree::from_value(tree::json!({"metadata": {"labels": {"app": app}}})).unwrap();
-            let found =
-                concerned(&Event::Deleted(Arc::new(pod)), &sets, |_| Selector::parse("app=db").unwrap());
+            let found = concerned(&Event::Deleted(pod("a", app, None)), &sets);
             assert_eq!(found.len(), expect);
         }
     }

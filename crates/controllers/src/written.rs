@@ -2,11 +2,13 @@
 //! second one of what was just made.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::{Key, Kind, Object, Store, key_of};
 use tokio::time::Instant;
+
+use crate::{Error, Result};
 
 /// A write that never shows is forgotten: the object may have been deleted before it was noted.
 const EXPIRES: Duration = Duration::from_secs(30);
@@ -34,7 +36,20 @@ impl Written {
         versions.get(&key_of(object)).is_some_and(|(written, _)| *written == version(object))
     }
 
-    /// Whether the store is behind what was written, for any object that `concerns`.
+    /// An object, unless it is gone.
+    ///
+    /// # Errors
+    /// [`Error::Behind`] while the store shows it older than it was written.
+    pub(crate) fn current<K: Kind>(&self, store: &Store<K>, key: &Key) -> Result<Option<Arc<K>>> {
+        let behind = self.behind(store, |written| written == key);
+        match store.get_key(key) {
+            Some(_) if behind => Err(Error::Behind(format!("{} {key}", K::KIND))),
+            found => Ok(found),
+        }
+    }
+
+    /// Whether the store is behind what was written, for any object that `concerns`. To be asked before the store is read: a no
+    /// says nothing of what was read earlier.
     pub(crate) fn behind<K: Kind>(&self, store: &Store<K>, concerns: impl Fn(&Key) -> bool) -> bool {
         let (mut versions, now) = (self.lock(), Instant::now());
         // What has shown is forgotten, or every sync of a burst would go through all writes of it.
@@ -51,4 +66,33 @@ impl Written {
 
 fn version(object: &impl Object) -> u64 {
     object.resource_version().parse().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::core::v1::ConfigMap;
+
+    use super::*;
+
+    #[test]
+    fn nothing_older_than_a_write_is_current_whenever_the_write_shows() {
+        let (written, store) = (Written::default(), Store::<ConfigMap>::new());
+        std::thread::scope(|scope| {
+            let (watch, events) = std::sync::mpsc::channel();
+            scope.spawn(|| events.into_iter().for_each(|object| drop(store.put(object))));
+            for number in 1..300 {
+                let mut object = ConfigMap::default();
+                object.metadata.resource_version = Some(number.to_string());
+                written.note(&object);
+                watch.send(Arc::new(object)).unwrap();
+                let current = loop {
+                    match written.current(&store, &Key::default()) {
+                        Ok(Some(current)) => break current,
+                        Ok(None) | Err(_) => std::hint::spin_loop(),
+                    }
+                };
+                assert_eq!(version(&*current), number);
+            }
+        });
+    }
 }

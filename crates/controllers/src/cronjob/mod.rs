@@ -32,7 +32,7 @@ pub(crate) fn start(context: &Context) {
     context.metrics.show(&LATE);
     let jobs = context.informers.get::<Job>();
     let crons = context.informers.get::<CronJob>();
-    jobs.store().add_index(owners::INDEX, |job| vec![owners::index_value(&job.metadata)]);
+    owners::index(jobs.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -101,14 +101,11 @@ impl Controller {
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
-        let Some(mut cron) = self.crons.get_key(&key) else {
+        let Some(mut cron) = self.written.current(&self.crons, &key)? else {
             self.written.gone(&key);
             return Ok(());
         };
-        if self.written.behind(&self.crons, |written| *written == key) {
-            return Err(Error::Behind(format!("CronJob {key}")));
-        }
-        let jobs = self.jobs.by_index(owners::INDEX, &owners::owned_by(&*cron));
+        let jobs = owners::owned(&*cron, &self.jobs);
         let mut status = cron.status.clone().unwrap_or_default();
         if jobs.iter().any(|job| plan::surprises(&status, job)) {
             let fresh = self.client.get::<CronJob>(&key.namespace, &key.name).await;

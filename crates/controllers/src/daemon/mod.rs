@@ -14,11 +14,11 @@ use std::time::Duration;
 use api::apps::v1::DaemonSet;
 use api::core::v1::Node;
 use api::meta::v1::LabelSelector;
-use apimachinery::labels::Selector;
 use client::{Event, EventType, Key, Store, WorkQueue, key_of};
 
-use crate::context::{Context, name, namespace, selector, uid, write_shared_status};
+use crate::context::{Context, name, uid, write_shared_status};
 use crate::observed::Pod;
+use crate::owners::Owner;
 use crate::pod_control::PodControl;
 use crate::workloads::ControllerRevision;
 use crate::{Result, history, owners, pods};
@@ -35,8 +35,8 @@ pub(crate) fn start(context: &Context) {
     let revisions = context.informers.get::<ControllerRevision>();
     let all_pods = context.informers.get::<Pod>();
     let nodes = context.informers.get::<Node>();
-    all_pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
-    revisions.store().add_index(owners::INDEX, |revision| vec![owners::index_value(&revision.metadata)]);
+    owners::index(all_pods.store());
+    owners::index(revisions.store());
     pods::index_by_node(&all_pods);
     let controller = Arc::new(Controller {
         context: context.clone(),
@@ -110,14 +110,14 @@ impl Controller {
         if matches!(event, Event::Added(_)) && owned {
             return;
         }
-        for ds in owners::concerned(event, &self.sets, set_selector) {
+        for ds in owners::concerned(event, &self.sets) {
             self.queue.add(key_of(&*ds));
         }
     }
 
     fn pod_changed(&self, event: &Event<Pod>) {
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
-        for ds in owners::concerned(event, &self.sets, set_selector) {
+        for ds in owners::concerned(event, &self.sets) {
             let min_ready = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
                 // Times are written in whole seconds.
@@ -160,11 +160,10 @@ impl Controller {
         if ds.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
-        let selector = set_selector(&ds);
+        let selector = ds.selector();
         // Before the pods are looked up: what has only been seen after that is not among them.
         let ready = self.control.expectations.satisfied(&key);
-        let mut candidates = self.pods.by_index(owners::INDEX, &owners::owned_by(&*ds));
-        candidates.extend(self.pods.by_index(owners::INDEX, &owners::orphans(namespace(&*ds))));
+        let candidates = owners::candidates(&*ds, &selector, &self.pods);
         let pods = owners::claim_all(&self.control.client, &*ds, &selector, candidates).await?;
         let (current, old) = self.revisions(&ds, &selector, &pods).await?;
 
@@ -229,13 +228,10 @@ impl Controller {
         plan.delete.truncate(BURST);
         let deletions = plan.delete.iter().map(|pod| key_of(&**pod)).collect();
         self.control.expectations.expect(key, plan.create.len(), deletions);
+        self.control.expectations.deletions_shown(key, &plan.delete, &self.pods);
         let pod = |at: usize| seen.daemon.pod(seen.ds, seen.hash, &plan.create[at]);
         let created = self.control.create(key, seen.ds, plan.create.len(), pod).await;
         let deleted = self.control.delete(key, seen.ds, &plan.delete).await;
         created.and(deleted)
     }
-}
-
-fn set_selector(ds: &DaemonSet) -> Selector {
-    ds.spec.as_ref().map_or(Selector::nothing(), |spec| selector(&spec.selector))
 }

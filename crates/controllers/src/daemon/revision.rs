@@ -36,7 +36,7 @@ impl Controller {
         pods: &[Arc<Pod>],
     ) -> Result<(Arc<ControllerRevision>, Vec<Arc<ControllerRevision>>)> {
         let client = &self.control.client;
-        let candidates = history::candidates(&self.revisions, ds);
+        let candidates = owners::candidates(ds, selector, &self.revisions);
         let mut found = owners::claim_all(client, ds, selector, candidates).await?;
         for revision in found.iter_mut().filter(|revision| label(&**revision).is_none()) {
             let mut labelled = ControllerRevision::clone(revision);

@@ -13,12 +13,12 @@ mod status;
 use std::sync::Arc;
 
 use api::meta::v1::LabelSelector;
-use apimachinery::labels::Selector;
 use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
-use crate::context::{Context, name, selector};
+use crate::context::{Context, name};
 use crate::error::Doing;
 use crate::observed::Pod;
+use crate::owners::Owner;
 use crate::workloads::{Deployment, ReplicaSet};
 use crate::written::Written;
 use crate::{Error, Result, owners, pods};
@@ -29,8 +29,8 @@ pub(crate) fn start(context: &Context) {
     let deployments = context.informers.get::<Deployment>();
     let sets = context.informers.get::<ReplicaSet>();
     let all_pods = context.informers.get::<Pod>();
-    sets.store().add_index(owners::INDEX, |set| vec![owners::index_value(&set.metadata)]);
-    all_pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
+    owners::index(sets.store());
+    owners::index(all_pods.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -105,9 +105,7 @@ impl Controller {
         if let Event::Deleted(set) = event {
             self.written.gone(&key_of(&**set));
         }
-        let selector =
-            |d: &Deployment| d.spec.as_ref().map_or(Selector::nothing(), |spec| selector(&spec.selector));
-        for d in owners::concerned(event, &self.deployments, selector) {
+        for d in owners::concerned(event, &self.deployments) {
             self.queue.add(key_of(&*d));
         }
     }
@@ -141,9 +139,9 @@ impl Controller {
         if self.written.behind(&self.sets, ours) {
             return Err(Error::Behind(format!("ReplicaSets of {key}")));
         }
-        let mut candidates = self.sets.by_index(owners::INDEX, &owners::owned_by(&d));
-        candidates.extend(self.sets.by_index(owners::INDEX, &owners::orphans(&key.namespace)));
-        let sets = owners::claim_all(&self.client, &d, &selector(&spec.selector), candidates).await?;
+        let selector = d.selector();
+        let candidates = owners::candidates(&d, &selector, &self.sets);
+        let sets = owners::claim_all(&self.client, &d, &selector, candidates).await?;
         let sets: Vec<ReplicaSet> = sets.iter().map(|set| ReplicaSet::clone(set)).collect();
         let (new, old) = revision::split(&d, sets);
         let mut rollout = Rollout { d, new, old };
@@ -245,11 +243,7 @@ impl Controller {
         }
         let old_pods_run = rollout.old.iter().any(|set| {
             set.status.as_ref().is_some_and(|status| status.replicas > 0)
-                || self
-                    .pods
-                    .by_index(owners::INDEX, &owners::owned_by(set))
-                    .iter()
-                    .any(|pod| !pods::is_terminal(pod))
+                || owners::owned(set, &self.pods).iter().any(|pod| !pods::is_terminal(pod))
         });
         if old_pods_run {
             return self.write_rollout_status(rollout).await;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
-use crate::context::{Context, namespace, selector, uid};
+use crate::context::{Context, namespace, uid};
 use crate::expectations::Expectations;
 use crate::observed::Pod;
 use crate::owners;
@@ -40,7 +40,7 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 pub(crate) fn start(context: &Context) {
     let jobs = context.informers.get::<Job>();
     let pods = context.informers.get::<Pod>();
-    pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
+    owners::index(pods.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -190,10 +190,8 @@ impl Controller {
         if facts::is_tracked(pod) {
             self.orphans.add(key_of(pod));
         }
-        for job in self.jobs.list_namespace(namespace(pod)).into_iter().filter(|_| adoptable) {
-            let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()).map(selector);
-            let selector = selector.filter(|selector| !selector.is_everything());
-            if selector.is_some_and(|selector| selector.matches_map(pod.metadata.labels.as_deref())) {
+        if adoptable {
+            for job in owners::adopters(pod, &self.jobs) {
                 self.queue.add_after(key_of(&*job), BATCH);
             }
         }

@@ -19,7 +19,7 @@ pub(super) fn without_finalizer() -> Patch {
 impl Controller {
     /// Looks at all pods of a Job that is over.
     pub(super) fn release_all(&self, job: &Job) {
-        for pod in self.pods.by_index(owners::INDEX, &owners::owned_by(job)) {
+        for pod in owners::owned(job, &self.pods) {
             if facts::is_tracked(&pod) {
                 self.orphans.add(key_of(&*pod));
             }

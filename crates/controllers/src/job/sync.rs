@@ -14,9 +14,10 @@ use super::metrics::Looked;
 use super::orphans::without_finalizer;
 use super::plan::{self, Change, Missing, Seen};
 use super::{Controller, facts};
-use crate::context::{name, namespace, selector, uid};
+use crate::context::{name, namespace, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
+use crate::owners::Owner;
 use crate::slow_start::slow_start;
 use crate::workloads::Job;
 use crate::{Error, Result, owners, pods};
@@ -24,7 +25,7 @@ use crate::{Error, Result, owners, pods};
 impl Controller {
     /// `looked` says afterwards what was done, if there was something to look after.
     pub(super) async fn sync(&self, key: Key, looked: &mut Option<Looked>) -> Result<()> {
-        let Some(job) = self.jobs.get_key(&key) else {
+        let Some(job) = self.written.current(&self.jobs, &key)? else {
             self.forget(&key);
             return Ok(());
         };
@@ -36,9 +37,6 @@ impl Controller {
             self.forget(&key);
             return Ok(());
         }
-        if self.written.behind(&self.jobs, |written| *written == key) {
-            return Err(Error::Behind(format!("Job {key}")));
-        }
         if !matches!(spec.completion_mode.as_deref(), None | Some("NonIndexed" | "Indexed")) {
             let message = "Skipped Job sync because completion mode is unknown";
             self.recorder.event(&*job, EventType::Warning, "UnknownCompletionMode", message);
@@ -48,9 +46,8 @@ impl Controller {
         // Both before the pods are looked up: what is seen in between must not be made or counted again.
         let settled = self.expectations.satisfied(&key);
         let note = self.notes.of(&key);
-        let mut candidates = self.pods.by_index(owners::INDEX, &owners::owned_by(&*job));
-        candidates.extend(self.pods.by_index(owners::INDEX, &owners::orphans(&key.namespace)));
-        let selector = spec.selector.as_ref().map_or(apimachinery::labels::Selector::nothing(), selector);
+        let selector = job.selector();
+        let candidates = owners::candidates(&*job, &selector, &self.pods);
         let finalizer = Some(facts::FINALIZER);
         let matches = |pod: &Pod| selector.matches_map(pod.metadata.labels.as_deref());
         let pods = owners::claim_those(&self.client, &*job, matches, candidates, finalizer).await?;
@@ -118,6 +115,7 @@ impl Controller {
             Change::Delete(pods) => {
                 let keys = pods.iter().map(|pod| key_of(&**pod)).collect();
                 self.expectations.expect_deletions(key, keys);
+                self.expectations.deletions_shown(key, pods, &self.pods);
                 self.delete(key, job, pods, true).await
             }
         }

@@ -137,13 +137,13 @@ impl Controller {
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
-        let Some(node) = self.nodes.get_key(&key) else { return Ok(()) };
-        if !ranges(&node).is_empty() {
-            return Ok(());
-        }
-        let chosen = {
+        let (node, chosen) = {
+            // Before the node is read, or its range could show in between and leave `given`.
             let mut state = self.state();
-            match state.given.get(&key.name).cloned() {
+            let Some(node) = self.nodes.get_key(&key).filter(|node| ranges(node).is_empty()) else {
+                return Ok(());
+            };
+            let chosen = match state.given.get(&key.name).cloned() {
                 Some(given) => Some(given),
                 None => {
                     let chosen = state.pools.take();
@@ -156,7 +156,8 @@ impl Controller {
                     }
                     chosen
                 }
-            }
+            };
+            (node, chosen)
         };
         let Some(chosen) = chosen else {
             let about = ObjectReference {

@@ -340,7 +340,10 @@ impl Controller {
             let selector = known.selector.as_ref();
             selector.is_some_and(|s| pods.iter().any(|pod| s.matches_map(pod.metadata.labels.as_deref())))
         };
-        let same = known.iter().filter(|(other, known)| other.namespace == key.namespace && selects(known));
+        let near = known
+            .range(Key::new(&key.namespace, "")..)
+            .take_while(|(other, _)| other.namespace == key.namespace);
+        let same = near.filter(|(_, known)| selects(known));
         let same: BTreeSet<String> = same.map(|(other, _)| other.to_string()).collect();
         if same.len() > 1 {
             let all = same.into_iter().collect::<Vec<_>>().join(" ");

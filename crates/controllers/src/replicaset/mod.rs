@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::ReplicationController;
-use apimachinery::labels::Selector;
 use client::{Event, Key, Store, WorkQueue, key_of};
 
-use crate::context::{Context, selector, write_status};
+use crate::context::{Context, write_status};
 use crate::metrics::Metric;
 use crate::observed::Pod;
 use crate::pod_control::PodControl;
@@ -39,8 +38,8 @@ fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers
     context.metrics.show(&AGES);
     let sets = context.informers.get::<K>();
     let all_pods = context.informers.get::<Pod>();
-    sets.store().add_index(owners::INDEX, |set| vec![owners::index_value(set.metadata())]);
-    all_pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
+    owners::index(sets.store());
+    owners::index(all_pods.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
         control: PodControl::new(context.client.clone(), context.recorder(K::CONTROLLER)),
@@ -83,9 +82,9 @@ impl<K: Replicated> Controller<K> {
         if pods::counts_as_before(event) {
             return;
         }
-        for set in owners::concerned(event, &self.sets, |set| set_selector(&set.as_set())) {
+        for set in owners::concerned(event, &self.sets) {
             let key = key_of(&*set);
-            let min_ready = u64::try_from(plan::min_ready(&set.as_set())).unwrap_or_default();
+            let min_ready = u64::try_from(set.min_ready()).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
                 self.queue.add_after(key.clone(), Duration::from_secs(min_ready));
             }
@@ -100,19 +99,19 @@ impl<K: Replicated> Controller<K> {
         };
         let set = owner.as_set();
         let satisfied = self.control.expectations.satisfied(&key);
-        let selector = set_selector(&set);
-        let mut candidates = self.pods.by_index(owners::INDEX, &owners::owned_by(&*set));
+        let selector = owner.selector();
+        let mut candidates = owners::candidates(&*owner, &selector, &self.pods);
         let terminating = candidates
             .iter()
+            .filter(|pod| owners::controller_of(&pod.metadata).is_some())
             .filter(|pod| pods::is_terminating(pod) && selector.matches_map(pod.metadata.labels.as_deref()))
             .count();
-        candidates.extend(self.pods.by_index(owners::INDEX, &owners::orphans(&key.namespace)));
         candidates.retain(|pod| pods::is_active(pod));
         let active = owners::claim_all(&self.control.client, &*owner, &selector, candidates).await?;
         let mut failure = None;
         if satisfied && set.metadata.deletion_timestamp.is_none() {
             let now = self.context.clock.now();
-            failure = match plan::scale(&set, &active, &self.related(&set), now) {
+            failure = match plan::scale(&set, &active, &self.related(&owner), now) {
                 Scale::Right => None,
                 Scale::Create(number) => {
                     let pod = plan::pod(&set, owners::controller_ref(&*owner))?;
@@ -125,6 +124,7 @@ impl<K: Replicated> Controller<K> {
                     }
                     let keys = chosen.iter().map(|pod| key_of(&**pod)).collect();
                     self.control.expectations.expect_deletions(&key, keys);
+                    self.control.expectations.deletions_shown(&key, &chosen, &self.pods);
                     self.control.delete(&key, &*owner, &chosen).await.err()
                 }
             };
@@ -149,18 +149,8 @@ impl<K: Replicated> Controller<K> {
     }
 
     /// All pods of all sets of the same owner: companions when pods to delete are chosen.
-    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
-        if owners::controller_of(&set.metadata).is_none() {
-            return self.pods.by_index(owners::INDEX, &owners::owned_by(set));
-        }
-        let siblings = self.sets.by_index(owners::INDEX, &owners::index_value(&set.metadata));
-        siblings
-            .iter()
-            .flat_map(|other| self.pods.by_index(owners::INDEX, &owners::owned_by(&**other)))
-            .collect()
+    fn related(&self, set: &K) -> Vec<Arc<Pod>> {
+        let Some(siblings) = owners::siblings(set, &self.sets) else { return owners::owned(set, &self.pods) };
+        siblings.iter().flat_map(|other| owners::owned(&**other, &self.pods)).collect()
     }
-}
-
-fn set_selector(set: &ReplicaSet) -> Selector {
-    set.spec.as_ref().map_or(Selector::nothing(), |spec| selector(&spec.selector))
 }

@@ -9,20 +9,26 @@ use api::core::v1::{
     ReplicationControllerStatus,
 };
 use api::meta::v1::LabelSelector;
-use client::Kind;
 use serde::Serialize;
 
+use super::plan;
+use crate::observed::Labelled;
+use crate::owners::Owner;
 use crate::workloads::{ReplicaSet, ReplicaSetSpec};
 
 /// A kind that asks for a number of pods.
-pub(crate) trait Replicated: Kind + Serialize {
+pub(crate) trait Replicated: Owner + Labelled + Serialize {
     type Spec: Serialize + Sync;
     type Status: Serialize + Send + Sync;
 
     /// Who its events are from.
     const CONTROLLER: &'static str;
 
+    /// May copy the template: for a sync, not for each event of a pod.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
+
+    /// `spec.minReadySeconds`.
+    fn min_ready(&self) -> i32;
 
     fn spec(&self) -> Option<&Self::Spec>;
 
@@ -41,6 +47,10 @@ impl Replicated for ReplicaSet {
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
+    }
+
+    fn min_ready(&self) -> i32 {
+        plan::min_ready(self)
     }
 
     fn spec(&self) -> Option<&ReplicaSetSpec> {
@@ -84,6 +94,10 @@ impl Replicated for ReplicationController {
             }),
             status,
         })
+    }
+
+    fn min_ready(&self) -> i32 {
+        self.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
     }
 
     fn spec(&self) -> Option<&ReplicationControllerSpec> {

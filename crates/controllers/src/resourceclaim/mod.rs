@@ -41,7 +41,7 @@ pub(crate) fn start(context: &Context) {
             claims::entries(pod).iter().filter_map(|claim| claim.resource_claim_template_name.as_ref());
         names.map(|template| sibling(&pod.metadata, template).to_string()).collect()
     });
-    all.store().add_index(owners::INDEX, |claim| vec![owners::index_value(&claim.metadata)]);
+    owners::index(all.store());
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("resource_claim"),
@@ -181,7 +181,7 @@ impl Controller {
             return Err(Error::Behind(format!("the claim {} of pod {}", entry.name, name(pod))));
         }
         // One that was made before the status could be written.
-        let made = self.claims.by_index(owners::INDEX, &owners::owned_by(pod));
+        let made = owners::owned(pod, &self.claims);
         if let Some(claim) = made.iter().find(|claim| plan::is_for_entry(claim, &entry.name)) {
             return Ok(Some(name(&**claim).to_owned()));
         }

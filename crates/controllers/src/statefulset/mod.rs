@@ -15,10 +15,11 @@ use api::apps::v1::{StatefulSet, StatefulSetStatus};
 use api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 
-use crate::context::{Context, name, namespace, selector, write_status};
+use crate::context::{Context, name, namespace, write_status};
 use crate::error::Doing;
 use crate::metrics::{Metric, text};
 use crate::observed::Pod;
+use crate::owners::Owner;
 use crate::workloads::ControllerRevision;
 use crate::written::Written;
 use crate::{Error, Result, history, owners, pods};
@@ -38,8 +39,8 @@ pub(crate) fn start(context: &Context) {
     let all_pods = context.informers.get::<Pod>();
     let claims = context.informers.get::<PersistentVolumeClaim>();
     let revisions = context.informers.get::<ControllerRevision>();
-    all_pods.store().add_index(owners::INDEX, |pod| vec![owners::index_value(&pod.metadata)]);
-    revisions.store().add_index(owners::INDEX, |revision| vec![owners::index_value(&revision.metadata)]);
+    owners::index(all_pods.store());
+    owners::index(revisions.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -109,7 +110,7 @@ impl Controller {
                 ("statefulset_name", name(&**set)),
                 ("statefulset_namespace", namespace(&**set)),
             ];
-            (text(&labels), figure(set, &self.pods.by_index(owners::INDEX, &owners::owned_by(&**set))) as f64)
+            (text(&labels), figure(set, &owners::owned(&**set, &self.pods)) as f64)
         };
         self.sets.list().iter().map(of).collect()
     }
@@ -125,7 +126,7 @@ impl Controller {
                 self.queue.add(key_of(&*set));
             }
         }
-        for set in owners::concerned(event, &self.sets, set_selector) {
+        for set in owners::concerned(event, &self.sets) {
             let key = key_of(&*set);
             let min_ready = u64::try_from(plan::min_ready(&set)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
@@ -147,15 +148,14 @@ impl Controller {
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
-        let Some(set) = self.sets.get_key(&key) else { return Ok(()) };
-        if self.sets_written.behind(&self.sets, |written| *written == key)
-            || self.pods_written.behind(&self.pods, |pod| identity::names_pod(&set, pod))
+        let Some(set) = self.sets_written.current(&self.sets, &key)? else { return Ok(()) };
+        if self.pods_written.behind(&self.pods, |pod| identity::names_pod(&set, pod))
             || self.claims_written.behind(&self.claims, |claim| identity::names_claim(&set, claim))
         {
-            return Err(Error::Behind(format!("StatefulSet {key}, its pods or claims")));
+            return Err(Error::Behind(format!("pods or claims of StatefulSet {key}")));
         }
-        let selector = set_selector(&set);
-        let mut revisions = history::candidates(&self.revisions, &*set);
+        let selector = set.selector();
+        let mut revisions = owners::candidates(&*set, &selector, &self.revisions);
         revisions.retain(|revision| selector.matches_map(revision.metadata.labels.as_ref()));
         let mut revisions = owners::claim_all(&self.client, &*set, &selector, revisions).await?;
         history::sort(&mut revisions);
@@ -164,8 +164,7 @@ impl Controller {
             return Ok(());
         }
 
-        let mut candidates = self.pods.by_index(owners::INDEX, &owners::owned_by(&*set));
-        candidates.extend(self.pods.by_index(owners::INDEX, &owners::orphans(&key.namespace)));
+        let candidates = owners::candidates(&*set, &selector, &self.pods);
         let is_ours = |pod: &Pod| {
             identity::is_member(&set, pod) && selector.matches_map(pod.metadata.labels.as_deref())
         };
@@ -289,8 +288,4 @@ impl Controller {
             self.queue.add_after(key, next.unwrap_or(all));
         }
     }
-}
-
-fn set_selector(set: &StatefulSet) -> apimachinery::labels::Selector {
-    set.spec.as_ref().map_or(apimachinery::labels::Selector::nothing(), |spec| selector(&spec.selector))
 }

@@ -14,11 +14,17 @@ use crate::observed::Pod;
 use crate::{Result, pods};
 
 const WORKERS: usize = 5;
+/// Claims whose finalizer is to come or go, by namespace.
+const UNSETTLED: &str = "unsettled";
 
 pub(crate) fn start(context: &Context) {
     let (all_claims, all_pods) =
         (context.informers.get::<PersistentVolumeClaim>(), context.informers.get::<Pod>());
     index_by_claim(&all_pods);
+    all_claims.store().add_index(UNSETTLED, |claim| match guard(&claim.metadata, CLAIM_FINALIZER) {
+        Guard::Quiet => Vec::new(),
+        Guard::Missing | Guard::Asked => vec![namespace(claim).to_owned()],
+    });
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         claims: all_claims.store().clone(),
@@ -73,7 +79,7 @@ impl Controller {
     async fn sync(&self, namespace: &str) -> Result<()> {
         // A claim that cannot be written holds up no other.
         let (mut unused, mut done) = (Vec::new(), Ok(()));
-        for claim in self.claims.list_namespace(namespace) {
+        for claim in self.claims.by_index(UNSETTLED, namespace) {
             match guard(&claim.metadata, CLAIM_FINALIZER) {
                 Guard::Quiet => {}
                 Guard::Missing => done = write(&self.client, &*claim, CLAIM_FINALIZER, true).await.and(done),

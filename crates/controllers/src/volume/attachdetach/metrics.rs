@@ -51,7 +51,9 @@ fn plugin(driver: &str) -> String {
 impl Controller {
     /// Tells of each volume on each node that needs it, and by how many pods.
     fn each_wanted(&self, mut tell: impl FnMut(&str, &str, usize)) {
-        for volume in self.volumes.list() {
+        // Apart from the loop, which takes the same lock.
+        let stored = self.volumes().stored();
+        for volume in stored {
             let Some(source) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { continue };
             for (node, pods) in self.wanted(&self.observe(volume.clone())) {
                 tell(&plugin(&source.driver), &node, pods.len());

@@ -8,7 +8,7 @@
 
 mod metrics;
 mod plan;
-mod removed;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,13 +28,12 @@ use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Metrics, Result, pods};
 use plan::{Needs, Observed, Step};
-use removed::Removed;
+use volumes::Volumes;
 
 /// On a node: this controller attaches its volumes.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
-const BY_DISK: &str = "disk";
 /// When a node turns out to use a volume that was to go, it is looked at again after this time at the latest.
 const AGAIN: Duration = Duration::from_secs(10);
 
@@ -58,7 +57,6 @@ pub(crate) fn start(context: &Context) {
         .store()
         .add_index(BY_VOLUME, |a| a.spec.source.persistent_volume_name.iter().cloned().collect());
     attachments.store().add_index(BY_NODE, |a| vec![a.spec.node_name.clone()]);
-    volumes.store().add_index(BY_DISK, |volume| source(volume).map(plan::unique_name).into_iter().collect());
     let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
@@ -66,8 +64,7 @@ pub(crate) fn start(context: &Context) {
         pods: all_pods.store().clone(),
         nodes: nodes.store().clone(),
         claims: all_claims.store().clone(),
-        volumes: volumes.store().clone(),
-        removed: Removed::default(),
+        volumes: Mutex::new(Volumes::new()),
         attachments: attachments.store().clone(),
         drivers: drivers.store().clone(),
         queue: queue.clone(),
@@ -88,9 +85,7 @@ pub(crate) fn start(context: &Context) {
     all_claims.add_handler(move |event| this.claim(event.object()));
     let this = controller.clone();
     volumes.add_handler(move |event| {
-        if let Event::Deleted(volume) = event {
-            this.removed.keep(volume);
-        }
+        this.volumes().show(event);
         this.volume(event.object());
     });
     let this = controller.clone();
@@ -119,7 +114,8 @@ pub(crate) fn start(context: &Context) {
     let this = controller.clone();
     drivers.add_handler(move |event| {
         if !matches!(event, Event::Updated { old, new } if old.spec == new.spec) {
-            this.volumes.list().iter().for_each(|volume| this.volume(volume));
+            let stored = this.volumes().stored();
+            stored.iter().for_each(|volume| this.volume(volume));
         }
     });
     context.work("attachdetach", &queue, 1, move |item| {
@@ -147,8 +143,7 @@ struct Controller {
     pods: Store<Pod>,
     nodes: Store<Node>,
     claims: Store<PersistentVolumeClaim>,
-    volumes: Store<PersistentVolume>,
-    removed: Removed,
+    volumes: Mutex<Volumes>,
     attachments: Store<VolumeAttachment>,
     drivers: Store<CSIDriver>,
     queue: WorkQueue<Item>,
@@ -175,9 +170,13 @@ impl Controller {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn volumes(&self) -> MutexGuard<'_, Volumes> {
+        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// A volume, be it one that was removed while it was attached.
     fn find(&self, volume: &str) -> Option<Arc<PersistentVolume>> {
-        self.volumes.get("", volume).or_else(|| self.removed.get(volume))
+        self.volumes().get(volume)
     }
 
     fn volume(&self, volume: &PersistentVolume) {
@@ -211,7 +210,7 @@ impl Controller {
         let key =
             Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
         Observed {
-            is_stored: self.volumes.get("", name(&*volume)).is_some(),
+            is_stored: self.volumes().is_stored(name(&*volume)),
             claim: self.claims.get_key(&key),
             attachments: self.attachments.by_index(BY_VOLUME, name(&*volume)),
             volume,
@@ -243,12 +242,13 @@ impl Controller {
 
     async fn sync(&self, disk: &str) -> Result<()> {
         self.caught_up(disk).await?;
+        let [stored, removed] = self.volumes().of_disk(disk);
         let observe = |volume| self.observe(volume);
         let (volumes, spent) = plan::volumes(
-            self.volumes.by_index(BY_DISK, disk).into_iter().map(observe).collect(),
-            self.removed.of_disk(disk).into_iter().map(observe).collect(),
+            stored.into_iter().map(observe).collect(),
+            removed.into_iter().map(observe).collect(),
         );
-        spent.iter().for_each(|volume| self.removed.forget(volume));
+        spent.iter().for_each(|volume| self.volumes().forget(volume));
         let Some(source) = volumes.first().and_then(|first| source(&first.volume)) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
@@ -425,7 +425,7 @@ impl Controller {
         staying.retain(|attachment| !self.state().going.contains(name(&**attachment)));
         let plan::Report { attached, recalled } = plan::report(&staying, &before, |volume| self.find(volume));
         for volume in recalled {
-            self.removed.keep(&volume);
+            self.volumes().recall(&volume);
             self.volume(&volume);
         }
         if before == attached {

@@ -31,7 +31,7 @@ use newest::Newest;
 
 /// Claims that wait for a volume, by this value alone.
 const PENDING: &str = "pending";
-/// Volumes by the claim that they refer to, `namespace/name`.
+/// Volumes by the claim that they refer to, `namespace/name`; the free ones by an empty value.
 const OF_CLAIM: &str = "claim";
 /// Claims by the volume that they name.
 const OF_VOLUME: &str = "volume";
@@ -77,7 +77,9 @@ pub(crate) fn start(context: &Context) {
         volume => vec![volume.to_owned()],
     });
     metrics::show(context, volumes.store(), all_claims.store());
-    volumes.store().add_index(OF_CLAIM, |volume| claim_of(volume).iter().map(Key::to_string).collect());
+    volumes
+        .store()
+        .add_index(OF_CLAIM, |volume| vec![claim_of(volume).map(|key| key.to_string()).unwrap_or_default()]);
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("persistentvolume-controller"),
@@ -230,7 +232,7 @@ impl Controller {
             .map(|pod| name(&**pod).to_owned())
             .collect();
         let volumes = match claim::wanted(&claim) {
-            "" => self.volumes.list(),
+            "" => self.volumes.by_index(OF_CLAIM, [String::new(), key.to_string()]),
             wanted => Vec::from_iter(self.volumes.get(&Key::new("", wanted))),
         };
         let seen = claim::Seen {

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::{Key, Kind, Store, key_of};
 
+use crate::context::{name, namespace};
+
 /// An informer's store with newer objects laid over it.
 pub(super) struct Newest<K> {
     store: Store<K>,
@@ -29,13 +31,15 @@ impl<K: Kind> Newest<K> {
         newer(&mut self.written(), key, seen)
     }
 
-    pub(super) fn list(&self) -> Vec<Arc<K>> {
-        let mut written = self.written();
-        let all = self.store.list();
-        if written.is_empty() {
-            return all;
-        }
-        all.into_iter().filter_map(|seen| newer(&mut written, &key_of(&*seen), Some(seen))).collect()
+    /// Those under some values of an index, and all of which the index cannot know yet, by name.
+    pub(super) fn by_index(&self, index: &str, values: impl IntoIterator<Item = String>) -> Vec<Arc<K>> {
+        let written: Vec<Key> = self.written().keys().cloned().collect();
+        let mut found: Vec<Arc<K>> = written.iter().filter_map(|key| self.get(key)).collect();
+        found.extend(self.store.by_index_any(index, values.into_iter()));
+        // Stable, so that what was written stays.
+        found.sort_by(|a, b| place(&**a).cmp(&place(&**b)));
+        found.dedup_by(|a, b| place(&**a) == place(&**b));
+        found
     }
 
     fn written(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<K>>> {
@@ -53,6 +57,10 @@ fn newer<K: Kind>(written: &mut BTreeMap<Key, Arc<K>>, key: &Key, seen: Option<A
     }
     written.remove(key);
     seen
+}
+
+fn place<K: Kind>(object: &K) -> (&str, &str) {
+    (namespace(object), name(object))
 }
 
 fn version<K: Kind>(object: &K) -> u64 {
@@ -74,14 +82,17 @@ mod tests {
             volume
         };
         let store = Store::new();
+        store.add_index("all", |_| vec![String::new()]);
         let newest = Newest::new(store.clone());
         let check = |expect: Option<u64>| {
-            assert_eq!(newest.list().first().map(|v| version(&**v)), expect);
+            let all = newest.by_index("all", [String::new()]);
+            assert_eq!(Vec::from_iter(all.iter().map(|v| version(&**v))), Vec::from_iter(expect));
             assert_eq!(newest.get(&Key::new("", "v")).map(|v| version(&*v)), expect);
         };
         store.put(Arc::new(volume("a", 1)));
         newest.put(volume("a", 3));
         check(Some(3));
+        assert_eq!(newest.by_index("all", []).len(), 1, "the write may have moved it in the index");
         store.put(Arc::new(volume("a", 2)));
         check(Some(3));
         store.put(Arc::new(volume("a", 4)));

@@ -128,6 +128,8 @@ impl Controller {
         let Some(pod) = self.pods.get_key(key).filter(|pod| !pods::is_terminal(pod)) else {
             return self.users().remove(key);
         };
+        // Before drivers are read, so that a change of one finds this pod among its users.
+        let mut users = self.users();
         let (uses, twice) = plan::uses(&pod, |volume| self.source(&pod, volume));
         for volume in twice {
             let message =
@@ -135,7 +137,7 @@ impl Controller {
             self.recorder.event(&*pod, EventType::Warning, "MultipleSELinuxLabels", message);
         }
         for (source, used) in uses {
-            let found = self.users().put(source, key, used);
+            let found = users.put(source, key, used);
             found.iter().for_each(|conflict| self.tell(conflict));
         }
     }
