@@ -24,14 +24,23 @@ pub(crate) struct Candidate {
 }
 
 impl Extender {
-    pub(super) async fn preempt(
+    /// What it is asked. A failure is the API server's, and no reason to go on without the extender.
+    pub(super) async fn preemption_args(
         &self,
         whole: &Pod,
         candidates: &[Candidate],
-    ) -> Result<Vec<Candidate>, String> {
+    ) -> Result<Value, String> {
         let get = |pod: &Arc<PodInfo>| {
             let (client, pod) = (self.api.clone(), pod.clone());
-            async move { client.get::<Pod>(pod.namespace(), pod.name()).await.map_err(|error| error.to_string()) }
+            async move {
+                match client.get::<Pod>(pod.namespace(), pod.name()).await {
+                    // It has just ended, and still counts until the cache knows.
+                    Err(error) if error.is_not_found() => Ok(
+                        json!({"metadata": {"namespace": pod.namespace(), "name": pod.name(), "uid": pod.meta.uid}}),
+                    ),
+                    found => found.map(|found| json!(found)).map_err(|error| error.to_string()),
+                }
+            }
         };
         let mut victims = BTreeMap::new();
         for candidate in candidates {
@@ -45,8 +54,15 @@ impl Extender {
         }
         let (whole_victims, names) =
             if self.config.node_cache_capable { (None, Some(victims)) } else { (Some(victims), None) };
-        let args = json!({"Pod": whole, "NodeNameToVictims": whole_victims, "NodeNameToMetaVictims": names});
-        let answer = self.send(&self.config.preempt_verb, &args).await?;
+        Ok(json!({"Pod": whole, "NodeNameToVictims": whole_victims, "NodeNameToMetaVictims": names}))
+    }
+
+    pub(super) async fn preempt(
+        &self,
+        args: &Value,
+        candidates: &[Candidate],
+    ) -> Result<Vec<Candidate>, String> {
+        let answer = self.send(&self.config.preempt_verb, args).await?;
         let mut left = Vec::new();
         for (node, victims) in field(&answer, "NodeNameToMetaVictims").as_object().into_iter().flatten() {
             let candidate = candidates.iter().find(|candidate| *candidate.node == **node);
@@ -98,7 +114,8 @@ impl Extenders {
             if candidates.is_empty() {
                 break;
             }
-            match extender.preempt(&whole, &candidates).await {
+            let args = extender.preemption_args(&whole, &candidates).await?;
+            match extender.preempt(&args, &candidates).await {
                 Ok(left) => candidates = left,
                 Err(error) if extender.config.ignorable => {
                     tracing::info!(extender = extender.config.url_prefix, "going on without it: {error}");

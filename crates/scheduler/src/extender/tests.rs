@@ -161,7 +161,9 @@ async fn preemption() {
     };
     let check = async |more: Value, answer: Value, expect: Result<&str, &str>| {
         let (extenders, asked) = extenders(&handle(), &[(more, json!({"NodeNameToMetaVictims": answer}))]);
-        let left = extenders.all[0].preempt(&Pod::default(), &[candidate("a"), candidate("b")]).await;
+        let (extender, candidates) = (&extenders.all[0], [candidate("a"), candidate("b")]);
+        let args = extender.preemption_args(&Pod::default(), &candidates).await.unwrap();
+        let left = extender.preempt(&args, &candidates).await;
         let names = |left: Vec<Candidate>| {
             let victims = |it: &Candidate| {
                 it.victims.iter().map(|pod| pod.name().to_owned()).collect::<Vec<_>>().join("+")
@@ -187,4 +189,16 @@ async fn preemption() {
     let nobody = json!({"a": {"Pods": []}, "b": one("w")});
     check(json!({}), nobody.clone(), Err("expected at least one victim pod on node \"a\"")).await;
     check(json!({"ignorable": true}), nobody, Ok("b:w:0")).await;
+
+    // A victim that has gone meanwhile is no failure.
+    for (code, reason, expect) in [(404, "NotFound", Some(json!("v"))), (403, "Forbidden", None)] {
+        let status = json!({"kind": "Status", "code": code, "reason": reason});
+        let (mut extenders, server) = extenders(&handle(), &[(json!({"nodeCacheCapable": false}), status)]);
+        Arc::get_mut(&mut extenders.all).unwrap()[0].api = client::Client::new(server[0].clone(), "trial");
+        let args = extenders.all[0].preemption_args(&Pod::default(), &[candidate("a")]).await;
+        assert_eq!(
+            args.ok().map(|args| args["NodeNameToVictims"]["a"]["Pods"][0]["metadata"]["uid"].clone()),
+            expect
+        );
+    }
 }

@@ -2,17 +2,15 @@
 //! `framework/preemption`).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::Pod;
 use api::meta::v1::{DeleteOptions, Preconditions};
-use api::policy::v1::PodDisruptionBudget;
-use apimachinery::labels::Selector;
-use client::{EventType, Informer, Patch};
+use client::{EventType, Patch};
 use serde::Deserialize;
 use tree::json;
 
+use super::budgets::Budgets;
 use super::rehearsals::Rehearsals;
 use crate::cluster::Cluster;
 use crate::extender::Candidate;
@@ -48,82 +46,6 @@ pub struct DefaultPreemption {
 
 /// Who would have to leave a node, or why that would not help.
 type Outcome = Result<Arc<Victims>, Arc<Rejection>>;
-
-/// All disruption budgets.
-struct Budgets {
-    informer: Informer<PodDisruptionBudget>,
-    /// Goes up with every change.
-    version: Arc<AtomicU64>,
-    /// As they were at a version.
-    known: Mutex<Option<(u64, Arc<[Budget]>)>>,
-}
-
-impl Budgets {
-    fn new(informer: Informer<PodDisruptionBudget>) -> Budgets {
-        let version = Arc::<AtomicU64>::default();
-        let told = version.clone();
-        informer.add_handler(move |_| _ = told.fetch_add(1, Ordering::Release));
-        Budgets { informer, version, known: Mutex::default() }
-    }
-
-    /// With their version.
-    fn current(&self) -> (u64, Arc<[Budget]>) {
-        let version = self.version.load(Ordering::Acquire);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*known {
-            Some((at, budgets)) if *at == version => (version, budgets.clone()),
-            _ => {
-                let all = self.informer.store().list();
-                let budgets: Arc<[Budget]> = all.iter().filter_map(|budget| Budget::new(budget)).collect();
-                *known = Some((version, budgets.clone()));
-                (version, budgets)
-            }
-        }
-    }
-}
-
-/// A disruption budget, ready to be asked.
-struct Budget {
-    namespace: String,
-    selector: Selector,
-    allowed: i32,
-    /// Pods whose disruption is counted already.
-    disrupted: BTreeSet<String>,
-}
-
-impl Budget {
-    fn new(budget: &PodDisruptionBudget) -> Option<Budget> {
-        let (spec, status) = (budget.spec.as_ref()?, budget.status.as_ref());
-        let selector = tree::to_value(spec.selector.as_ref()?).ok()?;
-        let selector = Selector::of_value(&selector).ok().filter(|selector| !selector.is_everything())?;
-        let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
-        Some(Budget {
-            namespace: budget.metadata.namespace.clone()?,
-            selector,
-            allowed: status.and_then(|status| status.disruptions_allowed).unwrap_or(0),
-            disrupted: disrupted.into_iter().flat_map(|pods| pods.keys().cloned()).collect(),
-        })
-    }
-}
-
-/// Takes each pod from the budgets; whether a budget does not allow it, in the same order.
-fn violations(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
-    let mut allowed: Vec<i32> = budgets.iter().map(|budget| budget.allowed).collect();
-    let violates = |pod: &Arc<PodInfo>| {
-        let mut violated = false;
-        for (budget, allowed) in budgets.iter().zip(&mut allowed) {
-            if budget.namespace == pod.namespace()
-                && budget.selector.matches_map(Some(&pod.group.labels))
-                && !budget.disrupted.contains(pod.name())
-            {
-                *allowed -= 1;
-                violated |= *allowed < 0;
-            }
-        }
-        violated
-    };
-    pods.iter().map(violates).collect()
-}
 
 /// More important pods first: by priority, then by how long they have been running.
 fn importance(pod: &PodInfo) -> (i64, i64) {
@@ -177,7 +99,7 @@ impl Rehearsal<'_> {
     }
 
     /// The fewest pods that must go, with those spared first that a budget protects, and the important ones.
-    fn victims(mut self, budgets: &[Budget]) -> Result<Victims, Rejection> {
+    fn victims(mut self, budgets: &Budgets) -> Result<Victims, Rejection> {
         let priority = self.pod.template.priority;
         let less = |pod: &&Arc<PodInfo>| pod.template.priority < priority;
         let mut pods: Vec<Arc<PodInfo>> = self.node.pods.iter().filter(less).cloned().collect();
@@ -185,7 +107,7 @@ impl Rehearsal<'_> {
         self.fits()?;
         pods.sort_by_key(|pod| importance(pod));
         let mut ordered: Vec<(bool, Arc<PodInfo>)> =
-            violations(&pods, budgets).into_iter().zip(pods).collect();
+            budgets.violations(&pods).into_iter().zip(pods).collect();
         ordered.sort_by_key(|(violates, _)| !violates);
         let (mut gone, mut violations) = (Vec::new(), 0);
         for (violates, pod) in ordered {
@@ -230,13 +152,13 @@ impl DefaultPreemption {
         };
         let wanted = (nodes.len() * self.args.min_candidate_nodes_percentage / 100)
             .max(self.args.min_candidate_nodes_absolute);
-        let (version, budgets) = self.budgets.current();
+        let version = self.budgets.version();
         let rehearse = |node: &NodeInfo| -> Outcome {
             if !node.pods.iter().any(|other| other.template.priority < pod.template.priority) {
                 return Err(Arc::new(Rejection::unresolvable(NAME, NO_VICTIMS)));
             }
             let rehearsal = Rehearsal { pod, profile, cluster, node: node.clone(), state: state.clone() };
-            rehearsal.victims(&budgets).map(Arc::new).map_err(Arc::new)
+            rehearsal.victims(&self.budgets).map(Arc::new).map_err(Arc::new)
         };
         // Whoever looks beyond the node may say something else for the next pod.
         let alone = profile
@@ -459,7 +381,7 @@ mod tests {
         let budget = json!({"metadata": {"name": "b", "namespace": "n"},
             "spec": {"selector": {"matchLabels": {"guarded": "true"}}}, "status": {"disruptionsAllowed": 0,
             "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0}});
-        let budgets = handle.informers.get::<PodDisruptionBudget>();
+        let budgets = handle.informers.get::<api::policy::v1::PodDisruptionBudget>();
         budgets.store().put(Arc::new(tree::from_value(budget).unwrap()));
         let mut trial = Trial::new(default_plugins(&handle).unwrap());
         for (index, pods) in nodes.iter().enumerate() {
@@ -578,6 +500,6 @@ mod tests {
         let (cluster, profile) = (&trial.cluster, &trial.profile);
         let node = cluster.node(decision.node).clone();
         let rehearsal = Rehearsal { pod: &incoming, profile, cluster, node, state: decision.state };
-        assert!(rehearsal.victims(&[]).is_err());
+        assert!(rehearsal.victims(&Budgets::new(handle().informers.get())).is_err());
     }
 }

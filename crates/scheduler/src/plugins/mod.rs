@@ -1,6 +1,7 @@
 //! One file per plugin, named as upstream names it.
 
 mod allocation;
+mod budgets;
 mod claims;
 mod default_binder;
 mod default_preemption;

@@ -167,6 +167,8 @@ impl Binder {
         }
         let claim = it.claim();
         self.until_seen(&claim).await;
+        // The store is ahead of the ledger, from which the decision is about to go.
+        self.claims.wrote(&claim);
         let status = json!({"extendedResourceClaimStatus": {
             "requestMappings": it.mappings, "resourceClaimName": claim.metadata.name}});
         let patch = Patch::Strategic(json!({"metadata": {"uid": pod.meta.uid}, "status": status}));

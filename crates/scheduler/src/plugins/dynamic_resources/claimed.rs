@@ -10,7 +10,7 @@ use client::key_of;
 use kinds::pod::scheduling::selector_matches;
 
 use super::binding::{Binder, Taken};
-use super::claims::{is_reserved_for, uid};
+use super::claims::is_reserved_for;
 use super::conditions::{self, Progress};
 use super::pools::Inventory;
 use super::request::{Sources, Wanted, has_choice, worth};
@@ -84,7 +84,7 @@ impl Claimed {
                 had.push(Had { claim, broken });
                 continue;
             }
-            if binder.claims.known().ledger.is_decided(uid(&claim)) {
+            if binder.claims.is_being_allocated(&claim) {
                 let key = key_of(&*claim);
                 return Err(refuse(format!("resource claim {key} is in the process of being allocated")));
             }

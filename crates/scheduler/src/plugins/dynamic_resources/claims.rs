@@ -98,13 +98,24 @@ impl Claims {
 
     /// The newest that is known of a claim.
     pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
-        // In this order, or the informer could show what was written, and have it forgotten, between the two.
-        let known = self.known();
+        self.newest(&self.known(), namespace, name)
+    }
+
+    /// Under the lock, or the informer could show what was written, and have it forgotten, between the two looks.
+    fn newest(&self, known: &Known, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
         let shown = self.informer.store().get(namespace, name)?;
         let written = known.written.get(&Key::new(namespace, name));
         let newer =
             written.filter(|written| uid(written) == uid(&shown) && version(written) > version(&shown));
         Some(newer.cloned().unwrap_or(shown))
+    }
+
+    /// Of a claim that had no devices when it was read: a decision about it may have been written since, and a second one would
+    /// take the place of the first in the ledger.
+    pub(super) fn is_being_allocated(&self, claim: &ResourceClaim) -> bool {
+        let (key, known) = (key_of(claim), self.known());
+        known.ledger.is_decided(uid(claim))
+            || self.newest(&known, &key.namespace, &key.name).is_some_and(|now| allocation(&now).is_some())
     }
 
     /// A claim as the API has written it: what was decided about it is settled.
@@ -126,9 +137,9 @@ impl Claims {
 
     /// What was decided about a claim will not be: what the API says counts again.
     pub(super) fn give_up(&self, claim: &ResourceClaim) {
-        let newest = self.get(claim.metadata.namespace.as_deref().unwrap_or_default(), &key_of(claim).name);
-        let newest = newest.filter(|newest| uid(newest) == uid(claim));
-        let mut known = self.known();
+        let (key, mut known) = (key_of(claim), self.known());
+        let newest =
+            self.newest(&known, &key.namespace, &key.name).filter(|newest| uid(newest) == uid(claim));
         if known.ledger.is_decided(uid(claim)) {
             known.ledger.settle(uid(claim), newest.as_deref().and_then(allocation));
         }

@@ -98,6 +98,20 @@ fn decided_devices() {
 }
 
 #[test]
+fn a_claim_whose_decision_was_written_since_it_was_read_gets_no_second() {
+    let handle = trial::handle();
+    cluster(&handle, &[], &[claim("c", &["r"])]);
+    let claims = Claims::of(&handle);
+    let read = claims.get("n", "c").unwrap();
+    assert!(!claims.is_being_allocated(&read));
+    let mut written = ResourceClaim::clone(&read);
+    written.metadata.resource_version = Some("1000".into());
+    written.status.get_or_insert_default().allocation.get_or_insert_default();
+    claims.wrote(&Arc::new(written));
+    assert!(claims.is_being_allocated(&read));
+}
+
+#[test]
 fn a_claim_that_is_named_twice_gets_its_devices_once() {
     let handle = trial::handle();
     let mut trial = cluster(&handle, &[slice("p", &["x", "y"])], &[claim("c", &["r"])]);
