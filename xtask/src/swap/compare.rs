@@ -370,13 +370,13 @@ fn errors(text: &mut String, component: &str, logs: &Pair<String>) -> Result<()>
 /// Upstream's scheduler says it with a capital letter, its controller manager without.
 fn elections_lost(log: &str) -> usize {
     let log = log.to_lowercase();
-    log.lines().filter(|line| line.contains("lost lease") || line.contains("leaderelection lost")).count()
+    log.lines().filter(|line| line.contains("leaderelection lost")).count()
 }
 
 fn lines(log: &str) -> BTreeMap<String, (usize, String)> {
     let mut found: BTreeMap<String, (usize, String)> = BTreeMap::new();
     for line in log.lines() {
-        if let Some((place, rest)) = klog(line) {
+        if let Some((place, rest)) = klog(line).or_else(|| traced(line)) {
             // What differs within one place by kind is told apart by the reflector's kind.
             let entry = found.entry(place).or_insert_with(|| (0, normal(rest, "")));
             entry.0 += 1;
@@ -394,6 +394,15 @@ fn klog(line: &str) -> Option<(String, &str)> {
     let (head, rest) = line.split_once("] ")?;
     let place = head.split_whitespace().last()?;
     Some((format!("{severity} {place}"), rest))
+}
+
+/// As [`klog`], of a line of Corten's, whose place is a module.
+fn traced(line: &str) -> Option<(String, &str)> {
+    let (head, rest) = line.split_once(": ")?;
+    match head.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, severity @ ("WARN" | "ERROR"), place] => Some((format!("{} {place}", &severity[..1]), rest)),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -433,6 +442,14 @@ mod tests {
     fn lost_elections_of_both_components_count() {
         let log = "] \"Leaderelection lost\"\n] \"leaderelection lost/stopped\"\nleaderelection.go:1] fine";
         assert_eq!(elections_lost(log), 2);
+    }
+
+    #[test]
+    fn cortens_lines_count_too_and_once() {
+        let log = "T  INFO client::leader: became leader\nT  WARN client::reflector: watch failed\n\
+                   T ERROR client::leader: leader election lost lease=a\ncorten: leaderelection lost";
+        assert_eq!(lines(log).keys().collect::<Vec<_>>(), ["E client::leader", "W client::reflector"]);
+        assert_eq!(elections_lost(log), 1);
     }
 
     #[test]
