@@ -13,6 +13,7 @@ mod header_block;
 pub mod remote_command;
 pub mod spdy;
 pub mod splice;
+mod tail;
 pub mod tunnel;
 pub mod websocket;
 

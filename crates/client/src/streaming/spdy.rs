@@ -286,6 +286,12 @@ fn control(out: &mut Vec<u8>, kind: u16, fin: bool, payload: &[&[u8]]) {
     payload.iter().for_each(|part| out.extend(*part));
 }
 
+/// Whether these bytes are a PING frame and nothing else.
+pub(super) fn is_ping(bytes: &[u8]) -> bool {
+    let head = [0x8000 | VERSION, PING, 0, 4].map(u16::to_be_bytes);
+    bytes.strip_prefix(head.as_flattened()).is_some_and(|id| id.len() == 4)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

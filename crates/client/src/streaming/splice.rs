@@ -6,9 +6,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink, split};
 use tokio::time::timeout;
 
+use super::spdy;
+use super::tail::{DRAIN, Lull};
+
 /// Read at once: a record of TLS.
 const BLOCK: usize = 16 << 10;
-/// When one side has ended, the other has this long to end, too. Closed at once, what is on its way could be lost.
+/// When the client has ended, the backend has this long to end, too. Closed at once, what is on its way could be lost.
 const LINGER: Duration = Duration::from_secs(30);
 
 /// Carries bytes both ways until one side has ended and the other has what it said. An end without a word is how these
@@ -20,32 +23,55 @@ where
 {
     let ((mut from_client, mut to_client), (mut from_backend, mut to_backend)) =
         (split(client), split(backend));
+    let lull = &Lull::default();
     let mut up = pin!(async move {
-        if carry(&mut from_client, &mut to_backend).await.is_err() {
+        if carry_up(&mut from_client, &mut to_backend, lull).await.is_err() {
             // The backend takes nothing more, but a slow client has not got all that it said.
             let _ = copy(&mut from_client, &mut sink()).await;
         }
         to_backend
     });
     let mut down = pin!(async move {
-        let _ = carry(&mut from_backend, &mut to_client).await;
-        to_client
+        let is_there = carry_down(&mut from_backend, &mut to_client, lull).await.is_ok();
+        (to_client, if is_there { DRAIN } else { LINGER })
     });
     tokio::select! {
         biased;
-        to_backend = &mut up => linger(to_backend, down).await,
-        to_client = &mut down => linger(to_client, up).await,
+        to_backend = &mut up => linger(to_backend, down, LINGER).await,
+        (to_client, time) = &mut down => linger(to_client, up, time).await,
     }
 }
 
 /// Until `from` has ended, in whatever way; fails if `to` takes no more.
-async fn carry<R, W>(from: &mut R, to: &mut W) -> std::io::Result<()>
+async fn carry_down<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
     let mut block = vec![0; BLOCK];
-    while let Ok(length @ 1..) = from.read(&mut block).await {
+    while let Ok(length @ 1..) = lull.during(from.read(&mut block)).await {
+        to.write_all(&block[..length]).await?;
+        to.flush().await?;
+    }
+    Ok(())
+}
+
+/// The same, but a ping of SPDY waits for a lull, or for whatever follows it. Bytes that only look like one come late,
+/// and unchanged.
+async fn carry_up<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
+where
+    R: AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
+    let mut block = vec![0; BLOCK];
+    while let Ok(mut length @ 1..) = from.read(&mut block).await {
+        if spdy::is_ping(&block[..length]) {
+            length += tokio::select! {
+                biased;
+                () = lull.comes() => 0,
+                more = from.read(&mut block[length..]) => more.unwrap_or(0),
+            };
+        }
         to.write_all(&block[..length]).await?;
         to.flush().await?;
     }
@@ -53,11 +79,11 @@ where
 }
 
 /// Tells a side of the end, and waits for its own.
-async fn linger<W: AsyncWrite + Unpin>(mut to: W, rest: impl Future) {
+async fn linger<W: AsyncWrite + Unpin>(mut to: W, rest: impl Future, time: Duration) {
     let both = async {
         let _ = tokio::join!(to.shutdown(), rest);
     };
-    let _ = timeout(LINGER, both).await;
+    let _ = timeout(time, both).await;
 }
 
 #[cfg(test)]
@@ -78,7 +104,45 @@ mod tests {
             let mut got = Vec::new();
             stays.read_to_end(&mut got).await.unwrap();
             assert_eq!(got, b"bye");
-            timeout(LINGER * 2, task).await.unwrap().unwrap();
+            timeout(2 * if client_goes { LINGER } else { DRAIN }, task).await.unwrap().unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_dies_with_both_ways_full_is_not_waited_for() {
+        let ((near, mut client), (far, mut backend)) = (duplex(1000), duplex(1000));
+        let task = tokio::spawn(serve(near, far));
+        client.write_all(&[0; 3000]).await.unwrap();
+        backend.write_all(&[0; 3000]).await.unwrap();
+        drop(client);
+        timeout(LINGER * 2, task).await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_talk_until_it_has_read_the_end() {
+        let ((near, mut client), (far, _)) = (duplex(1000), duplex(1000));
+        tokio::spawn(serve(near, far));
+        sleep(Duration::from_secs(300)).await;
+        client.write_all(b"ping").await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_ping_waits_until_the_backend_has_been_heard_out_or_more_comes() {
+        let mut ping = Vec::new();
+        spdy::Encoder::default().encode(&spdy::Frame::Ping { id: 1 }, &mut ping);
+        for more in [&b""[..], b"^C"] {
+            let ((near, mut client), (far, mut backend)) = (duplex(1000), duplex(100_000));
+            tokio::spawn(serve(near, far));
+            backend.write_all(&[7; 5000]).await.unwrap();
+            client.write_all(&ping).await.unwrap();
+            assert!(timeout(LINGER, backend.read_u8()).await.is_err());
+            match more {
+                b"" => drop(client.read_exact(&mut [0; 5000]).await),
+                _ => client.write_all(more).await.unwrap(),
+            }
+            let mut got = vec![0; ping.len() + more.len()];
+            timeout(LINGER, backend.read_exact(&mut got)).await.unwrap().unwrap();
+            assert_eq!(got, [&ping, more].concat());
         }
     }
 

@@ -10,11 +10,13 @@ use bytes::Bytes;
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+
+use super::tail::DRAIN;
 
 pub use tokio_tungstenite::tungstenite::{Error, Message};
 
@@ -26,10 +28,12 @@ pub const BEARER_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 pub(super) const LONGEST_MESSAGE: usize = 32 << 20;
 /// The same from clients that have nothing to say.
 const LONGEST_IGNORED: usize = 64 << 10;
-/// After our last word the client has this long to close. Closed at once, what is on its way could be lost.
-const CLOSING: Duration = Duration::from_secs(5);
 /// So many pings are answered before the client has to take the answers.
 const PINGS: usize = 1024;
+/// A client's pings wait behind what it uploads, and client-go gives up after a minute without a pong. So while long
+/// messages are taken it gets one this often, unasked (RFC 6455, section 5.5.3).
+const REASSURE: Duration = Duration::from_secs(10);
+const LONG: usize = 1 << 10;
 
 /// Whether a request asks for WebSocket.
 pub fn is_request(headers: &HeaderMap) -> bool {
@@ -132,7 +136,7 @@ pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, lon
         .max_message_size(Some(longest))
         .max_frame_size(Some(longest));
     let inner = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-    Socket { inner, pings: 0 }
+    Socket { inner, pings: 0, ponged: Instant::now() }
 }
 
 /// A WebSocket that is not read on while the answers to many pings wait: tungstenite would keep any number of them.
@@ -140,6 +144,7 @@ pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, lon
 pub(super) struct Socket<C> {
     inner: WebSocketStream<C>,
     pings: usize,
+    ponged: Instant,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
@@ -153,8 +158,19 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
             self.pings = 0;
         }
         let message = ready!(self.inner.poll_next_unpin(context));
-        if matches!(message, Some(Ok(Message::Ping(_)))) {
-            self.pings += 1;
+        match &message {
+            Some(Ok(Message::Ping(_))) => {
+                self.pings += 1;
+                self.ponged = Instant::now();
+            }
+            Some(Ok(Message::Binary(bytes))) if bytes.len() >= LONG && self.ponged.elapsed() >= REASSURE => {
+                self.ponged = Instant::now();
+                // Not waited for; who writes next meets the same fault, if there is one.
+                if self.inner.start_send_unpin(Message::Pong(Bytes::new())).is_ok() {
+                    let _ = self.inner.poll_flush_unpin(context);
+                }
+            }
+            _ => {}
         }
         Poll::Ready(message)
     }
@@ -192,7 +208,7 @@ pub(super) fn close() -> Message {
 
 /// Lets the client, who was sent [`close`], close. `rest` reads and drops what it still says.
 pub(super) async fn wait_for_close(rest: Pin<&mut impl Future<Output = ()>>) {
-    let _ = timeout(CLOSING, rest).await;
+    let _ = timeout(DRAIN, rest).await;
 }
 
 /// Sends messages to a client until there are no more or it goes. What it says is dropped. A slow client is waited
@@ -282,6 +298,18 @@ mod tests {
             (&["x"], Err(StatusCode::FORBIDDEN)),
         ] {
             assert_eq!(choose(offered, &reader), expect, "{offered:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_uploads_hears_that_it_goes_on() {
+        let (near, far) = tokio::io::duplex(4096);
+        tokio::spawn(send(near, futures::stream::pending::<Message>()));
+        let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
+        for (length, expect) in [(1, false), (1, false), (LONG, true), (LONG, false), (LONG, true)] {
+            client.send(Message::binary(vec![0; length])).await.unwrap();
+            let heard = timeout(REASSURE, client.next()).await;
+            assert_eq!(matches!(heard, Ok(Some(Ok(Message::Pong(_))))), expect);
         }
     }
 

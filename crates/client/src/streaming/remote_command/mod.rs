@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::channels::{Channel, Said, Sizes};
 use super::Upgraded;
+use super::tail::DRAIN;
 use super::websocket::{self, Message};
 
 /// The one protocol that is translated. Older ones are spoken by the servers themselves.
@@ -34,8 +35,6 @@ pub const PROTOCOLS: [&str; 5] =
 
 /// A connection on which nothing was said for so long is given up, as by the kubelet.
 const IDLE: Duration = Duration::from_secs(4 * 3600);
-/// The client must take the outcome within this.
-const OUTCOME: Duration = Duration::from_secs(10);
 /// Once the client has gone, what it said still goes to the server for this long.
 const LINGER: Duration = Duration::from_secs(10);
 
@@ -131,9 +130,8 @@ where
         sink.send(Channel::Error.message(&outcome::json(&outcome))).await?;
         sink.send(websocket::close()).await
     };
-    if matches!(timeout(OUTCOME, last).await, Ok(Ok(()))) {
-        websocket::wait_for_close(reading).await;
-    }
+    // Together: a client may want to be rid of its input before it reads.
+    let _ = timeout(DRAIN, futures::future::join(last, reading)).await;
     outcome::code(&outcome)
 }
 

@@ -20,11 +20,12 @@ use super::outcome::{self, Outcome};
 use super::{Activity, Input, Streams};
 use crate::streaming::Upgraded;
 use crate::streaming::spdy::{self, Decoder, Encoder, Frame};
+use crate::streaming::tail::Lull;
 use crate::streaming::websocket::Message;
 
 /// The server must accept the streams within this.
 const OPENING: Duration = Duration::from_secs(30);
-/// Keeps connections through balancers alive, as upstream does.
+/// Keeps quiet connections through balancers alive, as upstream does.
 const PING: Duration = Duration::from_secs(5);
 /// The server is told of the end if it takes that within this.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -103,7 +104,8 @@ where
     let open = streams(wanted, server.protocol.as_deref());
     let (from, to) = split(server.io);
     let (answers, asked) = mpsc::channel(ANSWERS);
-    let mut writing = pin!(write(to, open.clone(), inputs, asked));
+    let lull = Lull::default();
+    let mut writing = pin!(write(to, open.clone(), inputs, asked, &lull));
     let mut reader = Reader {
         from,
         open,
@@ -114,7 +116,7 @@ where
         protocol: server.protocol,
     };
     let (outcome, writes) = {
-        let mut reading = pin!(reader.read());
+        let mut reading = pin!(reader.read(&lull));
         tokio::select! {
             biased;
             outcome = &mut reading => (outcome, true),
@@ -143,14 +145,14 @@ struct Reader<'a, R, S> {
 }
 
 impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
-    async fn read(&mut self) -> Outcome {
+    async fn read(&mut self, lull: &Lull) -> Outcome {
         let (mut decoder, mut block) = (Decoder::default(), vec![0; BLOCK]);
         let late = Instant::now() + OPENING;
         let mut opened = false;
         while !self.over() {
             let length = tokio::select! {
                 biased;
-                length = self.from.read(&mut block) => length.unwrap_or(0),
+                length = lull.during(self.from.read(&mut block)) => length.unwrap_or(0),
                 () = sleep_until(late), if !opened => return Err(Status::internal("Timeout occurred").into()),
             };
             if length == 0 {
@@ -274,6 +276,7 @@ async fn write<W: AsyncWrite + Unpin>(
     open: Vec<Open>,
     mut inputs: mpsc::Receiver<Input>,
     mut answers: mpsc::Receiver<Answer>,
+    lull: &Lull,
 ) {
     let id = |channel: Channel| open.iter().find(|open| open.channel == channel).map(|open| open.id);
     let (mut stdin, resize) = (id(Channel::Stdin), id(Channel::Resize));
@@ -342,7 +345,11 @@ async fn write<W: AsyncWrite + Unpin>(
                     }
                 }
             },
-            _ = ping.tick() => say(&Frame::Ping { id: pings.next().unwrap_or(1) }),
+            _ = ping.tick() => {
+                if lull.is_now() {
+                    say(&Frame::Ping { id: pings.next().unwrap_or(1) });
+                }
+            }
         }
     }
 }

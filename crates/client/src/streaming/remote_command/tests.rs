@@ -372,6 +372,36 @@ async fn pings_and_streams_of_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_client_that_still_talks_gets_the_outcome() {
+    // The outcome fits into the connection's buffer; it does not.
+    for length in [100, 4080] {
+        let (mut client, mut server, _task) = start(ALL, V4).await;
+        client.hear().await;
+        server.accept(&["error", "stdin", "stdout", "stderr"]).await;
+        sleep(Duration::from_secs(1)).await;
+        server.data(5, &vec![0; length], false).await;
+        server.end(SUCCESS).await;
+        sleep(Duration::from_secs(300)).await;
+        client.say(b"\0").await;
+        assert_eq!(client.hear().await.len(), length + 1);
+        assert_eq!(client.outcome().await["status"], "Success");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_is_not_pinged_while_its_output_waits() {
+    let (mut client, mut server, _task) = start(ALL, V4).await;
+    client.hear().await;
+    server.accept(&["error", "stdin", "stdout", "stderr"]).await;
+    server.data(5, &[0; 6000], false).await;
+    assert!(timeout(Duration::from_secs(120), server.io.read_u8()).await.is_err());
+    tokio::spawn(async move { while client.0.next().await.is_some() {} });
+    let mut ping = [0; 12];
+    timeout(Duration::from_secs(10), server.io.read_exact(&mut ping)).await.unwrap().unwrap();
+    assert!(crate::streaming::spdy::is_ping(&ping));
+}
+
+#[tokio::test(start_paused = true)]
 async fn silence_ends_it() {
     let (mut client, mut server, task) = start(ALL, V4).await;
     client.hear().await;
