@@ -28,16 +28,22 @@ struct Expected {
 impl Expectations {
     /// Creations are about to be asked for.
     pub(crate) fn expect_creations(&self, key: &Key, creations: usize) {
-        self.expect(key, creations, BTreeSet::new());
+        self.set(key, creations, BTreeSet::new());
     }
 
-    /// Deletions are about to be asked for.
-    pub(crate) fn expect_deletions(&self, key: &Key, deletions: BTreeSet<Key>) {
-        self.expect(key, 0, deletions);
+    /// Creations, and the deletions of pods that were chosen from `pods`, are about to be asked for.
+    pub(crate) fn expect(&self, key: &Key, creations: usize, chosen: &[Arc<Pod>], pods: &Store<Pod>) {
+        let chosen = chosen.iter().map(|pod| key_of(&**pod));
+        self.set(key, creations, chosen.clone().collect());
+        // Another's deletion may have shown since they were chosen, and then no event is to come.
+        for pod in chosen {
+            if pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
+                self.deletion_seen(key, &pod);
+            }
+        }
     }
 
-    /// Both are about to be asked for.
-    pub(crate) fn expect(&self, key: &Key, creations: usize, deletions: BTreeSet<Key>) {
+    fn set(&self, key: &Key, creations: usize, deletions: BTreeSet<Key>) {
         let expected = Expected { creations, deletions, since: Instant::now() };
         self.lock().insert(key.clone(), expected);
     }
@@ -53,15 +59,6 @@ impl Expectations {
     pub(crate) fn deletion_seen(&self, key: &Key, deleted: &Key) {
         if let Some(expected) = self.lock().get_mut(key) {
             expected.deletions.remove(deleted);
-        }
-    }
-
-    /// After deletions were expected: another's may have shown since the pods were chosen, and then no event is to come.
-    pub(crate) fn deletions_shown(&self, key: &Key, chosen: &[Arc<Pod>], pods: &Store<Pod>) {
-        for pod in chosen.iter().map(|pod| key_of(&**pod)) {
-            if pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
-                self.deletion_seen(key, &pod);
-            }
         }
     }
 
@@ -116,8 +113,7 @@ mod tests {
         };
         for deleted in [None, Some("2027-01-01T00:00:00Z")] {
             pods.put(pod(deleted));
-            expectations.expect_deletions(&key, BTreeSet::from([Key::new("", "p")]));
-            expectations.deletions_shown(&key, &[pod(None)], &pods);
+            expectations.expect(&key, 0, &[pod(None)], &pods);
             assert_eq!(expectations.satisfied(&key), deleted.is_some());
         }
     }
@@ -132,13 +128,13 @@ mod tests {
         assert!(!expectations.satisfied(&key));
         expectations.creation_seen(&key);
         assert!(expectations.satisfied(&key));
-        expectations.expect_deletions(&key, BTreeSet::from([pod.clone()]));
+        expectations.set(&key, 0, BTreeSet::from([pod.clone()]));
         expectations.creation_seen(&key);
         assert!(!expectations.satisfied(&key));
         expectations.deletion_seen(&key, &pod);
         expectations.deletion_seen(&key, &pod);
         assert!(expectations.satisfied(&key));
-        expectations.expect_deletions(&key, BTreeSet::from([pod.clone()]));
+        expectations.set(&key, 0, BTreeSet::from([pod.clone()]));
         assert_eq!(expectations.gone(&pod), std::slice::from_ref(&key));
         assert_eq!(expectations.gone(&pod), []);
         assert!(expectations.satisfied(&key));

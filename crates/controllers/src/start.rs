@@ -29,7 +29,9 @@ impl Controllers {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Controllers, ConfigError> {
-        let chosen = choose(&config.controllers)?;
+        let mut chosen = choose(&config.controllers)?;
+        // Here already, so that it gets no service account either.
+        chosen.retain(|entry| entry.alias != "storage-version-gc" || config.storage_version_api);
         if chosen.iter().any(|entry| entry.alias == "csrsigning") {
             config.signers.check().map_err(ConfigError)?;
         }

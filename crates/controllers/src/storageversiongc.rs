@@ -15,9 +15,6 @@ use crate::error::Doing;
 const SYSTEM: &str = "kube-system";
 
 pub(crate) fn start(context: &Context) {
-    if !context.config.storage_version_api {
-        return;
-    }
     let (versions, leases) = (context.informers.get::<StorageVersion>(), context.informers.get::<Lease>());
     let controller = Arc::new(Controller {
         context: context.clone(),

@@ -226,9 +226,7 @@ impl Controller {
     async fn apply(&self, key: &Key, seen: &Seen<'_>, mut plan: Plan) -> Result<()> {
         plan.create.truncate(BURST);
         plan.delete.truncate(BURST);
-        let deletions = plan.delete.iter().map(|pod| key_of(&**pod)).collect();
-        self.control.expectations.expect(key, plan.create.len(), deletions);
-        self.control.expectations.deletions_shown(key, &plan.delete, &self.pods);
+        self.control.expectations.expect(key, plan.create.len(), &plan.delete, &self.pods);
         let pod = |at: usize| seen.daemon.pod(seen.ds, seen.hash, &plan.create[at]);
         let created = self.control.create(key, seen.ds, plan.create.len(), pod).await;
         let deleted = self.control.delete(key, seen.ds, &plan.delete).await;

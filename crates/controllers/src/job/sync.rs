@@ -113,9 +113,7 @@ impl Controller {
             Change::Create(pods) => self.create(key, job, pods.clone()).await,
             Change::Stop(pods) => self.delete(key, job, pods, false).await,
             Change::Delete(pods) => {
-                let keys = pods.iter().map(|pod| key_of(&**pod)).collect();
-                self.expectations.expect_deletions(key, keys);
-                self.expectations.deletions_shown(key, pods, &self.pods);
+                self.expectations.expect(key, 0, pods, &self.pods);
                 self.delete(key, job, pods, true).await
             }
         }

@@ -122,9 +122,7 @@ impl<K: Replicated> Controller<K> {
                     for ratio in plan::age_ratios(&active, &chosen, now) {
                         self.context.metrics.observe(&AGES, &[], ratio);
                     }
-                    let keys = chosen.iter().map(|pod| key_of(&**pod)).collect();
-                    self.control.expectations.expect_deletions(&key, keys);
-                    self.control.expectations.deletions_shown(&key, &chosen, &self.pods);
+                    self.control.expectations.expect(&key, 0, &chosen, &self.pods);
                     self.control.delete(&key, &*owner, &chosen).await.err()
                 }
             };
