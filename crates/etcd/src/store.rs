@@ -615,12 +615,11 @@ impl Shared {
     /// Puts another state in the place of this one, which it is newer than.
     pub(crate) fn replace(&self, view: View, positions: Positions) {
         let revision = view.revision;
-        {
+        let _former = self.hub.replace(revision, || {
             let mut there = self.segments.positions();
             *there = positions;
-            self.view.store(Arc::new(view));
-        }
-        self.hub.replace(revision);
+            self.view.swap(Arc::new(view))
+        });
         self.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
     }
 

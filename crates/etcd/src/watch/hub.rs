@@ -140,10 +140,11 @@ impl Hub {
         self.commits.notified()
     }
 
-    /// Everything through `revision` is there at once, and its events are to be read from the log.
-    pub(crate) fn replace(&self, revision: i64) {
+    /// As [`Hub::publish`], but everything through `revision` is there at once, and its events are to be read from the log.
+    pub(crate) fn replace<T>(&self, revision: i64, show: impl FnOnce() -> T) -> T {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
+        let shown = show();
         state.window.clear();
         state.window_bytes = 0;
         state.window_from = revision + 1;
@@ -151,6 +152,8 @@ impl Hub {
         self.revision.store(revision, Ordering::Release);
         drop(state);
         wake.into_iter().for_each(Waker::wake);
+        self.commits.notify_waiters();
+        shown
     }
 
     /// No more events will come.
@@ -344,6 +347,14 @@ mod tests {
             drop(asking);
         });
         assert_eq!((store.revision(), store.settled()), (before + 1, before + 1));
+    }
+
+    #[test]
+    fn a_snapshot_wakes_who_waits_for_a_commit() {
+        let (store, _writer) = Store::open(Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
+        let commit = store.shared().hub.next_commit();
+        store.shared().replace(crate::mvcc::View::clone(&store.view()), Default::default());
+        assert!(futures::FutureExt::now_or_never(commit).is_some());
     }
 
     /// Serves the store, and opens a stream of watches there.
