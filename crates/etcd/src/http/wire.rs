@@ -60,6 +60,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.lock().poll_flush(cx)
     }
 
+    /// For each request. In HTTP/1 hyper gathers by itself, and after a flush it takes the connection for idle: it would
+    /// close it with the end of a slow client's answer still here.
+    pub fn speaks(&self, version: http::Version) {
+        if version < http::Version::HTTP_2 {
+            self.stop_gathering();
+        }
+    }
+
     /// From now on a flush is a flush: whoever took over the connection (an upgrade) flushes for himself.
     pub fn stop_gathering(&self) {
         self.lock().gathers = false;

@@ -53,6 +53,8 @@ const MOST_MET: usize = 64;
 const CONNECT: Duration = Duration::from_secs(1);
 /// A connection on which nothing comes back for so long is given up.
 const SILENCE: Duration = Duration::from_secs(2);
+/// The same for one that may carry a snapshot: on a slow link a ping waits behind that, and each try begins anew.
+const LONG_SILENCE: Duration = Duration::from_secs(120);
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// Gives the configuration for the next connection to another member.
@@ -146,7 +148,7 @@ impl Wire {
     }
 
     async fn send_messages(&self, to: u64, messages: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), Lost> {
-        let connection = self.connect(to).await?;
+        let connection = self.connect(to, SILENCE).await?;
         let (body, pieces) = mpsc::channel::<Bytes>(16);
         let pieces = futures::stream::unfold(pieces, |mut pieces| async move {
             let piece = pieces.recv().await?;
@@ -175,7 +177,7 @@ impl Wire {
     }
 
     async fn send_snapshot(&self, to: u64, message: Vec<u8>, transfer: Transfer) -> Result<(), Lost> {
-        let connection = self.connect(to).await?;
+        let connection = self.connect(to, LONG_SILENCE).await?;
         let mut first = BytesMut::new();
         put(&mut first, &message);
         let pieces = transfer.map_while(|piece| match piece {
@@ -208,13 +210,13 @@ impl Wire {
             .body(body)
     }
 
-    async fn connect(&self, to: u64) -> Result<Http2<Sent>, Lost> {
+    async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<Sent>, Lost> {
         let members = self.store.members();
         let listed = members.into_iter().find(|member| member.id == to).map(|member| member.peer_urls);
         let urls = listed.or_else(|| self.met.lock().get(&to).cloned());
         let mut lost: Lost = "it is not known where it is".into();
         for url in urls.unwrap_or_default() {
-            match timeout(CONNECT, connect(&url, self.tls.as_ref())).await {
+            match timeout(CONNECT, connect(&url, self.tls.as_ref(), silence)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => lost = error,
                 Err(_) => lost = format!("{url} does not answer").into(),
@@ -287,7 +289,7 @@ impl Wire {
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
             .keep_alive_interval(SILENCE)
-            .keep_alive_timeout(SILENCE);
+            .keep_alive_timeout(LONG_SILENCE);
         let service = service_fn(move |request| {
             let wire = self.clone();
             async move { Ok::<_, Infallible>(wire.answer(request).await) }
@@ -424,8 +426,8 @@ fn members(store: &Store) -> String {
     serde_json::Value::from_iter(members).to_string()
 }
 
-/// Opens an HTTP/2 connection to a peer URL.
-async fn connect<B>(url: &str, tls: Option<&ClientTls>) -> Result<Http2<B>, Lost>
+/// Opens an HTTP/2 connection to a peer URL. It ends if a ping has no answer within `silence`.
+async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, Lost>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
@@ -435,21 +437,24 @@ where
     let port = uri.port_u16().unwrap_or(2380);
     let stream = linux::tcp::connect(host, port).await?;
     if !secure {
-        return handshake(stream).await;
+        return handshake(stream, silence).await;
     }
     let tls = tls.ok_or("there is no certificate for peers")?;
     let name = rustls::pki_types::ServerName::try_from(host.to_owned())?;
-    handshake(tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?).await
+    handshake(tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?, silence).await
 }
 
-async fn handshake<B>(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Http2<B>, Lost>
+async fn handshake<B>(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    silence: Duration,
+) -> Result<Http2<B>, Lost>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
     let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(SILENCE / 2)
-        .keep_alive_timeout(SILENCE)
+        .keep_alive_timeout(silence)
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
         .await?;
@@ -458,7 +463,7 @@ where
 
 /// What a new member is told by one that is there: the cluster's id, and the id that goes with these peer URLs.
 pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Result<(u64, u64), Lost> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
     let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
     let response = timeout(CONNECT, connection.send(request)).await?.map_err(|failure| failure.error)?;
     let cluster = response.headers().get(CLUSTER).ok_or("it does not name its cluster")?.to_str()?;
@@ -476,7 +481,7 @@ pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Re
 
 /// Asks the member at `url` for [`Store::member_replace`]; gives the new id.
 pub async fn replace(url: &str, tls: Option<&ClientTls>, cluster: u64, member: u64) -> Result<u64, Lost> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls)).await??;
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
     let request = Request::post(format!("http://member{REPLACE}"))
         .header(CLUSTER, format!("{cluster:x}"))
         .header(FROM, format!("{member:x}"));

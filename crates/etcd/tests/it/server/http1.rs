@@ -111,3 +111,18 @@ async fn a_full_disk_is_not_healthy() {
     put().await.expect("there is room");
     assert_eq!(ask(served.address, "GET", "/health").await.0, 200);
 }
+
+#[tokio::test]
+async fn a_connection_is_not_idle_before_its_answer_has_left() {
+    let served = Served::new(Config::default()).await;
+    let (near, mut far) = tokio::io::duplex(64);
+    tokio::time::pause();
+    let slow = async {
+        far.write_all(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n").await.expect("sends");
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let mut answer = String::new();
+        far.read_to_string(&mut answer).await.expect("reads");
+        assert!(answer.trim_end().ends_with('}'), "{answer}");
+    };
+    tokio::join!(served.server.converse(near, CancellationToken::new()), slow);
+}

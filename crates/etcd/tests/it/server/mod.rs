@@ -37,6 +37,7 @@ pub struct Served {
     pub address: SocketAddr,
     pub store: Store,
     pub client: Client,
+    server: Server,
     /// Its wall clock.
     pub seconds: Arc<AtomicU64>,
     _shutdown: DropGuard,
@@ -70,11 +71,11 @@ impl Served {
             async move { server.upkeep(shutdown).await }
         });
         tokio::spawn({
-            let shutdown = shutdown.clone();
+            let (server, shutdown) = (server.clone(), shutdown.clone());
             async move { server.serve(listener, None, shutdown).await }
         });
         let client = Client::connect(address, "").await;
-        Served { address, store, client, seconds, _shutdown: shutdown.drop_guard() }
+        Served { address, store, client, server, seconds, _shutdown: shutdown.drop_guard() }
     }
 }
 
