@@ -101,9 +101,11 @@ impl Sink {
             return true;
         }
         let (told, kept) = oneshot::channel();
-        let is_sent = self.queue.send(self.entry(event, Some(told))).await.is_ok();
-        let kept = is_sent && kept.await.unwrap_or(false);
-        kept || self.mode == Mode::Blocking
+        // Only as a last resort does it wait here, where it goes with a client that hangs up.
+        if let Some(entry) = self.offer(self.entry(event, Some(told))) {
+            let _ = self.queue.send(entry).await;
+        }
+        kept.await.unwrap_or(false) || self.mode == Mode::Blocking
     }
 
     /// Waits until everything that was sent before is out, or lost. For the end only: it holds up what comes later.
@@ -124,23 +126,23 @@ impl Sink {
 
     /// Without waiting, for ends of requests: they may come when nobody is there to wait.
     pub(super) fn send(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) {
-        if let Err(mpsc::error::TrySendError::Full(entry)) = self.queue.try_send(self.entry(event, kept))
-            && self.blocks()
-        {
-            self.send_later(entry);
-        }
+        drop(self.offer(self.entry(event, kept)));
     }
 
-    /// Lets it wait for a place in the queue, unless too much does so already.
-    fn send_later(&self, entry: Entry) {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+    /// Puts it into the queue or, for a blocking backend, lets it wait beside that. Gives it back if there is no room.
+    fn offer(&self, entry: Entry) -> Option<Entry> {
+        let Err(mpsc::error::TrySendError::Full(entry)) = self.queue.try_send(entry) else { return None };
+        let (true, Ok(runtime)) = (self.blocks(), tokio::runtime::Handle::try_current()) else {
+            return Some(entry);
+        };
         let weight = u32::try_from(entry.event.len() + WAITING).unwrap_or(u32::MAX);
-        let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return };
+        let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return Some(entry) };
         let queue = self.queue.clone();
         runtime.spawn(async move {
             let _ = queue.send(entry).await;
             drop(room);
         });
+        None
     }
 }
 
@@ -181,14 +183,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_loss_is_counted_after_its_client_has_hung_up() {
+    async fn an_event_outlives_its_client_and_its_loss_is_counted() {
         let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
-        // One is in the queue, the other never gets there.
+        // One is in the queue, the other beside it.
         for _ in 0..2 {
             assert!(futures::FutureExt::now_or_never(sink.keep(Bytes::from_static(b"{}"))).is_none());
         }
-        entries.recv().await.unwrap().done(false);
-        assert_eq!(sink.lost.load(Ordering::Relaxed), 2);
+        for lost in [1, 2] {
+            entries.recv().await.unwrap().done(false);
+            assert_eq!(sink.lost.load(Ordering::Relaxed), lost);
+        }
     }
 
     #[tokio::test(start_paused = true)]
