@@ -115,7 +115,10 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
         }
         name => name == check,
     };
+    let before = server.storage.store().revision();
     let etcd = if is_asked("etcd") || is_asked("etcd-readiness") { etcd(server).await } else { Ok(()) };
+    // A server that is catching up with its etcd is not ready, but after a restart it would have more to read.
+    let etcd = if root == "livez" && server.storage.store().revision() > before { Ok(()) } else { etcd };
     if name.is_empty() {
         return Some(all(server, root, &names, query, &etcd));
     }

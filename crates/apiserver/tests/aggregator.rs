@@ -728,17 +728,7 @@ async fn what_connection_names_does_not_go_on() {
 /// A server of HTTP/2 that allows so many streams, and whose answers never end. It counts its connections.
 /// Each of the first says one of the `frames`, and no more.
 async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>, Address, Arc<AtomicUsize>) {
-    let (chain, key) = crate::tls::Authority::new().certificate();
-    let mut config = ServerConfig::builder_with_provider(tls::provider())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let acceptor = TlsAcceptor::from(Arc::new(config));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+    let (acceptor, listener, to) = listening("h2").await;
     async fn endless(request: Request<Incoming>) -> Result<Response<Content>, Infallible> {
         let pieces = if request.uri().path() == "/loud" { usize::MAX } else { 0 };
         let frames = futures::stream::repeat_with(|| Ok(Frame::data(Bytes::from(vec![0; 64 << 10]))));
@@ -767,6 +757,44 @@ async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>,
     });
     let trust = Trust { anybody: true, ..Trust::default() };
     (Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, true)), to, connections)
+}
+
+async fn listening(protocol: &str) -> (TlsAcceptor, TcpListener, Address) {
+    let (chain, key) = crate::tls::Authority::new().certificate();
+    let mut config = ServerConfig::builder_with_provider(tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .unwrap();
+    config.alpn_protocols = vec![protocol.into()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+    (acceptor, listener, to)
+}
+
+#[tokio::test]
+async fn a_read_that_meets_the_end_of_a_kept_connection_is_sent_again() {
+    let (acceptor, listener, to) = listening("http/1.1").await;
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut stream = acceptor.accept(stream).await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            // It closes when the second request has left.
+            let _ = stream.read_u8().await;
+        }
+    });
+    let trust = Trust { anybody: true, ..Trust::default() };
+    let server = Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, false));
+    for (method, is_answered) in [("GET", true), ("GET", true), ("DELETE", false)] {
+        let request = Request::builder().method(method).body(apiserver::server::body("")).unwrap();
+        assert_eq!(server.send(&to, &|| Ok(to.clone()), request).await.is_ok(), is_answered, "{method}");
+    }
 }
 
 #[tokio::test]

@@ -212,6 +212,7 @@ impl Frames {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const GOAWAY: u8 = 7;
+    const WINDOW_UPDATE: u8 = 8;
     const ACK: u8 = 1;
     /// The end of the headers and of the request.
     const WHOLE: u8 = 5;
@@ -293,6 +294,41 @@ async fn watching(authority: &Authority, address: SocketAddr) -> Frames {
     frames.say(Frames::HEADERS, Frames::WHOLE, 1, &watch()).await;
     while frames.hear().await.unwrap().0 != Frames::HEADERS {}
     frames
+}
+
+#[tokio::test]
+async fn a_client_that_is_minutes_behind_stays() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let mut frames = watching(&authority, address).await;
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    tokio::time::resume();
+    assert_eq!(frames.goaway_within(5).await, None);
+}
+
+#[tokio::test]
+async fn unread_bodies_cannot_use_up_the_window_of_their_connection() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let mut frames = Frames(connect(&authority, address, "h2").await);
+    frames.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    frames.say(Frames::SETTINGS, 0, 0, &[]).await;
+    let number = |bytes: &[u8]| u64::from(u32::from_be_bytes(bytes.try_into().unwrap()));
+    let mut head = [0; 9];
+    frames.0.read_exact(&mut head).await.unwrap();
+    let mut settings = vec![0; head[2].into()];
+    frames.0.read_exact(&mut settings).await.unwrap();
+    let [streams, window] =
+        [3, 4].map(|id| number(&settings.chunks(6).find(|one| one[1] == id).unwrap()[2..]));
+    let more = loop {
+        if let (Frames::WINDOW_UPDATE, more) = frames.hear().await.unwrap() {
+            break number(&more);
+        }
+    };
+    assert!(65_535 + more >= streams * window);
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ use self::trust::Trust;
 pub use self::wire::{Address, Way};
 use crate::server::{Body, BoxError, body};
 
-/// After so long without a sign of life a connection with requests is asked for one, and given up so much later.
+/// After so long without a sign of life a connection is asked for one, and given up so much later.
 const SILENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(15);
 /// Go's: HTTP/1.1 connections kept for later; and for how long, as are those of HTTP/2 to an address that is asked no more.
@@ -42,6 +42,8 @@ const KEPT_FOR: Duration = Duration::from_secs(90);
 const OPENING: Duration = Duration::from_secs(30);
 /// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
+/// Go's too.
+const STREAM_WINDOW: u32 = 4 << 20;
 const H2: &[u8] = b"h2";
 const H1: &[u8] = b"http/1.1";
 
@@ -119,7 +121,7 @@ impl Server {
 
     /// Sends a request whose target is a path, and gives the answer when its headers are there. Connections are known by
     /// `to`, which is also the request's host if it names none; `locate` says where that is. One without a body is sent
-    /// again if the server has turned it away; of a body nothing is kept.
+    /// again if the server has turned it away, or if it only reads and a kept connection of HTTP/1.1 fails; of a body nothing is kept.
     ///
     /// # Errors
     /// What the transport says.
@@ -136,12 +138,15 @@ impl Server {
                 None => (self.connect_in_turn(to, locate).await?, false),
             };
             let is_newer = matches!(sender, Sender::Newer(_));
-            let copy = (is_newer && request.body().is_end_stream()).then(|| bodiless(&request));
+            // HTTP/1.1 has no way to say that a request came too late. Each such failure uses up a kept connection.
+            let repeats = was_open && !is_newer && request.method().is_safe();
+            let copy = ((is_newer || repeats) && request.body().is_end_stream()).then(|| bodiless(&request));
             request = match (self.send_on(sender, to, request).await, copy) {
                 (Ok(answer), _) => return Ok(answer),
                 // One that is open may have been closed at the other end in this moment, and a new one may begin with a
                 // GOAWAY: then the request comes back.
                 (Err((Some(back), _)), _) if was_open || (is_newer && retries.next().is_some()) => back,
+                (Err(_), Some(copy)) if repeats => copy,
                 (Err((_, why)), Some(copy)) if is_turned_away(&why) && retries.next().is_some() => copy,
                 (Err((_, why)), _) => return Err(why),
             };
@@ -277,7 +282,11 @@ impl Server {
         if newer {
             let opening = Seat::<Body>::open(stream, |builder| {
                 builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
-                builder.initial_connection_window_size(CONNECTION_WINDOW);
+                // Else spare ones would be found dead one after the other.
+                builder.keep_alive_while_idle(true);
+                builder
+                    .initial_connection_window_size(CONNECTION_WINDOW)
+                    .initial_stream_window_size(STREAM_WINDOW);
             });
             let opened = timeout(OPENING, opening).await.map_err(|_| "http2: client connection lost")?;
             let new = opened.map_err(|e| why(&e))?;

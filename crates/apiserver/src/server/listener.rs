@@ -33,10 +33,11 @@ use crate::response;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long an HTTP/1.1 client may take for its request head.
-const HEADER: Duration = Duration::from_secs(32);
 /// A connection over which nothing was asked by then is dropped; one of HTTP/2 that has had no stream for so long is told to go.
 const SILENCE: Duration = Duration::from_secs(90);
+/// Between pings, and for their answers. Long, since a ping waits behind all that a slow client has yet to read; TCP finds
+/// one that is gone. Upstream sends none, but hyper would wait for ever for a mute client that it has told to go.
+const PING: Duration = Duration::from_secs(10 * 60);
 /// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
 /// several connections; here a watch costs little.
 const MAX_STREAMS: u32 = 1024;
@@ -44,9 +45,10 @@ const MAX_STREAMS: u32 = 1024;
 /// its work while the server is busy soon has hyper's twenty. Upstream lets 400 requests wait.
 const MAX_TAKEN_BACK: usize = 400;
 const MAX_HEADER_BYTES: u32 = 1 << 20;
-/// Windows that let a 3 MiB body through without waiting for the client at every 64 KiB.
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 4 << 20;
+/// What is taken of a body before it is read; upstream's.
+const STREAM_WINDOW: u32 = 256 << 10;
+/// Room for all streams. Else the bodies of requests that wait for a seat keep out the bodies of those that have one.
+const CONNECTION_WINDOW: u32 = STREAM_WINDOW * MAX_STREAMS;
 /// After the end was asked for, what stays open has this long; other requests have their time.
 const DRAIN: Duration = Duration::from_secs(10);
 /// In place of that, where requests in flight were waited for before the connections were told to go.
@@ -180,8 +182,10 @@ async fn connection(
         .collect();
     let peer = Peer::Tls { address, certificates };
     let conduct = Conduct::new(shutdown.child_token());
-    let noted = conduct.clone();
+    let (wire, begun) = (Wire::new(stream), Begun::default());
+    let (noted, asked_over) = (conduct.clone(), wire.clone());
     let service = service_fn(move |request: http::Request<Incoming>| {
+        asked_over.speaks(request.version());
         let is_http2 = request.version() == http::Version::HTTP_2;
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();
@@ -203,13 +207,13 @@ async fn connection(
                 .inspect_err(|error| tracing::error!(%error, "a request panicked"))
         }
     });
-    let (wire, begun) = (Wire::new(stream), Begun::default());
     let streams = Streams::new(begun.clone());
     let mut builder = auto::Builder::new(streams.clone());
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER)
+        // It runs between requests too, and balancers count on a connection for a minute.
+        .header_read_timeout(SILENCE)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEADER_BYTES as usize);
     builder
@@ -220,8 +224,8 @@ async fn connection(
         .max_header_list_size(MAX_HEADER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(Duration::from_secs(30))
-        .keep_alive_timeout(Duration::from_secs(30));
+        .keep_alive_interval(PING)
+        .keep_alive_timeout(PING);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
     // What is in flight is still answered.
     let turns = Turns::new(connection, wire, begun);
