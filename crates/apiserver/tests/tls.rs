@@ -245,7 +245,7 @@ impl Frames {
     }
 
     /// The payload of a GOAWAY, if one comes within so many virtual seconds. Time goes in steps with a ping between them:
-    /// left to itself it would outrun the socket, and the server would give up on its own pings.
+    /// left to itself it would outrun the socket.
     async fn goaway_within(&mut self, seconds: u64) -> Option<Vec<u8>> {
         for _ in 0..seconds / 5 {
             tokio::time::pause();

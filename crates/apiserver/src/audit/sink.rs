@@ -101,8 +101,11 @@ impl Sink {
             return true;
         }
         let (told, kept) = oneshot::channel();
-        // Only as a last resort does it wait here, where it goes with a client that hangs up.
-        if let Some(entry) = self.offer(self.entry(event, Some(told))) {
+        let entry = self.entry(event, Some(told));
+        // Waiting here, it goes with a client that hangs up. But half of the room is for last events, which cannot wait.
+        let left =
+            if self.overflow.available_permits() > OVERFLOW / 2 { self.offer(entry) } else { Some(entry) };
+        if let Some(entry) = left {
             let _ = self.queue.send(entry).await;
         }
         kept.await.unwrap_or(false) || self.mode == Mode::Blocking
@@ -168,6 +171,16 @@ mod tests {
             }
             assert!(entries.try_recv().is_err());
         }
+    }
+
+    #[tokio::test]
+    async fn requests_that_wait_leave_room_for_last_events() {
+        let (sink, _stuck) = Sink::new("log", Mode::Blocking, 1);
+        let event = Bytes::from(vec![b' '; OVERFLOW / 10 - WAITING]);
+        let mut waiting = futures::future::join_all((0..20).map(|_| sink.keep(event.clone())));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        sink.send(event.clone(), None);
+        assert_eq!(sink.lost.load(Ordering::Relaxed), 0);
     }
 
     #[tokio::test]
