@@ -11,7 +11,7 @@ use super::feed;
 use super::names::Names;
 use crate::client::{self, Client};
 use crate::mvcc::View;
-use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 /// Keys in a page. Objects are at most a few times a mebibyte, and most are a kibibyte.
 const PAGE: i64 = 1000;
@@ -32,65 +32,150 @@ pub(super) async fn revision(client: &Client, names: &Names, patience: Duration)
 
 /// A view with every key under our prefix. Nothing before its revision can be read.
 pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, ResponseHeader), Status> {
-    let mut limit = PAGE;
-    'anew: loop {
-        let (mut key, range_end) = names.all();
-        let mut view = View::default();
-        loop {
-            let request = RangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                limit,
-                revision: view.revision,
-                ..RangeRequest::default()
-            };
-            let asked = Instant::now();
-            let page = match client::within(PATIENCE, client.kv().range(request)).await {
-                Ok(page) => page,
-                // A member that stalls, or large objects on a slow link: the same page would never come.
-                Err(status) if status.code() == Code::DeadlineExceeded => {
-                    limit = (limit / 8).max(1);
-                    tracing::warn!(limit, "reading etcd's keys takes long: going on in smaller pages");
-                    client.leave_member();
-                    tokio::time::sleep(PAUSE).await;
-                    continue;
-                }
-                // Compacted between two pages, or a member that has gone: from the beginning.
-                Err(status) if again(&status) => {
-                    tracing::warn!(error = status.message(), "reading etcd's keys: beginning anew");
-                    client.leave_member();
-                    tokio::time::sleep(PAUSE).await;
-                    continue 'anew;
-                }
-                Err(status) => return Err(status),
-            };
-            if asked.elapsed() < PATIENCE / 8 {
-                limit = PAGE.min(limit * 2);
-            }
-            let header = page.header.unwrap_or_default();
-            if view.revision == 0 {
-                view.revision = header.revision;
-                view.compact_revision = header.revision;
-            }
-            let last = page.kvs.last().map(|kv| kv.key.clone());
-            for kv in page.kvs {
-                if let Some(name) = names.here(&kv.key) {
-                    view.keys.insert(name.clone(), Arc::new(feed::key_value(name, kv)));
+    let mut pages = Pages::new(names, PAGE);
+    loop {
+        let asked = Instant::now();
+        match client::within(PATIENCE, client.kv().range(pages.next.clone())).await {
+            Ok(page) => {
+                if let Some(all) = pages.take(page, asked.elapsed()) {
+                    return Ok(all);
                 }
             }
-            match last {
-                Some(last) if page.more => key = [last.as_ref(), b"\0"].concat().into(),
-                _ => return Ok((view.loaded(), header)),
+            Err(status) => {
+                pages.failed(status)?;
+                client.leave_member();
+                tokio::time::sleep(PAUSE).await;
             }
         }
     }
 }
 
-fn again(status: &Status) -> bool {
-    matches!(status.code(), Code::OutOfRange | Code::Unavailable | Code::Unauthenticated | Code::Unknown)
+/// What has been read so far, all of one cluster and one revision.
+struct Pages<'a> {
+    names: &'a Names,
+    view: View,
+    /// That of the first page.
+    header: Option<ResponseHeader>,
+    next: RangeRequest,
+}
+
+impl<'a> Pages<'a> {
+    fn new(names: &'a Names, limit: i64) -> Self {
+        let (key, range_end) = names.all();
+        let next = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
+        Pages { names, view: View::default(), header: None, next }
+    }
+
+    fn begin_anew(&mut self, error: &str) {
+        tracing::warn!(error, "reading etcd's keys: beginning anew");
+        *self = Pages::new(self.names, self.next.limit);
+    }
+
+    /// Takes the answer to `next`, and gives all if that was the last.
+    fn take(&mut self, page: RangeResponse, took: Duration) -> Option<(View, ResponseHeader)> {
+        let header = page.header.unwrap_or_default();
+        let first = *self.header.get_or_insert(header);
+        if header.cluster_id != first.cluster_id {
+            self.begin_anew("another cluster answers");
+            return None;
+        }
+        let last = page.kvs.last().filter(|_| page.more).map(|kv| kv.key.clone());
+        for kv in page.kvs {
+            if let Some(name) = self.names.here(&kv.key) {
+                self.view.keys.insert(name.clone(), Arc::new(feed::key_value(name, kv)));
+            }
+        }
+        let Some(last) = last else {
+            (self.view.revision, self.view.compact_revision) = (first.revision, first.revision);
+            return Some((std::mem::take(&mut self.view).loaded(), header));
+        };
+        (self.next.key, self.next.revision) = ([last.as_ref(), b"\0"].concat().into(), first.revision);
+        if took < PATIENCE / 8 {
+            self.next.limit = PAGE.min(self.next.limit * 2);
+        }
+        None
+    }
+
+    /// Gives the failure back if another try would not help.
+    fn failed(&mut self, status: Status) -> Result<(), Status> {
+        match status.code() {
+            // A member that stalls, or large objects on a slow link: the same page would never come.
+            Code::DeadlineExceeded => {
+                self.next.limit = (self.next.limit / 8).max(1);
+                tracing::warn!(
+                    limit = self.next.limit,
+                    "reading etcd's keys takes long: going on in smaller pages"
+                );
+            }
+            // Compacted between two pages, or a member that has gone.
+            Code::OutOfRange | Code::Unavailable | Code::Unauthenticated | Code::Unknown => {
+                self.begin_anew(status.message());
+            }
+            _ => return Err(status),
+        }
+        Ok(())
+    }
 }
 
 /// A slice of what was received keeps all of that alive, so values are copied out of large answers.
 pub(super) fn own(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::mvccpb::KeyValue;
+
+    const FAST: Duration = Duration::ZERO;
+
+    /// `/r/z` is the last key.
+    fn page(cluster_id: u64, revision: i64, key: &'static str) -> RangeResponse {
+        RangeResponse {
+            header: Some(ResponseHeader { cluster_id, revision, ..ResponseHeader::default() }),
+            kvs: vec![KeyValue { key: key.into(), ..KeyValue::default() }],
+            more: key != "/r/z",
+            ..RangeResponse::default()
+        }
+    }
+
+    #[test]
+    fn pages_shrink_on_a_slow_link_and_nothing_is_read_twice() {
+        let names = Names::new("/r", "/r");
+        let mut pages = Pages::new(&names, PAGE);
+        pages.take(page(1, 7, "/r/a"), FAST);
+        // No limit at all would be 0.
+        for limit in [125, 15, 1, 1] {
+            pages.failed(Status::deadline_exceeded("")).unwrap();
+            assert_eq!((&*pages.next.key, pages.next.revision, pages.next.limit), (&b"/r/a\0"[..], 7, limit));
+        }
+        for (key, took, limit) in [("/r/b", PATIENCE / 2, 1), ("/r/c", FAST, 2)] {
+            pages.take(page(1, 8, key), took);
+            assert_eq!((pages.next.revision, pages.next.limit), (7, limit));
+        }
+        let (view, _) = pages.take(page(1, 9, "/r/z"), FAST).unwrap();
+        assert_eq!((view.revision, view.compact_revision, view.keys.len()), (7, 7, 4));
+    }
+
+    #[test]
+    fn pages_of_two_clusters_or_revisions_are_not_mixed() {
+        let names = Names::new("/r", "/r");
+        for is_replaced in [true, false] {
+            let mut pages = Pages::new(&names, PAGE);
+            let beginning = pages.next.clone();
+            pages.take(page(1, 7, "/r/a"), FAST);
+            match is_replaced {
+                true => assert!(pages.take(page(2, 9, "/r/z"), FAST).is_none()),
+                false => pages.failed(Status::out_of_range("compacted")).unwrap(),
+            }
+            assert_eq!(pages.next, beginning);
+            let (view, header) = pages.take(page(2, 9, "/r/z"), FAST).unwrap();
+            assert_eq!((header.cluster_id, view.revision, view.keys.len()), (2, 9, 1));
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_final() {
+        assert!(Pages::new(&Names::new("/r", "/r"), PAGE).failed(Status::permission_denied("")).is_err());
+    }
 }
