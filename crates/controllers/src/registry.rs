@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::{
-    ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
+    Config, ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
     devicetainteviction, disruption, endpoint, endpointslice, endpointslicemirroring, garbagecollector, job,
     namespace, nodeipam, nodelifecycle, podautoscaler, podgc, replicaset, resourceclaim, resourcequota,
     rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc, tainteviction, ttl,
@@ -337,6 +337,15 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
 }
 
 impl Entry {
+    /// Some have a flag or a gate of their own. Without it they do not begin, and get no service account.
+    pub(crate) fn is_switched_on(&self, config: &Config) -> bool {
+        match self.name {
+            "garbage-collector-controller" => config.enable_garbage_collector,
+            "storageversion-garbage-collector-controller" => config.storage_version_api,
+            _ => true,
+        }
+    }
+
     fn goes_by(&self, name: &str) -> bool {
         self.name == name || self.alias == name
     }

@@ -30,8 +30,7 @@ impl Controllers {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Controllers, ConfigError> {
         let mut chosen = choose(&config.controllers)?;
-        // Here already, so that it gets no service account either.
-        chosen.retain(|entry| entry.alias != "storage-version-gc" || config.storage_version_api);
+        chosen.retain(|entry| entry.is_switched_on(&config));
         if chosen.iter().any(|entry| entry.alias == "csrsigning") {
             config.signers.check().map_err(ConfigError)?;
         }
@@ -65,11 +64,6 @@ impl Controllers {
     /// What they count. Nobody counts where the client does not.
     pub fn metrics(&self) -> Metrics {
         self.context.metrics.clone()
-    }
-
-    /// The names of those that will run.
-    pub fn chosen(&self) -> impl Iterator<Item = &'static str> + '_ {
-        self.chosen.iter().map(|entry| entry.name)
     }
 
     /// Runs until `shutdown`, then until every task has ended.

@@ -38,9 +38,6 @@ const FAILED: Metric = Metric::counter(
 );
 
 pub(crate) fn start(context: &Context) {
-    if !context.config.enable_garbage_collector {
-        return;
-    }
     context.metrics.show(&FAILED);
     let controller = Arc::new(Controller {
         client: context.client.clone(),

@@ -402,3 +402,26 @@ async fn a_second_taint_is_tolerated_from_when_it_comes() {
     assert_eq!(world.count("pods"), 0);
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_is_switched_off_asks_for_no_account() {
+    for (is_on, count) in [(false, 0), (true, 2)] {
+        let config = Config {
+            controllers: vec!["garbagecollector".into(), "storage-version-gc".into()],
+            enable_garbage_collector: is_on,
+            storage_version_api: is_on,
+            ..Config::default()
+        };
+        let (client, (asks, asked)) = (World::cluster().client(), std::sync::mpsc::channel());
+        let clock = Arc::new(Virtual(tokio::time::Instant::now(), AtomicI64::new(0)));
+        let controllers = Controllers::build(config, client.clone(), clock, Arc::new(Zeros)).unwrap();
+        let controllers = controllers.with_identities(move |account| {
+            asks.send(account).unwrap();
+            client.clone()
+        });
+        let shutdown = CancellationToken::new();
+        shutdown.cancel();
+        controllers.run(shutdown).await;
+        assert_eq!(asked.try_iter().count(), count);
+    }
+}
