@@ -4,10 +4,11 @@
 //! closed, a ping say, the kernel resets the connection and drops them (RFC 1122, section 4.2.2.13). So we close after
 //! our client ([`DRAIN`]), and do not ping a server that may have closed before us ([`Lull`]), as runtimes do.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use futures::TryFutureExt as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 /// After our last word a client has this long to read up to it, and to close.
 pub(super) const DRAIN: Duration = Duration::from_secs(15 * 60);
@@ -16,28 +17,27 @@ const LULL: Duration = Duration::from_millis(500);
 
 /// Whether we have all that a server has said: since when a read has been waiting for more.
 #[derive(Default)]
-pub(super) struct Lull(Mutex<Option<Instant>>);
+pub(super) struct Lull(watch::Sender<Option<Instant>>);
 
 impl Lull {
     /// Around each read from the server.
     pub(super) async fn during<T>(&self, read: impl Future<Output = T>) -> T {
-        *self.since() = Some(Instant::now());
+        self.0.send_replace(Some(Instant::now()));
         let read = read.await;
-        *self.since() = None;
+        self.0.send_replace(None);
         read
     }
 
     pub(super) fn is_now(&self) -> bool {
-        self.since().is_some_and(|since| since.elapsed() >= LULL)
+        self.0.borrow().is_some_and(|since| since.elapsed() >= LULL)
     }
 
     pub(super) async fn comes(&self) {
-        while !self.is_now() {
-            sleep(LULL).await;
+        let mut reads = self.0.subscribe();
+        while !self.is_now()
+            && let Ok(Some(since)) = reads.wait_for(Option::is_some).map_ok(|since| *since).await
+        {
+            sleep_until(since + LULL).await;
         }
-    }
-
-    fn since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
