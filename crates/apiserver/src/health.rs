@@ -28,6 +28,16 @@ pub async fn etcd(server: &ApiServer) -> Result<(), String> {
         .map_err(|e| e.to_string())
 }
 
+/// A server that is catching up with its etcd is not ready, but alive: after a restart it would have more to read.
+async fn etcd_is_heard(server: &ApiServer) -> Result<(), String> {
+    let store = server.storage.store();
+    tokio::select! {
+        biased;
+        Ok(()) = store.wait_for(store.revision() + 1) => Ok(()),
+        answer = etcd(server) => answer,
+    }
+}
+
 /// What is kept in memory is level with the store: there is no other cache. Upstream's informers do not get past an object that
 /// cannot be decrypted.
 fn informers(server: &ApiServer) -> Result<(), String> {
@@ -115,10 +125,11 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
         }
         name => name == check,
     };
-    let before = server.storage.store().revision();
-    let etcd = if is_asked("etcd") || is_asked("etcd-readiness") { etcd(server).await } else { Ok(()) };
-    // A server that is catching up with its etcd is not ready, but after a restart it would have more to read.
-    let etcd = if root == "livez" && server.storage.store().revision() > before { Ok(()) } else { etcd };
+    let etcd = match root {
+        _ if !is_asked("etcd") && !is_asked("etcd-readiness") => Ok(()),
+        "livez" => etcd_is_heard(server).await,
+        _ => etcd(server).await,
+    };
     if name.is_empty() {
         return Some(all(server, root, &names, query, &etcd));
     }

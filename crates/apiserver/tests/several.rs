@@ -6,6 +6,7 @@ use std::time::Duration;
 use apiserver::server::{Peer, body};
 use etcd::mirror::{self, Mirror};
 use etcd::server::{self, Server, Tokens, Work};
+use futures::FutureExt as _;
 use http::Request;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -104,4 +105,31 @@ async fn a_server_starts_over_an_etcd_that_is_full() {
     let (store, mirror) = mirror_with(&w, full).await;
     tokio::spawn(async { mirror.run().await.unwrap() });
     apiserver::bootstrap::run(&w.another_on(store, config(true))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_that_catches_up_is_alive_but_not_ready() {
+    if World::is_elsewhere() {
+        return;
+    }
+    let w = cluster(true).await;
+    let (store, mirror) = mirror_of(&w).await;
+    let behind = w.another_on(store.clone(), config(true));
+    // More than can be on its way at once.
+    for _ in 0..20 {
+        w.store.put(etcd::Put::new("/another/program", vec![0; 1 << 20])).await.unwrap();
+    }
+    let [mut alive, mut ready] = ["/livez/etcd", "/readyz/etcd"].map(|path| {
+        let request = Request::get(path).header("authorization", "Bearer root-token");
+        Box::pin(behind.handle(Peer::Plain, request.body(body("")).unwrap()))
+    });
+    assert!(futures::poll!(&mut alive).is_pending() && futures::poll!(&mut ready).is_pending());
+    let mut running = Box::pin(mirror.run());
+    tokio::select! {
+        biased;
+        moved = store.wait_for(store.revision() + 1) => moved.unwrap(),
+        ended = &mut running => panic!("{ended:?}"),
+    }
+    assert_eq!(alive.now_or_never().unwrap().status(), 200);
+    assert_eq!(ready.await.status(), 500);
 }
