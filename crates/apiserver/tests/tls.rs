@@ -203,6 +203,25 @@ async fn many_headers_but_not_any_number() {
     assert_eq!(w.send("GET", "/version", &vec![("a", "b"); 3000], Vec::new()).await.code, 431);
 }
 
+/// Balancers count on a connection for a minute.
+#[tokio::test]
+async fn an_idle_connection_of_http_1_lasts_ninety_seconds() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, _) = listen(&w, &authority, &shutdown).await;
+    let stream = TokioIo::new(connect(&authority, address, "http/1.1").await);
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    for idle in [65, 65, 95] {
+        let asked = request("GET", "/version").body(Full::<Bytes>::default()).unwrap();
+        sender.send_request(asked).await.unwrap().collect().await.unwrap();
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(idle)).await;
+        tokio::time::resume();
+    }
+    let _ = timeout(Duration::from_secs(20), connection).await.unwrap();
+}
+
 /// HTTP/2 by hand: hyper's client neither pings when asked to nor shows a GOAWAY.
 struct Frames(TlsStream<TcpStream>);
 

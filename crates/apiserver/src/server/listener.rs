@@ -183,9 +183,8 @@ async fn connection(
     let peer = Peer::Tls { address, certificates };
     let conduct = Conduct::new(shutdown.child_token());
     let (wire, begun) = (Wire::new(stream), Begun::default());
-    let (noted, asked_over) = (conduct.clone(), wire.clone());
+    let noted = conduct.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        asked_over.speaks(request.version());
         let is_http2 = request.version() == http::Version::HTTP_2;
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();

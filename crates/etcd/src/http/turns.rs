@@ -243,8 +243,6 @@ where
         if this.ended.is_none() {
             is_late = this.turn(&waker);
             if this.ended.is_some() {
-                // An upgraded connection goes on without us.
-                this.wire.stop_gathering();
                 this.streams.clear();
             }
         }

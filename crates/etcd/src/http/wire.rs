@@ -3,6 +3,9 @@
 //! `h2` writes and flushes each frame of more than 256 bytes by itself, which is a TLS record and a system call
 //! for every event of every watch. A [`Wire`] takes frames into one buffer; [`Wire::poll_send`] sends what has
 //! gathered once the connection has nothing more to say for now.
+//!
+//! In HTTP/1 a flush is a flush. hyper gathers by itself there, and after a flush it takes the connection for idle: it would
+//! close it with the end of a slow client's answer still here. And who takes it over (an upgrade) knows nothing of us.
 
 use std::{
     cell::Cell,
@@ -35,8 +38,8 @@ struct State<S> {
     sent: usize,
     /// Something went to the stream that it may not have flushed.
     unflushed: bool,
-    /// Flushing waits for `poll_send`.
-    gathers: bool,
+    /// Known by the first byte that goes out: an answer begins with `HTTP/1`, and HTTP/2 with `PRI` or a zero.
+    is_http1: Option<bool>,
 }
 
 impl<S> Clone for Wire<S> {
@@ -47,7 +50,7 @@ impl<S> Clone for Wire<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     pub fn new(stream: S) -> Self {
-        let state = State { stream, buffer: Vec::new(), sent: 0, unflushed: false, gathers: true };
+        let state = State { stream, buffer: Vec::new(), sent: 0, unflushed: false, is_http1: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -58,19 +61,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Sends what has gathered.
     pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.lock().poll_flush(cx)
-    }
-
-    /// For each request. In HTTP/1 hyper gathers by itself, and after a flush it takes the connection for idle: it would
-    /// close it with the end of a slow client's answer still here.
-    pub fn speaks(&self, version: http::Version) {
-        if version < http::Version::HTTP_2 {
-            self.stop_gathering();
-        }
-    }
-
-    /// From now on a flush is a flush: whoever took over the connection (an upgrade) flushes for himself.
-    pub fn stop_gathering(&self) {
-        self.lock().gathers = false;
     }
 }
 
@@ -144,8 +134,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             state.buffer.extend_from_slice(taken);
             left -= taken.len();
         }
+        state.is_http1 = state.is_http1.or_else(|| Some(*state.buffer.first()? == b'H'));
         // Nobody promises a flush behind the last word of a tunnel.
-        if !state.gathers
+        if state.is_http1 == Some(true)
             && let Poll::Ready(sent) = state.poll_flush(cx)
         {
             sent?;
@@ -159,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
-        if state.gathers { Poll::Ready(Ok(())) } else { state.poll_flush(cx) }
+        if state.is_http1 == Some(true) { state.poll_flush(cx) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -197,11 +188,22 @@ mod tests {
         let mut all = vec![0; LIMIT];
         far.read_exact(&mut all).await.unwrap();
         assert!(futures::poll!(std::pin::pin!(far.read(&mut got))).is_pending());
-        wire.stop_gathering();
-        writer.flush().await.unwrap();
+        poll_fn(|cx| wire.poll_send(cx)).await.unwrap();
         assert_eq!((far.read(&mut got).await.unwrap(), got[0]), (1, b'x'));
-        writer.write_all(b"y").await.unwrap();
-        assert_eq!((far.read(&mut got).await.unwrap(), got[0]), (1, b'y'));
+    }
+
+    #[tokio::test]
+    async fn in_http_1_nothing_waits_and_a_flush_ends_when_all_is_out() {
+        let (near, mut far) = tokio::io::duplex(8);
+        let (mut wire, mut got) = (Wire::new(near), [0; 8]);
+        for part in ["HTTP/1.1", " 200 OK\r\n"] {
+            wire.write_all(part.as_bytes()).await.unwrap();
+        }
+        assert!(futures::poll!(std::pin::pin!(far.read_exact(&mut got))).is_ready());
+        assert!(futures::poll!(std::pin::pin!(wire.flush())).is_pending());
+        far.read_exact(&mut got).await.unwrap();
+        wire.flush().await.unwrap();
+        assert_eq!(far.read_u8().await.unwrap(), b'\n');
     }
 
     #[tokio::test]

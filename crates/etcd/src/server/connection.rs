@@ -202,9 +202,7 @@ async fn drive<F: Answer>(
         .keep_alive_interval(server.config().keep_alive_interval)
         .keep_alive_timeout(server.config().keep_alive_timeout);
     let peer = Arc::new(Peer { only_pages: answers.only_pages, ..peer });
-    let asked_over = wire.clone();
     let service = service_fn(move |request: http::Request<_>| {
-        asked_over.speaks(request.version());
         let answer = answers.pool.put((answers.begin)(server.clone(), Arc::clone(&peer), request));
         async { Ok::<_, std::convert::Infallible>(answer.await) }
     });
