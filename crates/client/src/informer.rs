@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apimachinery::clock::Entropy;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::JSON;
@@ -280,6 +281,10 @@ impl<K: Object> Keeper for Kept<K> {
             Change::Remove => tell(&mut handlers, &Event::Deleted(object)),
         }
         Ok(at)
+    }
+
+    fn reached(&self, resource_version: &str, listed: Option<Instant>) {
+        self.store.reach(resource_version, listed);
     }
 }
 

@@ -11,6 +11,7 @@ use apimachinery::clock::Entropy;
 use apimachinery::managed_fields::without_managed_fields;
 use futures::future::BoxFuture;
 use serde_json::value::RawValue;
+use tokio::time::Instant;
 
 use crate::watch::Frames;
 use crate::{Backoff, Client, Error, Gvr, List, ListParams, Result, TransportError, WatchEvent};
@@ -23,6 +24,8 @@ const OVERDUE: Duration = Duration::from_secs(660);
 /// A bookmark that comes sooner is no sign that watching works: a server that has stopped ends every watch at once with one,
 /// and within its process it can be asked again and again.
 const BRIEF: Duration = Duration::from_secs(1);
+/// Lists that follow each other sooner come ever more seldom, as in client-go: they are what a server in trouble can least afford.
+const CALM: Duration = Duration::from_secs(120);
 
 /// What was done to an object that a watch tells of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub(crate) trait Keeper: Send + Sync {
     fn complete(&self);
     /// A change since then. Answers the object's resourceVersion.
     fn changed(&self, change: Change, object: &str) -> Result<String>;
+    /// All up to this version has been passed on. If it is that of a list of the newest state: when that was asked for.
+    fn reached(&self, resource_version: &str, listed: Option<Instant>);
 }
 
 /// What is followed, and how it is asked for.
@@ -71,10 +76,12 @@ impl Reflector {
         let mut from = "0";
         let mut streams = true;
         loop {
+            let asked = Instant::now();
             match in_time(self.begin(keeper, from, &mut streams)).await {
                 Ok((resource_version, watch)) => {
-                    // Else who may list and cannot watch would list everything every second.
-                    if self.watch(keeper, resource_version, watch).await {
+                    keeper.reached(&resource_version, from.is_empty().then_some(asked));
+                    self.watch(keeper, resource_version, watch).await;
+                    if asked.elapsed() >= CALM {
                         backoff.reset();
                     }
                     from = "";
@@ -171,15 +178,9 @@ impl Reflector {
         self.client.watch_frames(&self.gvr, &self.namespace, params, self.accept_watch).await
     }
 
-    /// Watches on from a resourceVersion, again and again, until a new list is needed. Answers whether watching works.
-    async fn watch(
-        &self,
-        keeper: &dyn Keeper,
-        mut resource_version: String,
-        mut begun: Option<Frames>,
-    ) -> bool {
+    /// Watches on from a resourceVersion, again and again, until a new list is needed.
+    async fn watch(&self, keeper: &dyn Keeper, mut resource_version: String, mut begun: Option<Frames>) {
         let mut backoff = Backoff::reflector();
-        let mut works = false;
         loop {
             let opened = match begun.take() {
                 Some(watch) => Ok(watch),
@@ -190,7 +191,7 @@ impl Reflector {
                     self.open(&params).await
                 }
             };
-            let (mut progressed, since) = (false, tokio::time::Instant::now());
+            let (mut progressed, since) = (false, Instant::now());
             let read = async {
                 let mut frames = opened?;
                 while let Some(line) = frames.next().await {
@@ -200,6 +201,7 @@ impl Reflector {
                     let at = apply(keeper, event)?;
                     progressed |= !is_bookmark || since.elapsed() >= BRIEF;
                     if !at.is_empty() {
+                        keeper.reached(&at, None);
                         resource_version = at;
                     }
                 }
@@ -207,7 +209,6 @@ impl Reflector {
             };
             let failed = in_time(read).await.err();
             if progressed {
-                works = true;
                 backoff.reset();
             }
             match failed {
@@ -225,7 +226,7 @@ impl Reflector {
                     } else {
                         tracing::warn!(resource = %self.gvr.resource, error = %error.chain(), "watch failed");
                     }
-                    return works || error.is_gone();
+                    return;
                 }
             }
             tokio::time::sleep(backoff.next(self.entropy.as_ref())).await;

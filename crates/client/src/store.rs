@@ -10,7 +10,10 @@ use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::{Key, Object, key_of};
+use tokio::time::Instant;
+
+use crate::progress::Progress;
+use crate::{Key, Object, Receipt, key_of};
 
 type IndexFn = Box<dyn Fn(&Ordered) -> Vec<String> + Send + Sync>;
 
@@ -72,6 +75,15 @@ impl<K: Object> Store<K> {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.read().objects.is_empty()
+    }
+
+    /// Whether all that is to be heard of a write to this resource has come, and has been told to the handlers.
+    pub fn is_past(&self, write: Receipt) -> bool {
+        self.read().progress.is_past(write)
+    }
+
+    pub(crate) fn reach(&self, resource_version: &str, listed: Option<Instant>) {
+        self.write().progress.reach(resource_version, listed);
     }
 
     /// Adds an index: `values` says under which values an object is found. An index of that name stays as it
@@ -256,6 +268,7 @@ fn order(one: (&str, &str), other: (&str, &str)) -> Ordering {
 struct Core {
     objects: BTreeSet<Ordered>,
     indexes: BTreeMap<&'static str, Index>,
+    progress: Progress,
 }
 
 struct Index {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::meta::v1::{LabelSelector, ObjectMeta, Time};
@@ -15,6 +15,7 @@ use client::{
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde::Serialize;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -23,6 +24,22 @@ use crate::{Config, Error, Metrics, Result};
 
 /// When to look again where an informer is behind what was written. Mostly it catches up before that, and says so.
 const BEHIND: Duration = Duration::from_millis(100);
+const FAR_BEHIND: Duration = Duration::from_secs(5);
+
+/// Since when items have waited for an informer. The longer, the more seldom they are looked at: some ask the server each time.
+struct Waits<T>(Mutex<BTreeMap<T, Instant>>);
+
+impl<T: Ord + Clone> Waits<T> {
+    /// After a sync: when to look again, if it waits.
+    fn after(&self, item: &T, synced: &Result<()>) -> Option<Duration> {
+        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !matches!(synced, Err(Error::Behind(_))) {
+            since.remove(item);
+            return None;
+        }
+        Some((since.entry(item.clone()).or_insert_with(Instant::now).elapsed() / 4).clamp(BEHIND, FAR_BEHIND))
+    }
+}
 
 /// What a worker does with an item. Boxed, so that controllers share the workers' code, and so that a sync's state, 50 KB
 /// for some, is there only while there is something to do.
@@ -78,14 +95,15 @@ impl Context {
         if let Some(metrics) = &self.queues {
             queue.measure(metrics, name);
         }
+        let waits = Arc::new(Waits(Mutex::default()));
         for _ in 0..workers {
             let sync = sync.clone();
             let sync: SyncFn<T> = Box::new(move |item| Box::pin(sync(item)));
-            self.spawn(self.clone().worker(name, queue.clone(), sync));
+            self.spawn(self.clone().worker(name, queue.clone(), waits.clone(), sync));
         }
     }
 
-    async fn worker<T>(self, name: &'static str, queue: WorkQueue<T>, sync: SyncFn<T>)
+    async fn worker<T>(self, name: &'static str, queue: WorkQueue<T>, waits: Arc<Waits<T>>, sync: SyncFn<T>)
     where
         T: Ord + Clone + std::fmt::Debug,
     {
@@ -101,6 +119,7 @@ impl Context {
                 queue.done(&item);
                 continue;
             };
+            let wait = waits.after(&item, &synced);
             match synced {
                 Ok(()) => queue.forget(&item),
                 // Nothing can be made in a namespace that goes, and what is there goes with it.
@@ -113,10 +132,10 @@ impl Context {
                     } else {
                         tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
                     }
-                    match error {
+                    match wait {
                         // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
-                        Error::Behind(_) => queue.add_after(item.clone(), BEHIND),
-                        _ => queue.add_rate_limited(item.clone()),
+                        Some(wait) => queue.add_after(item.clone(), wait),
+                        None => queue.add_rate_limited(item.clone()),
                     }
                 }
             }

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use client::{Key, Store, WorkQueue, key_of};
+use client::{Key, Object, Receipt, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
 use crate::observed::Pod;
 
-/// After this time an expectation no longer holds things up: what was expected got lost.
+/// After this time an expectation no longer holds things up: what was expected got lost, unless the informer is that late.
 const EXPIRES: Duration = Duration::from_secs(5 * 60);
+/// How often it is looked whether it still is.
+const AGAIN: Duration = Duration::from_secs(10);
 
 /// Expectations by the key of the object that is synced.
-#[derive(Default)]
 pub(crate) struct Expectations {
+    pods: Store<Pod>,
     by_key: Mutex<BTreeMap<Key, Expected>>,
 }
 
@@ -23,29 +25,41 @@ struct Expected {
     creations: usize,
     deletions: BTreeSet<Key>,
     since: Instant,
+    last_created: Option<Receipt>,
 }
 
 impl Expectations {
+    pub(crate) fn of(pods: &Store<Pod>) -> Expectations {
+        Expectations { pods: pods.clone(), by_key: Mutex::default() }
+    }
+
     /// Creations are about to be asked for.
     pub(crate) fn expect_creations(&self, key: &Key, creations: usize) {
         self.set(key, creations, BTreeSet::new());
     }
 
-    /// Creations, and the deletions of pods that were chosen from `pods`, are about to be asked for.
-    pub(crate) fn expect(&self, key: &Key, creations: usize, chosen: &[Arc<Pod>], pods: &Store<Pod>) {
+    /// Creations, and the deletions of pods that were chosen from the store, are about to be asked for.
+    pub(crate) fn expect(&self, key: &Key, creations: usize, chosen: &[Arc<Pod>]) {
         let chosen = chosen.iter().map(|pod| key_of(&**pod));
         self.set(key, creations, chosen.clone().collect());
         // Another's deletion may have shown since they were chosen, and then no event is to come.
         for pod in chosen {
-            if pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
+            if self.pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
                 self.deletion_seen(key, &pod);
             }
         }
     }
 
     fn set(&self, key: &Key, creations: usize, deletions: BTreeSet<Key>) {
-        let expected = Expected { creations, deletions, since: Instant::now() };
+        let expected = Expected { creations, deletions, since: Instant::now(), last_created: None };
         self.lock().insert(key.clone(), expected);
+    }
+
+    /// The server has answered a creation.
+    pub(crate) fn created(&self, key: &Key, pod: &impl Object) {
+        if let Some(expected) = self.lock().get_mut(key) {
+            expected.last_created = expected.last_created.max(Some(Receipt::of(pod)));
+        }
     }
 
     /// One was created, or will not be.
@@ -92,7 +106,8 @@ impl Expectations {
         let all = self.lock();
         let open =
             all.get(key).filter(|expected| expected.creations > 0 || !expected.deletions.is_empty())?;
-        EXPIRES.checked_sub(open.since.elapsed()).filter(|left| !left.is_zero())
+        let left = EXPIRES.checked_sub(open.since.elapsed()).filter(|left| !left.is_zero());
+        left.or_else(|| open.last_created.filter(|write| !self.pods.is_past(*write)).map(|_| AGAIN))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
@@ -106,21 +121,22 @@ mod tests {
 
     #[test]
     fn a_deletion_that_has_shown_is_not_waited_for() {
-        let (expectations, key, pods) = (Expectations::default(), Key::new("n", "rs"), Store::new());
+        let (key, pods) = (Key::new("n", "rs"), Store::new());
+        let expectations = Expectations::of(&pods);
         let pod = |deleted: Option<&str>| -> Arc<Pod> {
             let pod = tree::json!({"metadata": {"name": "p", "deletionTimestamp": deleted}});
             Arc::new(api::Read::read(&pod.to_string()).unwrap())
         };
         for deleted in [None, Some("2027-01-01T00:00:00Z")] {
             pods.put(pod(deleted));
-            expectations.expect(&key, 0, &[pod(None)], &pods);
+            expectations.expect(&key, 0, &[pod(None)]);
             assert_eq!(expectations.satisfied(&key), deleted.is_some());
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn satisfied_when_seen_or_expired() {
-        let expectations = Expectations::default();
+        let expectations = Expectations::of(&Store::new());
         let (key, pod) = (Key::new("n", "rs"), Key::new("n", "p"));
         assert!(expectations.satisfied(&key));
         expectations.expect_creations(&key, 2);

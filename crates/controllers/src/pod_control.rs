@@ -24,8 +24,8 @@ pub(crate) struct PodControl {
 
 impl PodControl {
     /// Without any expectation.
-    pub(crate) fn new(client: Client, recorder: Recorder) -> PodControl {
-        PodControl { client, recorder, expectations: Expectations::default() }
+    pub(crate) fn new(client: Client, recorder: Recorder, pods: &Store<Pod>) -> PodControl {
+        PodControl { client, recorder, expectations: Expectations::of(pods) }
     }
 
     /// Takes note of what an event shows of what was asked for. Answers those who are to look again although the pod does not
@@ -66,6 +66,7 @@ impl PodControl {
             for answer in answers {
                 match answer {
                     Ok(made) => {
+                        self.expectations.created(key, &made);
                         let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                         self.recorder.event(owner, EventType::Normal, "SuccessfulCreate", message);
                     }

@@ -3,26 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
-use client::{Key, Kind, Object, Store, key_of};
-use tokio::time::Instant;
+use client::{Key, Kind, Object, Receipt, Store, key_of};
 
 use crate::{Error, Result};
-
-/// A write that never shows is forgotten: the object may have been deleted before it was noted.
-const EXPIRES: Duration = Duration::from_secs(30);
 
 /// The newest resourceVersion written, by object.
 #[derive(Default)]
 pub(crate) struct Written {
-    versions: Mutex<BTreeMap<Key, (u64, Instant)>>,
+    versions: Mutex<BTreeMap<Key, Receipt>>,
 }
 
 impl Written {
     /// An object was written and came back.
     pub(crate) fn note(&self, object: &impl Object) {
-        self.lock().insert(key_of(object), (version(object), Instant::now()));
+        self.lock().insert(key_of(object), Receipt::of(object));
     }
 
     /// An object is gone.
@@ -33,7 +28,7 @@ impl Written {
     /// Whether this is the state that was written last, so that it says nothing new. It may be, though this says no.
     pub(crate) fn is_own<K: Kind>(&self, object: &K) -> bool {
         let versions = self.lock();
-        versions.get(&key_of(object)).is_some_and(|(written, _)| *written == version(object))
+        versions.get(&key_of(object)).is_some_and(|write| write.version == version(object))
     }
 
     /// An object, unless it is gone.
@@ -51,15 +46,17 @@ impl Written {
     /// Whether the store is behind what was written, for any object that `concerns`. To be asked before the store is read: a no
     /// says nothing of what was read earlier.
     pub(crate) fn behind<K: Kind>(&self, store: &Store<K>, concerns: impl Fn(&Key) -> bool) -> bool {
-        let (mut versions, now) = (self.lock(), Instant::now());
+        let mut versions = self.lock();
         // What has shown is forgotten, or every sync of a burst would go through all writes of it.
-        versions.retain(|key, (written, at)| {
-            now - *at < EXPIRES && store.get_key(key).is_none_or(|object| version(&*object) < *written)
+        versions.retain(|key, write| {
+            // The object is there before its handlers run, and the store is past it only after them.
+            !store.is_past(*write)
+                && store.get_key(key).is_none_or(|object| version(&*object) < write.version)
         });
         versions.keys().any(concerns)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (u64, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Receipt>> {
         self.versions.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }

@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use api::core::v1::ConfigMap;
-use client::{Error, Event, Informer, ListParams};
+use client::{Error, Event, Informer, ListParams, Receipt};
 use tokio_util::sync::CancellationToken;
 
 use crate::script::{Answer, Script, Zeros, ok};
@@ -265,6 +265,36 @@ async fn who_cannot_watch_lists_ever_more_seldom() {
     let answers = (0..100).flat_map(|_| [refusal(), list("5", &[]), refusal()]).collect();
     let asked = asked_within(60, answers).await;
     assert_eq!(asked.iter().filter(|uri| !uri.starts_with("watch")).count(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn whose_watches_are_always_too_old_lists_ever_more_seldom() {
+    let again = (0..100).flat_map(|_| [list("5", &[]), Answer::Full(410, String::new())]);
+    let asked = asked_within(60, [Answer::Full(422, String::new())].into_iter().chain(again).collect()).await;
+    assert_eq!(asked.iter().filter(|uri| !uri.starts_with("watch")).count(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_is_past_a_write_by_its_version_or_by_a_later_list() {
+    let told =
+        |kind, version| vec![Answer::Stream { chunks: vec![frame(kind, &item("b", version))], hang: true }];
+    let restored = vec![Answer::Full(410, String::new()), list("2", &[])];
+    for (then, expect) in [
+        (told("ADDED", "6"), false),
+        (told("DELETED", "7"), true),
+        (told("BOOKMARK", "8"), true),
+        (restored, true),
+    ] {
+        let write = Receipt::of(&serde_json::from_str::<ConfigMap>(&item("a", "7")).unwrap());
+        // The first list is later too, but may come from a cache.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let script = Script::new([Answer::Full(422, String::new()), list("5", &[])].into_iter().chain(then));
+        let informer =
+            Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
+        let run = informer.run(CancellationToken::new());
+        tokio::time::timeout(std::time::Duration::from_secs(60), run).await.unwrap_err();
+        assert_eq!(informer.store().is_past(write), expect);
+    }
 }
 
 #[tokio::test(start_paused = true)]

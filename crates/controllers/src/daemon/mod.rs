@@ -40,7 +40,11 @@ pub(crate) fn start(context: &Context) {
     pods::index_by_node(&all_pods);
     let controller = Arc::new(Controller {
         context: context.clone(),
-        control: PodControl::new(context.client.clone(), context.recorder("daemonset-controller")),
+        control: PodControl::new(
+            context.client.clone(),
+            context.recorder("daemonset-controller"),
+            all_pods.store(),
+        ),
         sets: sets.store().clone(),
         revisions: revisions.store().clone(),
         pods: all_pods.store().clone(),
@@ -226,7 +230,7 @@ impl Controller {
     async fn apply(&self, key: &Key, seen: &Seen<'_>, mut plan: Plan) -> Result<()> {
         plan.create.truncate(BURST);
         plan.delete.truncate(BURST);
-        self.control.expectations.expect(key, plan.create.len(), &plan.delete, &self.pods);
+        self.control.expectations.expect(key, plan.create.len(), &plan.delete);
         let pod = |at: usize| seen.daemon.pod(seen.ds, seen.hash, &plan.create[at]);
         let created = self.control.create(key, seen.ds, plan.create.len(), pod).await;
         let deleted = self.control.delete(key, seen.ds, &plan.delete).await;

@@ -49,7 +49,7 @@ pub(crate) fn start(context: &Context) {
         pods: pods.store().clone(),
         queue: WorkQueue::with_delays(RETRY.0, RETRY.1),
         orphans: WorkQueue::with_delays(RETRY.0, RETRY.1),
-        expectations: Expectations::default(),
+        expectations: Expectations::of(pods.store()),
         written: Written::default(),
         notes: notes::Notes::default(),
     });

@@ -113,7 +113,7 @@ impl Controller {
             Change::Create(pods) => self.create(key, job, pods.clone()).await,
             Change::Stop(pods) => self.delete(key, job, pods, false).await,
             Change::Delete(pods) => {
-                self.expectations.expect(key, 0, pods, &self.pods);
+                self.expectations.expect(key, 0, pods);
                 self.delete(key, job, pods, true).await
             }
         }
@@ -137,6 +137,7 @@ impl Controller {
         for answer in answers {
             match answer {
                 Ok(made) => {
+                    self.expectations.created(key, &made);
                     done.created += 1;
                     let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                     self.recorder.event(job, EventType::Normal, "SuccessfulCreate", message);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use api::coordination::v1::Lease;
 use api::core::v1::{Node, ObjectReference, Taint};
-use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of};
+use client::{Client, Event, EventType, Key, ListParams, Patch, Recorder, Store, WorkQueue, key_of};
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
@@ -291,9 +291,7 @@ impl Controller {
     /// Updates what is known of one node, and what it is said to be.
     async fn check(&self, node: &Node) -> Result<Node> {
         let now = self.steady_now();
-        let renewed = self.leases.get(LEASES, name(node)).and_then(|lease| {
-            lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref().map(|time| time.0))
-        });
+        let renewed = self.leases.get(LEASES, name(node)).and_then(|lease| plan::renewed(&lease));
         let health = {
             let mut state = self.state();
             // The leader before may have ended between the node and its pods.
@@ -314,6 +312,7 @@ impl Controller {
         let mut node = node.clone();
         if plan::is_silent(&health, grace, now)
             && let Some(status) = plan::unknown(&node, &self.context.now())
+            && !self.has_renewed_unseen(name(&node)).await?
         {
             node.status = Some(status);
             // A write that fails may have been done: then no later pass sees the node ready.
@@ -333,6 +332,19 @@ impl Controller {
             self.state().unmarked.insert(name(&node).to_owned());
         }
         Ok(node)
+    }
+
+    /// Asks the server, for it may be we who have heard nothing. By the informers' list: upstream's roles allow no other way.
+    async fn has_renewed_unseen(&self, node: &str) -> Result<bool> {
+        let named = ListParams::fields(format!("metadata.name={node}"));
+        let found = self.context.informers.client().list::<Lease>(LEASES, &named).await;
+        let renewed =
+            found.doing(|| "looking at the node's lease".into())?.items.first().and_then(plan::renewed);
+        Ok(self
+            .state()
+            .health
+            .get_mut(node)
+            .is_some_and(|health| health.is_revived_by(renewed, self.steady_now())))
     }
 
     /// Pods of a lost node are not ready. False if some could not be marked.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::coordination::v1::Lease;
 use api::core::v1::{Node, NodeCondition, NodeStatus, Taint};
 use api::meta::v1::Time;
 use jiff::{SignedDuration, Timestamp};
@@ -28,8 +29,21 @@ const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure"
 pub(super) struct Health {
     heartbeat: Option<Time>,
     renewed: Option<Timestamp>,
-    /// When either changed.
+    /// A renewal that only the server has told of.
+    unseen: Option<Timestamp>,
+    /// When any of them changed.
     pub(super) at: Timestamp,
+}
+
+impl Health {
+    /// Takes in the lease's time as the server has it. Answers whether that is a sign of life.
+    pub(super) fn is_revived_by(&mut self, renewed: Option<Timestamp>, now: Timestamp) -> bool {
+        let is_news = ![None, self.renewed, self.unseen].contains(&renewed);
+        if is_news {
+            (self.unseen, self.at) = (renewed, now);
+        }
+        is_news
+    }
 }
 
 /// A condition of a node.
@@ -58,10 +72,14 @@ pub(super) fn observe(
         // One that has never reported is given its startup time from its creation on.
         None if heartbeat.is_none() && renewed.is_none() => {
             let created = node.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
-            Health { heartbeat, renewed, at: created }
+            Health { heartbeat, renewed, unseen: None, at: created }
         }
-        _ => Health { heartbeat, renewed, at: now },
+        _ => Health { heartbeat, renewed, unseen: None, at: now },
     }
+}
+
+pub(super) fn renewed(lease: &Lease) -> Option<Timestamp> {
+    Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 
 /// Whether it has been silent for too long.

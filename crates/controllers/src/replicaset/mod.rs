@@ -42,7 +42,7 @@ fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers
     owners::index(all_pods.store());
     let controller = Arc::new(Controller {
         context: context.clone(),
-        control: PodControl::new(context.client.clone(), context.recorder(K::CONTROLLER)),
+        control: PodControl::new(context.client.clone(), context.recorder(K::CONTROLLER), all_pods.store()),
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
         queue: WorkQueue::new(),
@@ -122,7 +122,7 @@ impl<K: Replicated> Controller<K> {
                     for ratio in plan::age_ratios(&active, &chosen, now) {
                         self.context.metrics.observe(&AGES, &[], ratio);
                     }
-                    self.control.expectations.expect(&key, 0, &chosen, &self.pods);
+                    self.control.expectations.expect(&key, 0, &chosen);
                     self.control.delete(&key, &*owner, &chosen).await.err()
                 }
             };

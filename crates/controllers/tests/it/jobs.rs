@@ -402,3 +402,23 @@ async fn an_ended_job_goes_when_its_time_is_over() {
     assert_eq!((world.count("jobs"), world.count("pods")), (0, 0));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_runs_once_however_late_its_informers_are() {
+    for late in ["jobs", "pods"] {
+        let world = World::over(World::cluster(), &["job"]).await;
+        world.fake.put("jobs", job(json!({"completions": 1})));
+        if late == "jobs" {
+            world.settle().await;
+        }
+        world.fake.mute(late);
+        world.settle().await;
+        let pod = world.fake.list("pods")[0]["metadata"]["name"].clone();
+        world
+            .fake
+            .edit("pods", "n", pod.as_str().unwrap(), |pod| pod["status"]["phase"] = json!("Succeeded"));
+        tokio::time::sleep(Duration::from_secs(1800)).await;
+        assert_eq!(world.count("pods"), 1, "{late}");
+        world.stop().await;
+    }
+}

@@ -61,3 +61,19 @@ async fn a_node_that_is_made_again_without_its_taint_calls_evictions_off() {
     }
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_lost_by_its_own_silence_and_not_by_the_informers() {
+    let world = with_a_ready_pod_on("node").await;
+    world.fake.put("leases", json!({"metadata": {"name": "node", "namespace": "kube-node-lease"}}));
+    world.fake.mute("leases");
+    for second in 10..40 {
+        let spec = json!({"renewTime": format!("2023-11-14T22:13:{second}.000000Z")});
+        world.fake.edit("leases", "kube-node-lease", "node", |lease| lease["spec"] = spec);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(readiness(&world), "True");
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(readiness(&world), "False");
+    world.stop().await;
+}

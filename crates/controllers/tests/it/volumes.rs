@@ -5,6 +5,8 @@ use tree::{Value, json};
 
 use super::World;
 
+const CLAIMS: &str = "persistentvolumeclaims";
+
 fn claim(name: &str, class: &str) -> Value {
     json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"accessModes": ["ReadWriteOnce"],
         "storageClassName": class, "resources": {"requests": {"storage": "1Gi"}}}, "status": {"phase": "Pending"}})
@@ -419,7 +421,6 @@ async fn a_volume_that_was_removed_before_the_start_is_known_from_its_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_cannot_be_written_keeps_no_other_from_going() {
-    const CLAIMS: &str = "persistentvolumeclaims";
     let fake = World::cluster();
     for name in ["a", "b"] {
         let mut held = claim(name, "");
@@ -477,4 +478,21 @@ async fn a_silent_node_keeps_its_volume_if_force_is_disabled() {
         assert_eq!(world.count("volumeattachments"), 0, "{disabled}");
         world.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_is_released_though_its_claim_never_showed() {
+    let world = World::over(World::cluster(), &["persistentvolume-binder"]).await;
+    world.fake.mute(CLAIMS);
+    world.fake.put(CLAIMS, claim("c", ""));
+    let uid = world.fake.get(CLAIMS, "n", "c").unwrap()["metadata"]["uid"].clone();
+    world.fake.put(
+        "persistentvolumes",
+        volume("v", json!({"claimRef": {"namespace": "n", "name": "c", "uid": uid}})),
+    );
+    world.settle().await;
+    world.fake.delete(CLAIMS, "n", "c", json!({}));
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    assert_eq!(phase(&world, "persistentvolumes", "", "v"), "Released");
+    world.stop().await;
 }

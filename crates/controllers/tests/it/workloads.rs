@@ -1,5 +1,7 @@
 //! Workloads: rollouts, sizes, nodes that come, and controllers that start again in the middle.
 
+use std::time::Duration;
+
 use tree::{Value, json};
 
 use crate::{World, deployment};
@@ -62,7 +64,7 @@ async fn a_stateful_set_rolls_scales_and_goes_back() {
     // One pod after the other from the end, also when the controllers start again in between.
     let from = world.fake.log().len();
     world.fake.edit("statefulsets", "n", "w", |set| set["spec"]["template"] = template("two"));
-    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
     assert_eq!(world.pod_log(from).first().unwrap(), "delete pods/w-2");
     let world = world.again().await;
     world.settle().await;
@@ -105,7 +107,7 @@ async fn a_stateful_set_waits_for_a_name_that_is_taken() {
     world.settle().await;
     let before = world.fake.clashes();
     world.fake.put("statefulsets", stateful_set(json!({"replicas": 1})));
-    tokio::time::sleep(std::time::Duration::from_secs(100)).await;
+    tokio::time::sleep(Duration::from_secs(100)).await;
     let tries = world.fake.clashes() - before;
     assert!((1..50).contains(&tries), "{tries}");
     world.fake.delete("pods", "n", "w-0", json!({}));
@@ -165,7 +167,7 @@ async fn a_daemon_set_follows_nodes_and_templates() {
 
     let from = world.fake.log().len();
     world.fake.edit("daemonsets", "n", "w", |set| set["spec"]["template"] = template("two"));
-    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
     let world = world.again().await;
     world.settle().await;
     let steps: Vec<_> =
@@ -307,5 +309,33 @@ async fn a_stateful_set_finds_another_name_after_the_largest_count_of_collisions
     world.settle().await;
     assert_eq!(world.count("controllerrevisions"), 2);
     assert_eq!(world.images(), ["one"; 3]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_are_made_again_only_when_their_informer_is_past_them() {
+    let world = World::quiet().await;
+    world.fake.mute("pods");
+    world.fake.put("deployments", deployment(1, "one"));
+    world.fake.put("statefulsets", stateful_set(json!({"replicas": 1})));
+    tokio::time::sleep(Duration::from_secs(1800)).await;
+    assert_eq!((world.count("pods"), world.fake.clashes()), (2, 0));
+    // They go without ever having shown.
+    world.names("pods").iter().for_each(|pod| world.fake.delete("pods", "n", pod, json!({})));
+    world.fake.unmute();
+    world.fake.put("pods", json!({"metadata": {"name": "another", "namespace": "n"}}));
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(world.count("pods"), 3);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_waits_for_an_informer_asks_ever_more_seldom() {
+    let world = World::quiet().await;
+    world.fake.mute("pods");
+    world.fake.put("pods", json!({"metadata": {"name": "w-0", "namespace": "n"}}));
+    world.fake.put("statefulsets", stateful_set(json!({})));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!((10..50).contains(&world.fake.clashes()), "{}", world.fake.clashes());
     world.stop().await;
 }

@@ -91,7 +91,7 @@ pub(crate) fn start(context: &Context) {
         seen_claims: all_claims.store().clone(),
         classes: classes.store().clone(),
         pods: all_pods.store().clone(),
-        queue: WorkQueue::new(),
+        queue: WorkQueue::with_delays(Duration::from_millis(5), AGAIN),
     });
     let this = controller.clone();
     volumes.add_handler(move |event| this.volume_event(event));
@@ -364,7 +364,12 @@ impl Controller {
             Err(error) if error.is_not_found() => Ok(None),
             answer => {
                 let claim = answer.doing(|| format!("looking for claim {key}"))?;
-                Ok((uid(&claim) == wanted).then(|| Arc::new(claim)))
+                if uid(&claim) != wanted {
+                    return Ok(None);
+                }
+                // If it goes before the informer has shown it, no event may tell.
+                self.queue.add_after(Item::Volume(key_of(volume)), AGAIN);
+                Ok(Some(Arc::new(claim)))
             }
         }
     }

@@ -1,0 +1,40 @@
+//! How far an informer is, and whether that is past a write (KEP-5647). No time of waiting can tell: a watch may be late by
+//! any amount, and of an object that comes and goes while it is broken it says nothing.
+
+use tokio::time::Instant;
+
+use crate::Object;
+
+/// A write that the server has answered. Later ones are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Receipt {
+    /// The resourceVersion that it gave the object.
+    pub version: u64,
+    answered: Instant,
+}
+
+impl Receipt {
+    /// Of the object that has just come back.
+    pub fn of(written: &impl Object) -> Receipt {
+        Receipt { version: written.resource_version().parse().unwrap_or_default(), answered: Instant::now() }
+    }
+}
+
+/// What a store has been brought up to.
+#[derive(Default)]
+pub(crate) struct Progress {
+    version: u64,
+    /// When the last list of the newest state was asked for. After etcd was restored, versions alone would say "behind" for long.
+    listed: Option<Instant>,
+}
+
+impl Progress {
+    pub(crate) fn reach(&mut self, resource_version: &str, listed: Option<Instant>) {
+        self.version = resource_version.parse().unwrap_or(self.version);
+        self.listed = listed.or(self.listed);
+    }
+
+    pub(crate) fn is_past(&self, write: Receipt) -> bool {
+        self.version >= write.version || self.listed.is_some_and(|listed| listed > write.answered)
+    }
+}
