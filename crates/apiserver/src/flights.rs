@@ -2,10 +2,11 @@
 //! nothing would ever be remembered for a client that has less patience than the answer takes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 /// So many go on by themselves, since strangers can make up questions. A further one is not refused, or they could keep
@@ -67,6 +68,38 @@ impl<K: Ord, V> Drop for Listed<K, V> {
     }
 }
 
+/// As [`Flights`], for questions that borrow from who asks: if that one gives up, the next asks anew.
+pub(crate) struct Errands<K, V>(Mutex<Vec<Weak<Errand<K, V>>>>);
+
+struct Errand<K, V> {
+    key: K,
+    answer: OnceCell<V>,
+}
+
+impl<K, V> Default for Errands<K, V> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: PartialEq, V: Clone> Errands<K, V> {
+    /// The answer to the question that is on its way under this key; if there is none, to `ask`.
+    pub(crate) async fn share(&self, key: K, ask: impl Future<Output = V>) -> V {
+        self.join(key).answer.get_or_init(|| ask).await.clone()
+    }
+
+    fn join(&self, key: K) -> Arc<Errand<K, V>> {
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|errand| errand.upgrade().is_some_and(|errand| !errand.answer.initialized()));
+        let found = open.iter().filter_map(Weak::upgrade).find(|errand| errand.key == key);
+        found.unwrap_or_else(|| {
+            let new = Arc::new(Errand { key, answer: OnceCell::new() });
+            open.push(Arc::downgrade(&new));
+            new
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -109,5 +142,14 @@ mod tests {
         drop(flights);
         sleep(SECOND).await;
         assert_eq!(Arc::strong_count(&held), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_errand_that_is_given_up_passes_to_the_next() {
+        let errands = Errands::<&str, usize>::default();
+        let ask = |key, answer| errands.share(key, slow(answer, Arc::default()));
+        let impatient = async { tokio::time::timeout(SECOND, ask("a", 1)).await.ok() };
+        assert_eq!(tokio::join!(impatient, ask("a", 2), ask("a", 3), ask("b", 4)), (None, 2, 2, 4));
+        assert_eq!(ask("a", 5).await, 5, "answers are not kept here");
     }
 }

@@ -8,11 +8,12 @@ use apimachinery::{percent, time::format_duration};
 use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _};
 use futures::future::BoxFuture;
-use http::{Method, Request, Response, StatusCode, Uri, header};
+use http::{Request, Response, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use tree::Value;
 
 use crate::connection::Way;
+use crate::webhook::answer::moved_to;
 
 /// Answers longer than this are not read.
 const LARGEST: usize = 4 << 20;
@@ -111,11 +112,11 @@ impl Endpoint {
     /// # Errors
     /// No answer, or one that is not 200.
     pub async fn get(&self, token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
-        let followed = tokio::time::timeout(patience, self.follow(token, patience));
+        let followed = tokio::time::timeout(patience, self.follow(token));
         followed.await.map_err(|_| self.failed("Get", LATE))?
     }
 
-    async fn follow(&self, mut token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
+    async fn follow(&self, mut token: Option<&str>) -> Result<Bytes, Error> {
         let mut moved: Option<Self> = None;
         for _ in 0..LONGEST_CHAIN {
             let at = moved.as_ref().unwrap_or(self);
@@ -123,7 +124,7 @@ impl Endpoint {
             if let Some(token) = token {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }
-            let answer = at.send(Method::GET, request, Bytes::new(), patience).await?;
+            let answer = at.send("Get", request, Bytes::new()).await?;
             if answer.status() == StatusCode::OK {
                 return Ok(answer.into_body());
             }
@@ -146,9 +147,12 @@ impl Endpoint {
     /// # Errors
     /// The last failure.
     pub async fn post(&self, body: &Value, patience: Duration) -> Result<Value, Error> {
-        let answer = self.deliver(body.to_string().into(), patience).await?;
-        serde_json::from_slice(&answer)
-            .map_err(|e| Error::Transport(format!("reading the answer of {}: {e}", self.url)))
+        let answer = self.post_while(may_pass, body.to_string().into(), patience).await?;
+        match serde_json::from_slice(&answer).map_err(|e| self.unreadable(e))? {
+            answer @ (Value::Object(_) | Value::Null) => Ok(answer),
+            // It would pass for one without an opinion.
+            _ => Err(self.unreadable("it is no object")),
+        }
     }
 
     /// Posts a review and reads the `status` of the answer.
@@ -163,58 +167,71 @@ impl Endpoint {
         let answer = self.post(review, patience).await?;
         tree::from_value::<Option<T>>(&answer["status"])
             .map(Option::unwrap_or_default)
-            .map_err(|e| Error::Transport(format!("reading the answer of {}: {e}", self.url)))
+            .map_err(|e| self.unreadable(e))
     }
 
-    /// Posts JSON, whatever is answered; tries again after failures that may pass. One try takes no longer than
+    /// Posts JSON that must not get lost, whatever is answered: tries again after every failure. One try takes no longer than
     /// `patience`.
     ///
     /// # Errors
     /// The last failure.
     pub async fn deliver(&self, bytes: Bytes, patience: Duration) -> Result<Bytes, Error> {
-        let target = with_timeout(self.path.path(), patience);
-        let mut wait = self.first_wait;
-        for left in (0..TRIES).rev() {
+        self.post_while(|_| true, bytes, patience).await
+    }
+
+    async fn post_while(
+        &self,
+        again: fn(&Error) -> bool,
+        bytes: Bytes,
+        patience: Duration,
+    ) -> Result<Bytes, Error> {
+        let (mut wait, mut further) = (self.first_wait, 1..TRIES);
+        loop {
+            let tried = tokio::time::timeout(patience, self.try_post(&bytes, patience)).await;
+            match tried.unwrap_or_else(|_| Err(self.failed("Post", LATE))) {
+                Err(failure) if again(&failure) && further.next().is_some() => tokio::time::sleep(wait).await,
+                last => return last,
+            }
+            wait = wait * 3 / 2;
+        }
+    }
+
+    /// One try: it goes on while the server names another path of its own, or says when to come back.
+    async fn try_post(&self, bytes: &Bytes, patience: Duration) -> Result<Bytes, Error> {
+        let (mut target, mut further) = (with_timeout(self.path.path(), patience), 1..LONGEST_CHAIN);
+        let (scheme, authority) = split_origin(&self.url).0.split_once("://").unwrap_or_default();
+        loop {
             let request = Request::post(target.as_str())
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json");
-            let failure = match self.send(Method::POST, request, bytes.clone(), patience).await {
-                Ok(answer) if answer.status().is_success() => return Ok(answer.into_body()),
-                Ok(answer) => self.refused("Post", &answer),
-                Err(failure) => failure,
-            };
-            if left == 0 || !may_pass(&failure) {
-                return Err(failure);
+            let answer = self.send("Post", request, bytes.clone()).await?;
+            match (moved_to(&answer, scheme, authority), client::retry_after(&answer)) {
+                _ if answer.status().is_success() => return Ok(answer.into_body()),
+                (Some(place), _) if further.next().is_some() => target = place,
+                (_, Some(pause)) if further.next().is_some() => tokio::time::sleep(pause).await,
+                _ => return Err(self.refused("Post", &answer)),
             }
-            tokio::time::sleep(wait).await;
-            wait = wait * 3 / 2;
         }
-        Err(Error::Transport(format!("no answer from {}", self.url)))
     }
 
     fn send(
         &self,
-        method: Method,
+        verb: &'static str,
         request: http::request::Builder,
         body: Bytes,
-        patience: Duration,
     ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
         Box::pin(async move {
-            let verb = if method == Method::GET { "Get" } else { "Post" };
             let request =
                 request.header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT).body(body);
-            let request = request.map_err(|e| self.failed(verb, &e.to_string()))?;
-            tokio::time::timeout(patience, self.exchange(verb, request))
-                .await
-                .map_err(|_| self.failed(verb, LATE))?
+            let answer = self.transport.send(request.map_err(|e| self.failed(verb, &e.to_string()))?).await;
+            let (head, body) = answer.map_err(|e| self.failed(verb, &with_causes(&e)))?.into_parts();
+            let body = crate::response::read(body, LARGEST).await;
+            Ok(Response::from_parts(head, body.map_err(|e| self.failed(verb, &e.message))?))
         })
     }
 
-    async fn exchange(&self, verb: &str, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
-        let answer = self.transport.send(request).await;
-        let (head, body) = answer.map_err(|e| self.failed(verb, &with_causes(&e)))?.into_parts();
-        let body = crate::response::read(body, LARGEST).await;
-        Ok(Response::from_parts(head, body.map_err(|e| self.failed(verb, &e.message))?))
+    fn unreadable(&self, why: impl std::fmt::Display) -> Error {
+        Error::Transport(format!("reading the answer of {}: {why}", self.url))
     }
 
     fn refused(&self, verb: &str, answer: &Response<Bytes>) -> Error {
@@ -275,8 +292,8 @@ fn may_pass(failure: &Error) -> bool {
         Error::Configuration(_) => false,
         // What could not be reached at all is down; what broke off may be restarting. What is late has had its time:
         // the request that waits needs the rest of its own for whoever is asked next.
-        Error::Transport(text) => text.contains("reset"),
-        Error::Code(code, _) => matches!(code, 429 | 500 | 503 | 504),
+        Error::Transport(text) => text.contains("reset") || text.contains("keep-alive timed out"),
+        Error::Code(code, _) => matches!(code, 429 | 500..),
     }
 }
 

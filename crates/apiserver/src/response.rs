@@ -32,7 +32,9 @@ pub async fn read(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut all: Vec<u8> = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|e| Status::bad_request(format!("reading the request body: {e}")))?;
+        let frame = frame.map_err(|e| {
+            Status::bad_request(format!("reading the request body: {}", crate::remote::with_causes(&*e)))
+        })?;
         let Ok(data) = frame.into_data() else { continue };
         if first.len() + all.len() + data.len() > limit {
             return Err(Status::request_entity_too_large(format_args!("limit is {limit}")));

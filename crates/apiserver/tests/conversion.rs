@@ -326,3 +326,17 @@ async fn a_blank_bundle_is_none() {
         assert!(answer.text.contains(expect), "{}", answer.text);
     }
 }
+
+#[tokio::test]
+async fn those_who_read_at_once_share_a_review_and_its_failure() {
+    let hooks = Hooks::new(|_, asked| convert(asked)).await;
+    let w = serving(&hooks).await;
+    for (name, code) in [("a", 200), ("broken", 500)] {
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}});
+        w.post("/apis/example.com/v1/widgets", widget).await.ok();
+        hooks.asked();
+        let lists = (0..5).map(|_| w.get("/apis/example.com/v2/widgets?resourceVersion=0"));
+        assert!(futures::future::join_all(lists).await.iter().all(|list| list.code == code));
+        assert_eq!(hooks.asked().len(), 1, "{name}");
+    }
+}

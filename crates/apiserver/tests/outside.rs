@@ -1,5 +1,6 @@
 //! Programs outside of the cluster that know tokens and rights: an issuer whose keys are found and rotated, and webhooks.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -35,6 +36,8 @@ struct Said {
     asked: Vec<(String, Value)>,
     /// A token with claims that other tokens leave to whoever gives it, for the bearer of `t`.
     claims: String,
+    /// Answers that come before any other.
+    first: VecDeque<Response<Full<Bytes>>>,
 }
 
 pub struct Outside {
@@ -92,6 +95,7 @@ async fn answer(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
     if path == "/claims" {
+        state.lock().unwrap().asked.push((path, Value::Null));
         let good = request.headers().get("authorization").is_some_and(|value| value == "Bearer t");
         let claims = Bytes::from(state.lock().unwrap().claims.clone());
         return Ok(Response::builder().status(if good { 200 } else { 401 }).body(Full::new(claims)).unwrap());
@@ -114,6 +118,9 @@ async fn answer(
     let review: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let mut said = state.lock().unwrap();
     said.asked.push((path.clone(), review.clone()));
+    if let Some(first) = said.first.pop_front() {
+        return Ok(first);
+    }
     let spec = &review["spec"];
     let (code, answer) = match path.as_str() {
         "/.well-known/openid-configuration" => {
@@ -289,7 +296,10 @@ async fn issuers() {
         let said = json!({"iss": outside.url, "aud": aud, "exp": 1_700_003_600, "roles": ["far"]});
         outside.said.lock().unwrap().claims = first.sign(&said).unwrap();
         far["jti"] = aud.into();
-        let found = who(&world, &first.sign(&far).unwrap()).await;
+        let token = first.sign(&far).unwrap();
+        let (found, same) = tokio::join!(who(&world, &token), who(&world, &token));
+        assert_eq!(found, same);
+        assert_eq!(outside.asked().iter().filter(|(path, _)| path == "/claims").count(), 1);
         assert_eq!(found.map(|user| user["groups"].clone()), groups, "{aud}");
     }
     outside.asked();
@@ -575,6 +585,34 @@ async fn a_webhook_that_is_late_is_not_asked_again() {
     assert!(failure.to_string().contains("deadline exceeded"), "{failure}");
     // On a busy machine even the first question may not have arrived.
     assert!(outside.asked().len() <= 1);
+}
+
+#[tokio::test]
+async fn after_which_answers_a_review_and_a_delivery_go_on() {
+    let outside = Outside::new().await;
+    let endpoint = outside.endpoint("access").retrying_after(Duration::ZERO);
+    let (plain, own, patience) = (("a", "b"), format!("{}/tokens", outside.url), Duration::from_secs(60));
+    // What is answered at first and how often; for each of the two whether it ends well, and after how many requests.
+    for (code, header, times, review, delivery) in [
+        (502, plain, 1, (true, 2), (true, 2)),
+        (502, plain, 9, (false, 5), (false, 5)),
+        (404, plain, 1, (false, 1), (true, 2)),
+        (200, plain, 1, (false, 1), (true, 1)),
+        (429, ("retry-after", "0"), 9, (true, 10), (true, 10)),
+        (307, ("location", &own), 1, (true, 2), (true, 2)),
+        (308, ("location", "/access"), 99, (false, 10), (false, 50)),
+        (307, ("location", "https://elsewhere/access"), 9, (false, 1), (false, 5)),
+    ] {
+        let answer =
+            Response::builder().status(code).header(header.0, header.1).body(Full::from("[]")).unwrap();
+        let prepare = || outside.said.lock().unwrap().first = vec![answer.clone(); times].into();
+        prepare();
+        let is_well = endpoint.post(&json!({}), patience).await.is_ok();
+        assert_eq!((is_well, outside.asked().len()), review, "{code} {header:?}");
+        prepare();
+        let is_well = endpoint.deliver(Bytes::new(), patience).await.is_ok();
+        assert_eq!((is_well, outside.asked().len()), delivery, "{code} {header:?}");
+    }
 }
 
 #[tokio::test]

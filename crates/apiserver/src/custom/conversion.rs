@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use apimachinery::{codec::json, gvk, schema::Resource, status::Status};
+use bytes::Bytes;
 use etcd::{Batch, Event, KeyValue};
 use tokio::time::Instant;
 use tree::{Value, json};
@@ -14,6 +15,7 @@ use apimachinery::field::{ErrorList, Path, aggregate};
 
 use crate::{
     apart,
+    flights::Errands,
     metrics::conversions::Failure,
     registry::meta,
     server::ApiServer,
@@ -25,6 +27,9 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 const LARGEST: usize = 16 << 20;
 /// A review has one object, or no more than so many bytes of stored ones: its answer is read within the memory of one.
 const FULL: usize = 1 << 20;
+
+/// Reviews on their way, by [`Custom::tag`] and the objects' revisions and values: all watchers want an event at the same moment.
+pub(crate) type Conversions = Errands<(u64, Vec<(i64, Bytes)>), Result<Vec<Arc<KeyValue>>, Status>>;
 
 /// A resource whose objects a webhook converts, and the webhook.
 fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
@@ -81,9 +86,9 @@ impl ApiServer {
         webhook: &Value,
         kvs: &mut [Arc<KeyValue>],
     ) -> Result<usize, Status> {
-        let (mut objects, mut places) = (Vec::new(), Vec::new());
+        let (mut stored, mut places) = (Vec::new(), Vec::new());
         let (mut bytes, mut done) = (0, 0);
-        for (place, kv) in kvs.iter_mut().enumerate() {
+        for kv in kvs {
             if bytes > 0 && bytes + kv.value.len() > FULL {
                 break;
             }
@@ -95,21 +100,39 @@ impl ApiServer {
                 *kv = kept;
                 continue;
             }
+            bytes += kv.value.len();
+            stored.push(kv.clone());
+            places.push(kv);
+        }
+        if !stored.is_empty() {
+            let question =
+                (custom.tag, stored.iter().map(|kv| (kv.mod_revision, kv.value.clone())).collect());
+            let converted = self
+                .conversions
+                .share(question, Box::pin(self.convert_stored(custom, webhook, stored)))
+                .await?;
+            places.into_iter().zip(converted).for_each(|(place, new)| *place = new);
+        }
+        Ok(done)
+    }
+
+    /// By one review, and kept for others.
+    async fn convert_stored(
+        &self,
+        custom: &Custom,
+        webhook: &Value,
+        mut kvs: Vec<Arc<KeyValue>>,
+    ) -> Result<Vec<Arc<KeyValue>>, Status> {
+        let mut objects = Vec::new();
+        for kv in &kvs {
             let unreadable = |why| Status::internal(format_args!("unable to decode a stored object: {why}"));
             let read = || json::parse(&kv.value).map(|(object, _)| object).map_err(unreadable);
             let (mut object, _) = custom.read_as_stored(read)?;
             meta::set(&mut object, "resourceVersion", Some(kv.mod_revision.to_string().into()));
             objects.push(object);
-            places.push(place);
-            bytes += kv.value.len();
         }
-        if objects.is_empty() {
-            return Ok(done);
-        }
-        let api_version = custom.api_version();
-        let converted = self.convert(custom, webhook, &api_version, objects.into()).await?;
-        for (place, mut object) in places.into_iter().zip(converted) {
-            let Some(kv) = kvs.get_mut(place) else { continue };
+        let converted = self.convert(custom, webhook, &custom.api_version(), objects.into()).await?;
+        for (kv, mut object) in kvs.iter_mut().zip(converted) {
             meta::set(&mut object, "resourceVersion", None);
             // It has its defaults, and is not to get those of this version, too.
             if let Some(fields) = object.as_object_mut() {
@@ -129,7 +152,7 @@ impl ApiServer {
             self.storage.keep_converted(kv, custom.tag, new.clone());
             *kv = new;
         }
-        Ok(done)
+        Ok(kvs)
     }
 
     /// The events of a watch, as [`ApiServer::all_in_version`].
@@ -181,7 +204,7 @@ impl ApiServer {
         resource: &Resource,
         object: &mut Value,
         replaced: Option<crate::storage::Replaced<'_>>,
-    ) -> Result<bytes::Bytes, Status> {
+    ) -> Result<Bytes, Status> {
         if let Some((custom, webhook)) = webhook_of(resource)
             && custom.definition.storage != custom.version
         {

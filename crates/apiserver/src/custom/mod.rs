@@ -19,6 +19,7 @@ mod validate;
 
 use apimachinery::schema::{Name, Resource, Schema, TypeId};
 
+pub(crate) use self::conversion::Conversions;
 pub use self::{
     catalog::Catalog,
     compiled::Compiled,

@@ -247,6 +247,7 @@ pub struct ApiServer {
     pub catalog: crate::custom::Catalog,
     /// Calls webhooks.
     pub webhooks: crate::webhook::Client,
+    pub(crate) conversions: crate::custom::Conversions,
 }
 
 /// The plain values of [`Config`].
@@ -296,6 +297,7 @@ impl ApiServer {
         let shutdown = CancellationToken::new();
         let has_metrics = config.metrics_api;
         let server = Arc::new(Self {
+            conversions: crate::custom::Conversions::default(),
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::custom::Catalog::new(storage.store(), shutdown.clone()),
             storage,

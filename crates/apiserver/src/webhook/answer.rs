@@ -29,9 +29,9 @@ pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Resp
     Ok(Response::from_parts(parts, all.freeze()))
 }
 
-/// The path and query at which the server `authority` wants the same request again, as Flask and FastAPI do where a route ends
+/// The path and query at which the server `scheme://authority` wants the same request again, as Flask and FastAPI do where a route ends
 /// in a slash. Nobody is sent to another server.
-pub(super) fn moved_to(answer: &Response<Bytes>, authority: &str) -> Option<String> {
+pub(crate) fn moved_to(answer: &Response<Bytes>, scheme: &str, authority: &str) -> Option<String> {
     if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
         return None;
     }
@@ -39,7 +39,7 @@ pub(super) fn moved_to(answer: &Response<Bytes>, authority: &str) -> Option<Stri
     let uri: Uri = location.parse().ok()?;
     let is_same = match uri.authority() {
         Some(named) => {
-            uri.scheme_str() == Some("https")
+            uri.scheme_str() == Some(scheme)
                 && named
                     .as_str()
                     .trim_end_matches(":443")
@@ -74,7 +74,11 @@ mod tests {
             (307, "m", None),
         ] {
             let answer = Response::builder().status(code).header("location", location).body(Bytes::new());
-            assert_eq!(moved_to(&answer.unwrap(), "a.b.svc:443").as_deref(), expect, "{code} {location}");
+            assert_eq!(
+                moved_to(&answer.unwrap(), "https", "a.b.svc:443").as_deref(),
+                expect,
+                "{code} {location}"
+            );
         }
     }
 

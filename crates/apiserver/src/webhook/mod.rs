@@ -8,7 +8,7 @@
 //! followed only within its server, and an answer has a largest size: a webhook may be anybody's. Proxies from the environment are not
 //! used.
 
-mod answer;
+pub(crate) mod answer;
 pub mod credentials;
 
 use std::{
@@ -286,7 +286,7 @@ impl Client {
                 answer => answer?,
             };
             // Here we ask in our own name, and it may be an extension server that answers.
-            if let Some(place) = answer::moved_to(&answer, &target.peer.authority)
+            if let Some(place) = answer::moved_to(&answer, "https", &target.peer.authority)
                 && !matches!(target.peer.at, At::Here)
                 && retries.next().is_some()
             {

@@ -62,6 +62,9 @@ pub struct AuditFlags {
     /// How long an event waits for others
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     audit_webhook_batch_max_wait: Duration,
+    /// The wait after a delivery has failed. It grows by half, and the fifth try is the last
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    audit_webhook_initial_backoff: Duration,
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
@@ -118,7 +121,11 @@ impl AuditFlags {
                 Batches { size: self.audit_webhook_batch_max_size, wait: self.audit_webhook_batch_max_wait };
             let size = room("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size)?;
             let (sink, entries) = Sink::new("webhook", self.audit_webhook_mode, size);
-            tokio::spawn(deliver(endpoint, entries, batches));
+            tokio::spawn(deliver(
+                endpoint.retrying_after(self.audit_webhook_initial_backoff),
+                entries,
+                batches,
+            ));
             sinks.push(sink);
         }
         Ok((!sinks.is_empty()).then(|| Auditor::new(policy, sinks)))

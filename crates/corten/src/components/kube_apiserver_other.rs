@@ -38,7 +38,6 @@ const TABLE: Rules = &[
     ("audit-webhook-batch-throttle-burst", Idle(Integer, BATCHES)),
     ("audit-webhook-batch-throttle-enable", Idle(Bool, BATCHES)),
     ("audit-webhook-batch-throttle-qps", Idle(Number, BATCHES)),
-    ("audit-webhook-initial-backoff", Idle(Duration, "the wait before another try grows from half a second")),
     ("audit-webhook-truncate-enabled", Only(&["false"], TRUNCATION)),
     ("audit-webhook-truncate-max-batch-size", Idle(Integer, TRUNCATION)),
     ("audit-webhook-truncate-max-event-size", Idle(Integer, TRUNCATION)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -12,7 +13,8 @@ use tree::{Map, Value};
 
 use super::Rules;
 use super::keys::{Keys, Token};
-use crate::remote::{Endpoint, Reach};
+use crate::flights::Flights;
+use crate::remote::{Endpoint, Error, Reach};
 
 /// How long whoever has the claim may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -25,18 +27,31 @@ pub struct Distributed {
     reach: Reach,
     /// The keys of those who have signed claims so far.
     issuers: Mutex<BTreeMap<String, Arc<Keys>>>,
+    flights: Flights<Place, Result<Bytes, Error>>,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(default)]
 struct Place {
     endpoint: String,
     access_token: String,
 }
 
+impl Place {
+    async fn ask(self, reach: Reach) -> Result<Bytes, Error> {
+        let token = Some(&*self.access_token).filter(|token| !token.is_empty());
+        Endpoint::of(&self.endpoint, &reach)?.get(token, PATIENCE).await
+    }
+}
+
 impl Distributed {
     pub fn new(claim: &str, reach: &Reach) -> Self {
-        Self { claim: claim.to_owned(), reach: reach.clone(), issuers: Mutex::default() }
+        Self {
+            claim: claim.to_owned(),
+            reach: reach.clone(),
+            issuers: Mutex::default(),
+            flights: Flights::default(),
+        }
     }
 
     /// Adds the claim, if it is not there and somebody else has it.
@@ -54,9 +69,8 @@ impl Distributed {
         let claim = &self.claim;
         let failed =
             |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
-        let endpoint = Endpoint::of(&place.endpoint, &self.reach).map_err(|e| failed(&e))?;
-        let token = Some(&*place.access_token).filter(|token| !token.is_empty());
-        let answer = endpoint.get(token, PATIENCE).await.map_err(|e| failed(&e))?;
+        let answer = self.flights.share(place.clone(), place.clone().ask(self.reach.clone()));
+        let answer = answer.await.map_err(|e| failed(&e))?;
         let answer = std::str::from_utf8(&answer).map_err(|e| failed(&e))?.trim();
         let mut token = Token::parse(answer).map_err(|e| failed(&e))?;
         let issuer = token.claims.get("iss").and_then(Value::as_str).unwrap_or_default();

@@ -124,6 +124,10 @@ impl Key {
 /// # Errors
 /// When it is no key set.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Key>, String> {
+    // serde would take `[]` for a set without keys, and those that are known would be forgotten.
+    if bytes.trim_ascii_start().starts_with(b"[") {
+        return Err("reading the keys: a list is no key set".into());
+    }
     let set: JsonKeySet = serde_json::from_slice(bytes).map_err(|e| format!("reading the keys: {e}"))?;
     Ok(set.keys.into_iter().filter_map(Key::new).collect())
 }
@@ -324,6 +328,11 @@ mod tests {
         assert_eq!(keys.unwrap().len(), 1);
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"RS256","kid":null}"#);
         assert!(Token::parse(&format!("{header}.e30.AAAA")).is_ok());
+    }
+
+    #[test]
+    fn a_list_is_no_key_set() {
+        assert!(parse(b" []").is_err());
     }
 
     /// The token is OpenSSL's.
