@@ -30,6 +30,8 @@ mod pods;
 mod probe;
 mod runtime;
 mod server;
+#[cfg(test)]
+mod slow_server;
 mod static_pods;
 mod terminations;
 pub mod volumes;

@@ -9,12 +9,13 @@ use api::core::v1::{ConfigMap, Pod, Secret};
 use apimachinery::clock::Entropy;
 use client::{Client, Informer, Kind, ListParams};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::pod::env::{self, Found};
 use crate::pod::spec;
 
-/// How long a new reference may take to be read for the first time.
+/// How long a new reference may take to be read for the first time. After that no look at a pod waits for it.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// All of them.
@@ -33,6 +34,7 @@ struct Watched<K> {
 
 struct Entry<K> {
     informer: Informer<K>,
+    due: Instant,
     users: Users,
     _stop: DropGuard,
 }
@@ -85,15 +87,16 @@ impl<K: Kind> Watched<K> {
         let stop = CancellationToken::new();
         let (running, until) = (informer.clone(), stop.clone());
         tokio::spawn(async move { running.run(until).await });
-        Entry { informer, users, _stop: stop.drop_guard() }
+        Entry { informer, due: Instant::now() + PATIENCE, users, _stop: stop.drop_guard() }
     }
 
     async fn get(&self, namespace: &str, name: &str) -> Found<K> {
-        let informer =
-            lock(&self.entries).get(&(namespace.to_owned(), name.to_owned())).map(|e| e.informer.clone());
-        let Some(informer) = informer else { return Found::No };
+        let found = lock(&self.entries)
+            .get(&(namespace.to_owned(), name.to_owned()))
+            .map(|e| (e.informer.clone(), e.due));
+        let Some((informer, due)) = found else { return Found::No };
         let never = CancellationToken::new();
-        if tokio::time::timeout(PATIENCE, informer.wait_for_sync(&never)).await.is_err() {
+        if tokio::time::timeout_at(due, informer.wait_for_sync(&never)).await.is_err() {
             let kind = K::KIND.to_ascii_lowercase();
             return Found::Unknown(format!(
                 "failed to sync {kind} cache: timed out waiting for the condition"
@@ -143,5 +146,24 @@ impl Objects {
             out.secrets.insert(name, found);
         }
         out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::slow_server;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_does_not_come_is_waited_for_once() {
+        let entropy = Arc::new(linux::time::SystemEntropy::new());
+        let secrets = Watched::<Secret>::new(slow_server::client(tree::Value::default), entropy);
+        secrets.set("uid", "n", &["a".into(), "b".into()].into(), Some(&Arc::default()));
+        assert!(matches!(secrets.get("n", "a").await, Found::Unknown(_)));
+        for name in ["a", "b"] {
+            assert!(matches!(secrets.get("n", name).now_or_never(), Some(Found::Unknown(_))));
+        }
     }
 }

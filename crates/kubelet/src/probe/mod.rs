@@ -12,7 +12,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use api::core::v1::{Container, Pod, Probe};
+use api::core::v1::{Container, Pod, PodStatus, Probe};
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
 use tokio::sync::Notify;
@@ -109,14 +109,14 @@ impl Probes {
         Probes { client, clock, events, containers: Mutex::default() }
     }
 
-    /// Starts probing what runs, and stops probing what no longer does. `was_ready` tells whether the API knows a
-    /// container as ready: after a restart of the kubelet it stays so until a probe fails.
+    /// Starts probing what runs, and stops probing what no longer does. What was `shown` outlasts a restart of the kubelet:
+    /// a container stays started, and ready until a probe fails.
     pub fn sync(
         self: &Arc<Self>,
         pod: &Arc<Pod>,
         observed: &Observed,
         host_ips: &[String],
-        was_ready: impl Fn(&str) -> bool,
+        shown: &PodStatus,
         wake: &Arc<Notify>,
     ) {
         let uid = spec::uid(pod);
@@ -134,9 +134,12 @@ impl Probes {
             if regular_init {
                 continue;
             }
-            let ready = was_ready(&seen.id);
+            let mut all = shown.container_statuses.iter().chain(&shown.init_container_statuses).flatten();
+            let was = all.find(|was| was.container_id.as_deref().is_some_and(|id| id.ends_with(&seen.id)));
+            let ready = was.is_some_and(|was| was.ready);
+            let started = ready || was.is_some_and(|was| was.started == Some(true));
             let results = Results {
-                startup: (container.startup_probe.is_none() || ready).then_some(true),
+                startup: (container.startup_probe.is_none() || started).then_some(true),
                 liveness: Some(true),
                 readiness: Some(container.readiness_probe.is_none() || ready),
             };

@@ -8,8 +8,11 @@ use api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSp
 use api::core::v1::{Pod, ServiceAccount};
 use apimachinery::clock::Clock;
 use client::Client;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use jiff::{SignedDuration, Timestamp};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::payload::TokenKey;
 use crate::pod::spec;
@@ -17,8 +20,22 @@ use crate::pod::spec;
 /// A token is asked for anew after this time, however long it lasts.
 const OLDEST: SignedDuration = SignedDuration::from_hours(24);
 
-/// Each with when it came.
-type Cache = BTreeMap<(String, TokenKey), (Token, Instant)>;
+/// How long a pod's worker waits for a first token, and for a new one. The request goes on, while the worker looks after
+/// containers.
+const FIRST: Duration = Duration::from_secs(10);
+const RENEWAL: Duration = Duration::from_secs(1);
+/// When it looks for the answer, or asks again.
+const AGAIN: SignedDuration = SignedDuration::from_secs(10);
+
+type Cache = BTreeMap<(String, TokenKey), Held>;
+type Answer = Shared<BoxFuture<'static, Result<Token, String>>>;
+
+/// Each with when it was asked for.
+#[derive(Default)]
+struct Held {
+    token: Option<(Token, Instant)>,
+    next: Option<(Answer, Instant)>,
+}
 
 /// Tokens that were asked for, by pod.
 pub struct Tokens {
@@ -69,29 +86,34 @@ impl Tokens {
     pub async fn get(&self, pod: &Pod, key: &TokenKey) -> Result<(String, Timestamp), String> {
         let id = (spec::uid(pod).to_owned(), key.clone());
         let now = self.clock.now();
-        let cached = self.cache().get(&id).cloned();
-        if let Some((token, _)) = cached.as_ref().filter(|(t, came)| t.is_fresh(now, came.elapsed())) {
-            return Ok((token.text.clone(), token.refresh_at()));
-        }
-        match self.request(pod, key).await {
-            Ok(token) => {
-                let answer = (token.text.clone(), token.refresh_at());
-                self.cache().insert(id, (token, Instant::now()));
-                Ok(answer)
+        let (old, (answer, asked)) = {
+            let mut cache = self.cache();
+            let held = cache.entry(id.clone()).or_default();
+            if let Some((token, _)) =
+                held.token.as_ref().filter(|(t, asked)| t.is_fresh(now, asked.elapsed()))
+            {
+                return Ok((token.text.clone(), token.refresh_at()));
             }
-            // The old one still works: try again in a while.
-            Err(error) => match cached.filter(|(t, _)| now < t.expires) {
-                Some((token, _)) => {
-                    tracing::warn!(pod = spec::full(pod), "a token could not be renewed: {error}");
-                    let again = now.checked_add(SignedDuration::from_secs(30)).unwrap_or(now);
-                    Ok((token.text, again))
-                }
-                None => Err(error),
-            },
+            let old = held.token.as_ref().filter(|(t, _)| now < t.expires).map(|(t, _)| t.text.clone());
+            (old, held.next.get_or_insert_with(|| (self.request(pod, key), Instant::now())).clone())
+        };
+        let answer = timeout_at(asked + if old.is_some() { RENEWAL } else { FIRST }, answer).await;
+        if let (Ok(answer), Some(held)) = (&answer, self.cache().get_mut(&id)) {
+            let new = answer.clone().ok().map(|token| (token, asked));
+            *held = Held { token: new.or(held.token.take()), next: None };
+        }
+        match (answer.unwrap_or_else(|_| Err("failed to fetch token: no answer yet".into())), old) {
+            (Ok(token), _) => Ok((token.text.clone(), token.refresh_at())),
+            (Err(error), Some(old)) => {
+                tracing::warn!(pod = spec::full(pod), "a token could not be renewed: {error}");
+                Ok((old, now.checked_add(AGAIN).unwrap_or(now)))
+            }
+            (Err(error), None) => Err(error),
         }
     }
 
-    async fn request(&self, pod: &Pod, key: &TokenKey) -> Result<Token, String> {
+    /// Goes on by itself for as long as its answer is kept.
+    fn request(&self, pod: &Pod, key: &TokenKey) -> Answer {
         let account = spec::spec(pod).service_account_name.clone().filter(|n| !n.is_empty());
         let account = account.unwrap_or_else(|| "default".into());
         let request = TokenRequest {
@@ -107,13 +129,15 @@ impl Tokens {
             }),
             ..TokenRequest::default()
         };
-        let issued = self.clock.now();
-        let answer: TokenRequest = self
-            .client
-            .create_subresource::<ServiceAccount, _, _>(spec::namespace(pod), &account, "token", &request)
-            .await
-            .map_err(|e| format!("failed to fetch token: {}", e.chain()))?;
-        Token::of(answer, issued)
+        let (client, namespace, issued) =
+            (self.client.clone(), spec::namespace(pod).to_owned(), self.clock.now());
+        let asking = AbortOnDropHandle::new(tokio::spawn(async move {
+            let answer = client
+                .create_subresource::<ServiceAccount, _, _>(&namespace, &account, "token", &request)
+                .await;
+            Token::of(answer.map_err(|e| format!("failed to fetch token: {}", e.chain()))?, issued)
+        }));
+        asking.map(|ended| ended.map_err(|e| e.to_string())?).boxed().shared()
     }
 
     /// Forgets a pod's tokens.
@@ -128,7 +152,33 @@ impl Tokens {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
     use super::*;
+    use crate::slow_server;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_answer_is_not_waited_for_and_not_lost() {
+        let count = AtomicU32::new(1);
+        let client = slow_server::client(move || {
+            let token = count.fetch_add(1, Ordering::Relaxed).to_string();
+            tree::json!({"metadata": {}, "spec": {"expirationSeconds": 3600},
+                "status": {"token": token, "expirationTimestamp": "2100-01-01T00:00:00Z"}})
+        });
+        let tokens = Tokens::new(client, Arc::new(linux::time::SystemClock));
+        let (pod, key) = (Pod::default(), TokenKey { audience: String::new(), seconds: 3600 });
+        let (old, answered) = (Duration::from_secs(3000), slow_server::TIME);
+        for (pause, expect) in [
+            (old, None),
+            (answered, Some("1")),
+            (old, Some("1")),
+            (RENEWAL, Some("1")),
+            (answered, Some("2")),
+        ] {
+            tokio::time::sleep(pause).await;
+            assert_eq!(tokens.get(&pod, &key).await.ok().map(|(text, _)| text).as_deref(), expect);
+        }
+    }
 
     #[test]
     fn renewal_does_not_go_by_the_server_s_clock() {

@@ -235,11 +235,7 @@ impl Worker {
         self.follow_resize(pod, &observed);
         self.context.objects.register(pod, &self.wake);
         let known = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let was_ready = |id: &str| {
-            let all = known.container_statuses.iter().chain(&known.init_container_statuses).flatten();
-            all.filter(|s| s.ready).any(|s| s.container_id.as_deref().is_some_and(|i| i.ends_with(id)))
-        };
-        self.context.probes.sync(pod, &observed, &self.context.host_ips, was_ready, &self.wake);
+        self.context.probes.sync(pod, &observed, &self.context.host_ips, &known, &self.wake);
         let status = self.show(pod, &observed, false);
         if spec::is_terminal(status.phase.as_deref()) {
             self.stage = Stage::Terminating;

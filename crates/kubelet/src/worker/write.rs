@@ -79,14 +79,13 @@ async fn run(
                     settled.send_replace(version);
                     break;
                 }
-                // Another pod has taken its name, or it is gone.
-                Err(error) if error.is_not_found() || error.is_conflict() => {
-                    tracing::debug!(pod = spec::full(&known), "the status is not written: {}", error.chain());
-                    settled.send_replace(version);
-                    break;
-                }
                 Err(error) => {
-                    tracing::warn!(pod = spec::full(&known), "writing the status: {}", error.chain());
+                    // Mostly the pod is gone then. But only the informer is believed: a balancer or a webhook says such things too.
+                    if pause == PAUSES[0] && (error.is_not_found() || error.is_conflict()) {
+                        tracing::debug!(pod = spec::full(&known), "writing the status: {}", error.chain());
+                    } else {
+                        tracing::warn!(pod = spec::full(&known), "writing the status: {}", error.chain());
+                    }
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(PAUSES[1]);
                 }

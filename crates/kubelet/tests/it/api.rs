@@ -29,6 +29,8 @@ struct State {
     asked: BTreeMap<(String, String), usize>,
     /// Every request fails.
     down: bool,
+    /// What the next patches of pods are refused with.
+    refusals: Vec<u16>,
     /// The resource whose watches stay open and tell nothing.
     muted: String,
     /// How long the making of a pod takes. Who gives up before has made none.
@@ -151,6 +153,10 @@ impl Api {
         self.state.lock().expect("lock").down = down;
     }
 
+    pub fn refuse_patches(&self, codes: Vec<u16>) {
+        self.state.lock().expect("lock").refusals = codes;
+    }
+
     pub fn admit_pods_after(&self, time: std::time::Duration) {
         self.state.lock().expect("lock").admission = time;
     }
@@ -224,6 +230,11 @@ impl Api {
         *state.asked.entry((request.method().to_string(), at.resource.clone())).or_default() += 1;
         if state.down {
             return reply(500, &json!({}));
+        }
+        if let Some(code) =
+            state.refusals.pop_if(|_| request.method() == Method::PATCH && at.resource == "pods")
+        {
+            return reply(code, &json!({}));
         }
         drop(state);
         match *request.method() {

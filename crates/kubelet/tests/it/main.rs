@@ -303,6 +303,41 @@ async fn its_own_status_does_not_make_a_worker_try_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_last_status_outlasts_refusals() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("last").await;
+    let waits = shell("until test -e /tmp/end; do sleep 0.1; done; sleep 1");
+    node.create("p", json!({"restartPolicy": "Never", "containers": [waits]}));
+    until_ready(&node, "p").await;
+    node.api.refuse_patches([404, 409].repeat(3));
+    node.exec("p", "c", &["touch", "/tmp/end"]).await;
+    node.api.until("its end", |api| api.pod("p").filter(|pod| phase(pod) == "Succeeded")).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_stays_started_when_the_kubelet_starts_again() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("started").await;
+    let probe =
+        |command: Value| json!({"exec": {"command": command}, "periodSeconds": 1, "timeoutSeconds": 30});
+    let mut once = shell(WAIT);
+    once["startupProbe"] = probe(json!(["sh", "-c", "test ! -e /tmp/once && touch /tmp/once"]));
+    once["readinessProbe"] = probe(json!(["test", "-e", "/tmp/ready"]));
+    node.create("p", json!({"restartPolicy": "Never", "containers": [once]}));
+    node.api.until("started", |api| api.pod("p").filter(|pod| container(pod, "c")["started"] == true)).await;
+    node.stop_kubelet().await;
+    node.start_kubelet().await;
+    node.exec("p", "c", &["touch", "/tmp/ready"]).await;
+    until_ready(&node, "p").await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_container_restarts_all() {
     if !node::possible() {
         return;

@@ -1,0 +1,29 @@
+//! For tests: an API server that takes its time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Body, Client, Transport, TransportError, full_body};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use tree::Value;
+
+/// What every answer takes.
+pub(crate) const TIME: Duration = Duration::from_secs(50);
+
+struct Slow<F>(F);
+
+impl<F: Fn() -> Value + Send + Sync + 'static> Transport for Slow<F> {
+    fn send(&self, _: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+        let answer = self.0().to_string();
+        Box::pin(async move {
+            tokio::time::sleep(TIME).await;
+            Ok(Response::new(full_body(answer)))
+        })
+    }
+}
+
+pub(crate) fn client(answer: impl Fn() -> Value + Send + Sync + 'static) -> Client {
+    Client::new(Arc::new(Slow(answer)), "test")
+}
