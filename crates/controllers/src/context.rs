@@ -132,6 +132,10 @@ impl Context {
                     } else {
                         tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
                     }
+                    // Conflicts end when the informer has caught up, which not every handler tells.
+                    if error.is_conflict() {
+                        queue.add_after(item.clone(), FAR_BEHIND);
+                    }
                     match wait {
                         // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
                         Some(wait) => queue.add_after(item.clone(), wait),

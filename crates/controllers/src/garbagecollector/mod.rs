@@ -29,6 +29,9 @@ use questions::Questions;
 const DISCOVER: Duration = Duration::from_secs(30);
 /// So long the start waits for kinds that do not list.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// What comes without its owner stays so long. A controller that has not heard of the owner's end makes it again at once, and
+/// nothing else would slow the two down.
+const REPRIEVE: Duration = Duration::from_millis(500);
 /// So many absent owners are remembered.
 const ABSENT: usize = 500;
 
@@ -213,7 +216,10 @@ impl Controller {
             Event::Added(object) | Event::Updated { new: object, .. } => graph.put(gvr, object),
         };
         drop(graph);
-        self.queue_all(tasks);
+        match event {
+            Event::Added(_) => tasks.into_iter().for_each(|task| self.queue.add_after(task, REPRIEVE)),
+            _ => self.queue_all(tasks),
+        }
     }
 
     async fn sync(&self, task: Task) -> Result<()> {

@@ -276,3 +276,21 @@ async fn on_a_slow_server_the_dependents_of_a_waiting_owner_go_side_by_side() {
     assert!(!world.has("owner"));
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_is_made_again_and_again_for_an_owner_that_is_gone_is_collected_slowly() {
+    let world = World::start().await;
+    world.fake.put("configmaps", owned("n", "owner", &[]));
+    let owner = [world.owner("configmaps", "n", "owner", false)];
+    world.fake.delete("configmaps", "n", "owner", json!({}));
+    let mut made = 0;
+    for _ in 0..1000 {
+        if !world.has("again") {
+            world.fake.put("configmaps", owned("n", "again", &owner));
+            made += 1;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!((10..=20).contains(&made), "{made}");
+    world.stop().await;
+}

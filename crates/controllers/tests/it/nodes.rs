@@ -77,3 +77,23 @@ async fn a_node_is_lost_by_its_own_silence_and_not_by_the_informers() {
     assert_eq!(readiness(&world), "False");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_time_of_conflicts_is_not_followed_by_a_long_wait() {
+    let world = World::over(World::cluster(), &["node-lifecycle-controller"]).await;
+    world.fake.put("leases", json!({"metadata": {"name": "node", "namespace": "kube-node-lease"}}));
+    world.fake.edit("nodes", "", "node", |node| node["spec"]["unschedulable"] = json!(true));
+    world.fake.mute("nodes");
+    for second in 10..50 {
+        world.fake.edit("nodes", "", "node", |_| ());
+        let spec = json!({"renewTime": format!("2023-11-14T22:13:{second}.000000Z")});
+        world.fake.edit("leases", "kube-node-lease", "node", |lease| lease["spec"] = spec);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    world.fake.unmute();
+    world.fake.edit("nodes", "", "node", |node| assert!(node["spec"]["taints"].is_null()));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let node = world.fake.get("nodes", "", "node").unwrap();
+    assert_eq!(node["spec"]["taints"][0]["key"], "node.kubernetes.io/unschedulable");
+    world.stop().await;
+}
