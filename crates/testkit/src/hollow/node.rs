@@ -128,7 +128,9 @@ impl Hollow {
             let key: Key = tokio::select! {
                 biased;
                 Some((key, uid, step, done)) = ends.recv() => {
-                    known.end(uid, step, done);
+                    // Of one that has gone meanwhile nothing is remembered.
+                    let is_there = informer.store().get_key(&key).is_some_and(|pod| pod.metadata.uid.as_ref() == Some(&uid));
+                    known.end(uid, step, done && is_there);
                     key
                 }
                 Some((key, uid, gone)) = changes.recv() => {
@@ -200,7 +202,7 @@ impl Known {
 
     fn end(&mut self, uid: String, step: Step, done: bool) {
         self.busy.remove(&uid);
-        if done && step != Step::Stop {
+        if done {
             self.done.insert(uid, step);
         }
     }

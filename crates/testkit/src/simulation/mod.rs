@@ -43,6 +43,8 @@ const PATIENCE: u32 = 300;
 /// After that, and this pause, nothing may write for a while.
 const PAUSE: Duration = Duration::from_secs(15);
 const REST: Duration = Duration::from_secs(30);
+/// So many requests and changes in a minute are somebody's loop.
+const STORM: u64 = 8000;
 
 /// Without optimisation a request goes deep: everything is polled in one stack.
 const STACK: usize = 16 << 20;
@@ -106,6 +108,7 @@ fn play(seed: u64, whole: bool) -> Result<Report> {
         let ended = tokio::select! {
             biased;
             () = play.checker.broken.cancelled() => Err(anyhow!("a rule was broken")),
+            () = storm(&trace) => Err(anyhow!("more than {STORM} requests and changes in a minute")),
             ended = play.perform() => ended,
         };
         let violation = play.checker.violation().or(ended.err().map(|error| format!("{error:#}")));
@@ -114,6 +117,19 @@ fn play(seed: u64, whole: bool) -> Result<Report> {
         let (hash, lines) = (trace.hash(), trace.count());
         Ok(Report { seed, violation, hash, lines, trace: trace.lines(), took: started.elapsed() })
     })
+}
+
+/// Ends when there is one.
+async fn storm(trace: &Trace) {
+    loop {
+        let before = trace.count();
+        for _ in 0..60 {
+            sleep(Duration::from_secs(1)).await;
+            if trace.count() - before > STORM {
+                return;
+            }
+        }
+    }
 }
 
 fn staff(world: &Arc<World>) -> Vec<Arc<Process>> {
@@ -168,6 +184,7 @@ impl Play {
             throttled: some(40),
             conflict: some(60),
             lag: some(100),
+            stall: some(20),
             cut: some(30),
             gone: some(300),
         }
@@ -190,7 +207,7 @@ impl Play {
 
     /// Nothing goes wrong any more: it must become as it was asked for, and then rest.
     async fn settle(&self) -> Result<()> {
-        self.world.network.set_weather(Weather::default());
+        self.world.network.clear_up().await;
         self.processes.iter().for_each(|process| process.restore());
         for wish in self.checker.calm() {
             self.ask(wish).await?;

@@ -17,7 +17,7 @@ use client::{Body, Client, Key, Transport, TransportError, full_body};
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt, StreamBody};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
 
@@ -42,6 +42,8 @@ pub struct Weather {
     pub conflict: u32,
     /// A frame of a watch comes up to five seconds late, and all after it.
     pub lag: u32,
+    /// The same by up to seven minutes: longer than anybody waits for what it expects.
+    pub stall: u32,
     /// A watch breaks before a frame.
     pub cut: u32,
     /// A watch begins with 410.
@@ -71,6 +73,8 @@ pub struct Acts {
     deletions: BTreeMap<String, Vec<Arc<str>>>,
     /// Objects that were made, by uid, and pods that were bound, by path, without who did it having heard of it.
     unheard: BTreeSet<String>,
+    /// When the last watch that stalls goes on.
+    stalled: Option<Instant>,
 }
 
 impl Acts {
@@ -99,6 +103,11 @@ impl Acts {
         self.deletions.remove(&format!("{}/{}", change.collection, change.key.name));
     }
 
+    /// Whether a watch stalls, or did when a request that arrives now was sent.
+    pub fn is_somebody_far_behind(&self) -> bool {
+        self.stalled.is_some_and(|until| until.elapsed() <= Duration::from_secs(3))
+    }
+
     /// Whether the scheduler was never told that it has bound this pod.
     pub fn is_bound_unheard(&self, pod: &Key) -> bool {
         self.unheard.contains(&format!("/api/v1/namespaces/{}/pods/{}/binding", pod.namespace, pod.name))
@@ -125,6 +134,19 @@ impl Network {
 
     pub fn set_weather(&self, weather: Weather) {
         *lock(&self.weather) = weather;
+    }
+
+    /// Ends the bad weather, and waits for the watches that stall.
+    pub async fn clear_up(&self) {
+        self.set_weather(Weather::default());
+        let until = self.acts().stalled.unwrap_or_else(Instant::now);
+        sleep_until(until).await;
+    }
+
+    fn stall(&self) -> Instant {
+        let (until, mut acts) = (Instant::now() + self.random.millis(420_000), self.acts());
+        acts.stalled = acts.stalled.max(Some(until));
+        until
     }
 
     /// Breaks every watch.
@@ -355,7 +377,9 @@ impl Line {
             };
             let weather = if line.steady { Weather::default() } else { *lock(&line.network.weather) };
             let random = &line.network.random;
-            if random.chance(weather.lag) {
+            if random.chance(weather.stall) {
+                sleep_until(line.network.stall()).await;
+            } else if random.chance(weather.lag) {
                 sleep(random.millis(5000)).await;
             }
             if random.chance(weather.cut) {

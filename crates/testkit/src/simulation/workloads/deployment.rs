@@ -131,7 +131,9 @@ impl Workload for Deployments {
         }
         let Some(owner) = above(seen.state, old) else { return Ok(()) };
         let Some(bounds) = self.0.get_mut(owner) else { return Ok(()) };
-        if !seen.acts.deleters(change).any(|who| who.contains("replicaset-controller")) {
+        // Who has not heard that a pod is ready deletes that first, as upstream does.
+        let is_chosen = seen.acts.deleters(change).any(|who| who.contains("replicaset-controller"));
+        if !is_chosen || seen.acts.is_somebody_far_behind() {
             bounds.lost += 1;
             return Ok(());
         }
