@@ -170,13 +170,13 @@ impl Endpoint {
             .map_err(|e| self.unreadable(e))
     }
 
-    /// Posts JSON that must not get lost, whatever is answered: tries again after every failure. One try takes no longer than
-    /// `patience`.
+    /// Posts JSON that must not get lost, whatever is answered: tries again after every failure that does not blame the body.
+    /// One try takes no longer than `patience`.
     ///
     /// # Errors
     /// The last failure.
     pub async fn deliver(&self, bytes: Bytes, patience: Duration) -> Result<Bytes, Error> {
-        self.post_while(|_| true, bytes, patience).await
+        self.post_while(|failure| !matches!(failure, Error::Code(400 | 413 | 422, _)), bytes, patience).await
     }
 
     async fn post_while(
@@ -208,7 +208,9 @@ impl Endpoint {
             match (moved_to(&answer, scheme, authority), client::retry_after(&answer)) {
                 _ if answer.status().is_success() => return Ok(answer.into_body()),
                 (Some(place), _) if further.next().is_some() => target = place,
-                (_, Some(pause)) if further.next().is_some() => tokio::time::sleep(pause).await,
+                (_, Some(pause)) if pause < patience && further.next().is_some() => {
+                    tokio::time::sleep(pause).await
+                }
                 _ => return Err(self.refused("Post", &answer)),
             }
         }

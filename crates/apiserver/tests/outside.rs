@@ -597,6 +597,8 @@ async fn after_which_answers_a_review_and_a_delivery_go_on() {
         (502, plain, 1, (true, 2), (true, 2)),
         (502, plain, 9, (false, 5), (false, 5)),
         (404, plain, 1, (false, 1), (true, 2)),
+        (413, plain, 1, (false, 1), (false, 1)),
+        (503, ("retry-after", "3600"), 1, (true, 2), (true, 2)),
         (200, plain, 1, (false, 1), (true, 1)),
         (429, ("retry-after", "0"), 9, (true, 10), (true, 10)),
         (307, ("location", &own), 1, (true, 2), (true, 2)),

@@ -28,6 +28,12 @@ struct Expected {
     last_created: Option<Receipt>,
 }
 
+impl Expected {
+    fn is_open(&self) -> bool {
+        self.creations > 0 || !self.deletions.is_empty()
+    }
+}
+
 impl Expectations {
     pub(crate) fn of(pods: &Store<Pod>) -> Expectations {
         Expectations { pods: pods.clone(), by_key: Mutex::default() }
@@ -90,24 +96,21 @@ impl Expectations {
 
     /// Everything that was asked for has been seen, or has been waited for too long.
     pub(crate) fn satisfied(&self, key: &Key) -> bool {
-        self.left(key).is_none()
+        let mut all = self.lock();
+        let Some(open) = all.get(key).filter(|expected| expected.is_open()) else { return true };
+        let is_lost =
+            open.since.elapsed() >= EXPIRES && open.last_created.is_none_or(|write| self.pods.is_past(write));
+        // Only here, so that reminders go on until a sync has known it.
+        is_lost && all.remove(key).is_some()
     }
 
     /// For the end of a sync: brings the key back when what is still expected expires. Of a pod that comes and goes while
     /// the informer's connection is broken no event ever tells.
     pub(crate) fn remind(&self, key: Key, queue: &WorkQueue<Key>) {
-        if let Some(left) = self.left(&key) {
-            queue.add_after(key, left);
+        let since = self.lock().get(&key).filter(|expected| expected.is_open()).map(|open| open.since);
+        if let Some(since) = since {
+            queue.add_after(key, EXPIRES.saturating_sub(since.elapsed()).max(AGAIN));
         }
-    }
-
-    /// How much longer something is waited for.
-    fn left(&self, key: &Key) -> Option<Duration> {
-        let all = self.lock();
-        let open =
-            all.get(key).filter(|expected| expected.creations > 0 || !expected.deletions.is_empty())?;
-        let left = EXPIRES.checked_sub(open.since.elapsed()).filter(|left| !left.is_zero());
-        left.or_else(|| open.last_created.filter(|write| !self.pods.is_past(*write)).map(|_| AGAIN))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
@@ -158,6 +161,10 @@ mod tests {
         let queue = WorkQueue::new();
         expectations.remind(key.clone(), &queue);
         assert_eq!(tokio::time::timeout(2 * EXPIRES, queue.get()).await, Ok(Some(key.clone())));
+        // It has expired while a sync ran.
+        queue.done(&key);
+        expectations.remind(key.clone(), &queue);
+        assert!(tokio::time::timeout(2 * AGAIN, queue.get()).await.is_ok());
         assert!(expectations.satisfied(&key));
     }
 }

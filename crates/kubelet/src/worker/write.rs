@@ -49,7 +49,7 @@ fn revision(pod: &Pod) -> u64 {
 
 async fn run(
     client: Client,
-    desired: watch::Receiver<Desired>,
+    mut desired: watch::Receiver<Desired>,
     mut wanted: watch::Receiver<(u64, Option<PodStatus>)>,
     settled: watch::Sender<u64>,
 ) {
@@ -86,7 +86,11 @@ async fn run(
                     } else {
                         tracing::warn!(pod = spec::full(&known), "writing the status: {}", error.chain());
                     }
-                    tokio::time::sleep(pause).await;
+                    tokio::select! {
+                        biased;
+                        true = async { desired.wait_for(|desired| desired.removed).await.is_ok() } => {}
+                        () = tokio::time::sleep(pause) => {}
+                    }
                     pause = (pause * 2).min(PAUSES[1]);
                 }
             }

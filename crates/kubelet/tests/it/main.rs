@@ -332,8 +332,11 @@ async fn a_container_stays_started_when_the_kubelet_starts_again() {
     node.api.until("started", |api| api.pod("p").filter(|pod| container(pod, "c")["started"] == true)).await;
     node.stop_kubelet().await;
     node.start_kubelet().await;
+    // Time for probes, before it is ready: what is ready counts as started in any case.
+    tokio::time::sleep(Duration::from_secs(4)).await;
     node.exec("p", "c", &["touch", "/tmp/ready"]).await;
     until_ready(&node, "p").await;
+    assert!(!node.api.events("p").iter().any(|(_, message)| message.contains("Startup probe")));
     node.end().await;
 }
 
