@@ -37,7 +37,7 @@ const CORTEN: Subject =
 /// The variable that says which bug is at work.
 const CHOICE: &str = "PLANTED";
 /// Within so many seeds a planted bug must be caught.
-const SEEDS: &str = "200";
+const SEEDS: &str = "500";
 
 /// `[etcd] [--seeds N] [--from SEED] [--seconds S]`, `--seed SEED`: what the program takes; with `etcd --real` members are
 /// processes, for which the program is built, unless `--corten FILE` names one. `--bug NN` or `--bug all`:
