@@ -156,6 +156,12 @@ impl<K: Object> Informer<K> {
         handlers.push(Box::new(handler));
     }
 
+    /// Runs `read` while handlers have heard all of a list or none of it. It must be as quick as they, and not be within one.
+    pub fn between_changes<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _quiet = self.inner.kept.handlers();
+        read()
+    }
+
     /// Whether the first list is in the store and the handlers have seen it.
     pub fn has_synced(&self) -> bool {
         self.inner.kept.synced.is_cancelled()
@@ -285,6 +291,10 @@ impl<K: Object> Keeper for Kept<K> {
 
     fn reached(&self, resource_version: &str, listed: Option<Instant>) {
         self.store.reach(resource_version, listed);
+    }
+
+    fn interrupted(&self) {
+        self.store.interrupt();
     }
 }
 

@@ -26,15 +26,24 @@ pub(crate) struct Progress {
     version: u64,
     /// When the last list of the newest state was asked for. After etcd was restored, versions alone would say "behind" for long.
     listed: Option<Instant>,
+    /// When the watch ended, if nothing has come since. Later writes may be to a restored etcd, whose versions are lower.
+    interrupted: Option<Instant>,
 }
 
 impl Progress {
     pub(crate) fn reach(&mut self, resource_version: &str, listed: Option<Instant>) {
         self.version = resource_version.parse().unwrap_or(self.version);
         self.listed = listed.or(self.listed);
+        self.interrupted = None;
+    }
+
+    pub(crate) fn interrupt(&mut self) {
+        self.interrupted.get_or_insert_with(Instant::now);
     }
 
     pub(crate) fn is_past(&self, write: Receipt) -> bool {
-        self.version >= write.version || self.listed.is_some_and(|listed| listed > write.answered)
+        let is_comparable = self.interrupted.is_none_or(|since| write.answered <= since);
+        (is_comparable && self.version >= write.version)
+            || self.listed.is_some_and(|listed| listed > write.answered)
     }
 }

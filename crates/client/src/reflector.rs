@@ -48,6 +48,8 @@ pub(crate) trait Keeper: Send + Sync {
     fn changed(&self, change: Change, object: &str) -> Result<String>;
     /// All up to this version has been passed on. If it is that of a list of the newest state: when that was asked for.
     fn reached(&self, resource_version: &str, listed: Option<Instant>);
+    /// A watch has ended, or could not be opened.
+    fn interrupted(&self);
 }
 
 /// What is followed, and how it is asked for.
@@ -208,6 +210,7 @@ impl Reflector {
                 Ok::<(), Error>(())
             };
             let failed = in_time(read).await.err();
+            keeper.interrupted();
             if progressed {
                 backoff.reset();
             }

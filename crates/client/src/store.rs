@@ -86,6 +86,10 @@ impl<K: Object> Store<K> {
         self.write().progress.reach(resource_version, listed);
     }
 
+    pub(crate) fn interrupt(&self) {
+        self.write().progress.interrupt();
+    }
+
     /// Adds an index: `values` says under which values an object is found. An index of that name stays as it
     /// is, so that several users may ask for the same one.
     pub fn add_index(&self, name: &'static str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {

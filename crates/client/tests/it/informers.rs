@@ -346,3 +346,15 @@ async fn a_brief_answer_is_the_metadata_without_managed_fields() {
     }
     assert_eq!(script.asked()[2], r#"PUT /api/v1/namespaces/n/configmaps/a/status "body""#);
 }
+
+#[tokio::test(start_paused = true)]
+async fn versions_say_nothing_of_a_write_that_came_after_the_watch_ended() {
+    let write = || Receipt::of(&serde_json::from_str::<ConfigMap>(&item("a", "7")).unwrap());
+    let before = write();
+    let ended = Answer::Stream { chunks: vec![], hang: false };
+    let script = Script::new([Answer::Full(422, String::new()), list("500", &[]), ended]);
+    let informer = Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
+    let run = informer.run(CancellationToken::new());
+    tokio::time::timeout(std::time::Duration::from_secs(60), run).await.unwrap_err();
+    assert_eq!([before, write()].map(|write| informer.store().is_past(write)), [true, false]);
+}
