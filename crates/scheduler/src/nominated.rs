@@ -32,6 +32,11 @@ impl Nominated {
         }
     }
 
+    /// The node that a pod waits for, though its status may not say so yet.
+    pub fn node_of(&self, uid: Uid) -> Option<&str> {
+        self.nodes.get(&uid).map(|node| &**node)
+    }
+
     pub fn on(&self, node: &str) -> &[Arc<PodInfo>] {
         if self.by_node.is_empty() {
             return &[];

@@ -44,12 +44,17 @@ pub(crate) fn is_open(error: &client::Error) -> bool {
     matches!(error.code(), 0 | 500..)
 }
 
+/// Whether the same request may succeed later.
+pub(crate) fn may_pass(error: &client::Error) -> bool {
+    is_open(error) || matches!(error.code(), 409 | 429)
+}
+
 impl Handle {
     /// Reads an object, and tries again as long as there is no answer: for whoever must know how a write has ended.
     pub(crate) async fn read<K: Kind>(&self, key: &Key) -> client::Result<K> {
         loop {
             let read = self.client.get(&key.namespace, &key.name).await;
-            if !read.as_ref().is_err_and(is_open) || self.waiting.closed.load(Ordering::SeqCst) {
+            if !read.as_ref().is_err_and(may_pass) || self.waiting.closed.load(Ordering::SeqCst) {
                 return read;
             }
             tokio::time::sleep(PAUSE).await;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 pub use event::{Action, Change, ClusterEvent, Resource};
-pub(crate) use handle::is_open;
 pub use handle::{Handle, WaitingPods};
+pub(crate) use handle::{is_open, may_pass};
 pub use profile::{Enabled, Profile, Profiles};
 pub use rejection::{Code, Diagnosis, Rejection};
 pub use state::CycleState;

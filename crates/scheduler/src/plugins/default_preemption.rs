@@ -298,7 +298,7 @@ fn ineligible(unfit: &Unfit<'_>) -> Option<&'static str> {
     if pod.template.preemption_policy.as_deref() == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
-    let node = cluster.find(&pod.nominated_node_name)?;
+    let node = cluster.find(cluster.nominated().node_of(pod.uid).unwrap_or(&pod.nominated_node_name))?;
     let hopeless = |(id, why): (NodeId, &Rejection)| id == node.id && why.code == Code::Unresolvable;
     if diagnosis.nodes_refused().any(hopeless) {
         return None;

@@ -209,7 +209,9 @@ impl Shared {
         core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
         let unfit = Failed::unfit(&diagnosis);
-        Outcome::Refused(Failed { nominated: done.nominated, work: done.work, held: true, ..unfit })
+        // One that stays may never have been written.
+        let nominated = done.nominated.or_else(|| core.cluster.nominated().node_of(pod.uid).map(Box::from));
+        Outcome::Refused(Failed { nominated, work: done.work, held: true, ..unfit })
     }
 
     /// Takes the pod's place, on the node and with the plugins.

@@ -189,6 +189,7 @@ impl Shared {
     }
 
     fn pod_deleted(&self, core: &mut Core, pod: &Arc<PodInfo>) {
+        let nominated = core.cluster.nominated().node_of(pod.uid).map(Box::from);
         core.cluster.nominated_mut().remove(pod.uid);
         core.queue.remove(pod.uid);
         if core.cluster.is_assumed(pod.uid) {
@@ -196,7 +197,10 @@ impl Shared {
         } else if core.cluster.remove_pod(pod.uid).is_some() {
             self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod.clone()), None));
         } else {
-            self.nomination_ended(core, pod);
+            // Its status may never have told of it.
+            let mut last = PodInfo::clone(pod);
+            last.nominated_node_name = nominated.unwrap_or(last.nominated_node_name);
+            self.nomination_ended(core, &Arc::new(last));
         }
     }
 

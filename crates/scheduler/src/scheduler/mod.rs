@@ -30,6 +30,9 @@ use crate::node::Node;
 use crate::pod::{Interner, PodInfo};
 use crate::queue::{Backoff, Queue};
 
+/// How long a scheduler that ends waits for its bindings. It holds its lease meanwhile, and nobody schedules.
+const LAST_BINDINGS: Duration = Duration::from_secs(10);
+
 /// Why there is no scheduler.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -184,7 +187,7 @@ impl Scheduler {
         View { shared: self.shared.clone() }
     }
 
-    /// Schedules until `shutdown`, then waits for bindings that are under way.
+    /// Schedules until `shutdown`, then waits a little for bindings that are under way.
     #[inline(never)]
     pub fn run(self, shutdown: CancellationToken) -> futures::future::BoxFuture<'static, ()> {
         Box::pin(self.schedule(shutdown))
@@ -200,7 +203,8 @@ impl Scheduler {
         while !shutdown.is_cancelled() {
             let wake = shared.wake.notified();
             loop {
-                let (attempts, asked) = shared.decide();
+                // A new list tells first who has left a node, and then who has taken the place.
+                let (attempts, asked) = shared.pods.between_changes(|| shared.decide());
                 if attempts.is_empty() && asked.is_none() || shutdown.is_cancelled() {
                     break;
                 }
@@ -224,7 +228,7 @@ impl Scheduler {
         }
         shared.handle.waiting.close();
         bindings.close();
-        bindings.wait().await;
+        let _ = tokio::time::timeout(LAST_BINDINGS, bindings.wait()).await;
     }
 }
 

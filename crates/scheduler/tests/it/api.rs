@@ -27,6 +27,8 @@ struct Inner {
     /// Answers to the next bindings, before they succeed.
     refusals: VecDeque<(u16, &'static str)>,
     bindings: usize,
+    /// The pod whose status cannot be written.
+    unwritable: &'static str,
     silent: Silent,
     /// How long the next write to a pod's status is on its way.
     delay: Option<Duration>,
@@ -102,7 +104,12 @@ impl Inner {
             }
             ["api", "v1", "namespaces", _, "pods", name] => {
                 let key = ("pods".to_owned(), (*name).to_owned());
-                self.objects.get(&key).cloned().ok_or((404, "NotFound"))
+                let mut pod = self.objects.get(&key).cloned().ok_or((404, "NotFound"))?;
+                if request.method() == "DELETE" {
+                    pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+                    pod = self.put("pods", pod);
+                }
+                Ok(pod)
             }
             ["api", "v1", "namespaces", _, "pods", name, "binding"] => {
                 self.bindings += 1;
@@ -118,6 +125,9 @@ impl Inner {
                 Ok(json!({"kind": "Status", "status": "Success"}))
             }
             ["api", "v1", "namespaces", _, "pods", name, "status"] => {
+                if self.unwritable == *name {
+                    return Err((500, "InternalError"));
+                }
                 let key = ("pods".to_owned(), (*name).to_owned());
                 let mut pod = self.objects.get(&key).cloned().ok_or((404, "NotFound"))?;
                 let (status, changes) = (&mut pod["status"], body["status"].as_object().unwrap());
@@ -174,6 +184,11 @@ impl Api {
     /// Refuses the next binding.
     pub fn refuse(&self, code: u16, reason: &'static str) {
         self.inner.lock().unwrap().refusals.push_back((code, reason));
+    }
+
+    /// From now on the status of this pod alone cannot be written.
+    pub fn refuse_status(&self, pod: &'static str) {
+        self.inner.lock().unwrap().unwritable = pod;
     }
 
     /// The next write to a pod's status arrives so much later.

@@ -2,6 +2,7 @@
 
 mod api;
 mod devices;
+mod faults;
 mod permit;
 mod recorded;
 

@@ -13,6 +13,9 @@ use super::assumed::Assumed;
 use super::wanted::Plan;
 use crate::node::Node;
 
+/// How often a claim is looked at though nothing was heard of it, as upstream.
+const LOOK: Duration = Duration::from_secs(1);
+
 pub(super) struct Binder {
     pub client: Client,
     pub claims: Assumed<PersistentVolumeClaim>,
@@ -147,7 +150,8 @@ impl Binder {
             if self.is_bound(claim, written, node)? {
                 return Ok(());
             }
-            changed.await;
+            // A volume that has lost its `claimRef` wakes nobody.
+            let _ = tokio::time::timeout(LOOK, changed).await;
         }
     }
 
