@@ -457,12 +457,15 @@ impl Client {
         Ok(Events(stream))
     }
 
-    /// The ends of containers; an error with runtimes other than containerd.
+    /// The ends of containers; an error with runtimes other than containerd. That one answers only with the first end, so
+    /// there is no deadline.
     pub async fn exits(&self) -> Result<Exits, Error> {
         let filters = vec!["topic==\"/tasks/exit\",namespace==\"k8s.io\"".to_owned()];
         let mut events = self.events.clone();
-        let rpc = events.subscribe(events_v1::SubscribeRequest { filters });
-        Ok(Exits(self.call("Subscribe", self.timeout, rpc).await?))
+        match events.subscribe(events_v1::SubscribeRequest { filters }).await {
+            Ok(answer) => Ok(Exits(answer.into_inner())),
+            Err(status) => Err(self.explain("Subscribe", status).await),
+        }
     }
 
     /// The images that the runtime holds.

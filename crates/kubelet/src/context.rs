@@ -1,6 +1,6 @@
 //! What all parts of one kubelet share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -75,6 +75,8 @@ pub struct Context {
     pub host_ips: Vec<String>,
     pub readiness: watch::Receiver<Readiness>,
     pub eviction: crate::eviction::State,
+    /// See [`crate::Sandboxes::cut_off`].
+    pub cut_off: watch::Sender<BTreeSet<String>>,
 }
 
 impl Context {

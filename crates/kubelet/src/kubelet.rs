@@ -1,5 +1,6 @@
 //! The kubelet, put together.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::probe::Probes;
 use crate::runtime::Runtime;
 use crate::server::{self, Server};
 use crate::volumes::tokens::Tokens;
-use crate::{housekeeping, pleg, static_pods};
+use crate::{housekeeping, pleg, runtime_health, static_pods};
 
 /// Why a kubelet cannot be built.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +63,21 @@ pub struct Kubelet {
     healthz: Option<TcpListener>,
     /// Ends everything that was started while building.
     stop: CancellationToken,
+}
+
+/// For whoever keeps the pods' network, to say what the runtime cannot know.
+pub struct Sandboxes {
+    context: Arc<Context>,
+    pods: Pods,
+}
+
+impl Sandboxes {
+    /// Names all sandboxes whose addresses lead nowhere. Their pods go on as after the loss of a sandbox.
+    pub fn cut_off(&self, ids: BTreeSet<String>) {
+        if self.context.cut_off.send_replace(ids.clone()) != ids {
+            self.pods.list().iter().for_each(|pod| pod.wake.notify_one());
+        }
+    }
 }
 
 impl Kubelet {
@@ -136,12 +152,17 @@ impl Kubelet {
             host_ips,
             readiness: ready,
             eviction: Default::default(),
+            cut_off: Default::default(),
             client,
             clock,
             entropy,
             config,
         });
         Ok(Kubelet { pods: Pods::new(context.clone()), context, readiness, server, healthz, stop })
+    }
+
+    pub fn sandboxes(&self) -> Sandboxes {
+        Sandboxes { context: self.context.clone(), pods: self.pods.clone() }
     }
 
     /// Where the HTTPS server listens.
@@ -160,7 +181,7 @@ impl Kubelet {
             tasks.spawn(retry_tree(context.clone(), pods.clone(), stop.clone()));
         }
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(watch_runtime(context.clone(), readiness, stop.clone()));
+        tasks.spawn(runtime_health::run(context.clone(), readiness, stop.clone()));
         tasks.spawn(node::run(context.clone(), port, stop.clone()));
         let (watching, until) = (context.clone(), stop.clone());
         tasks.spawn(async move { watching.node.follow(until).await });
@@ -226,44 +247,6 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
                 cleaning = Some(tokio::spawn(housekeeping::run(context.clone(), pods.clone(), stop.clone())));
             },
             () = pods.changed.notified() => class_shares(&context, &pods),
-        }
-    }
-}
-
-/// A runtime that is silent for this long counts as down; upstream's.
-const RUNTIME_WITHIN: Duration = Duration::from_secs(30);
-
-/// Asks the runtime every five seconds how it is, as upstream does; more often until it is ready.
-async fn watch_runtime(context: Arc<Context>, readiness: watch::Sender<Readiness>, stop: CancellationToken) {
-    loop {
-        let asked = tokio::time::timeout(RUNTIME_WITHIN, context.runtime.client.status()).await;
-        let now = match asked.map_err(|_| format!("no answer within {} s", RUNTIME_WITHIN.as_secs())) {
-            Ok(Ok(answer)) => {
-                let conditions = answer.status.unwrap_or_default().conditions;
-                let of = |name: &str| match conditions.iter().find(|c| c.r#type == name) {
-                    Some(c) if c.status => Ok(()),
-                    Some(c) => Err(format!(
-                        "container runtime network not ready: {name}={} reason:{} message:{}",
-                        c.status, c.reason, c.message
-                    )),
-                    None => Err(format!("container runtime condition {name} is not set")),
-                };
-                Readiness { runtime: of("RuntimeReady"), network: of("NetworkReady") }
-            }
-            Ok(Err(error)) => Readiness::down(&error.to_string()),
-            Err(silent) => Readiness::down(&silent),
-        };
-        let all = now.runtime.is_ok() && now.network.is_ok();
-        readiness.send_if_modified(|old| {
-            let modified = *old != now;
-            *old = now;
-            modified
-        });
-        let period = if all { Duration::from_secs(5) } else { Duration::from_millis(100) };
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(period) => {}
         }
     }
 }

@@ -29,6 +29,7 @@ pub mod pod;
 mod pods;
 mod probe;
 mod runtime;
+mod runtime_health;
 mod server;
 #[cfg(test)]
 mod slow_server;
@@ -39,5 +40,5 @@ mod worker;
 
 pub use config::Config;
 pub use images::origins::note_import;
-pub use kubelet::{Error, Kubelet};
+pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use server::{TlsError, log_options, query};

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::pod::observed::{self, State};
 use crate::pods::Pods;
 use crate::runtime::Overview;
 
@@ -18,9 +19,15 @@ const POLL_WITH_EVENTS: Duration = Duration::from_secs(10);
 /// When to look after an event: the runtime's own books follow a moment later, and now and then much later.
 const LOOKS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(150), Duration::from_millis(15)];
 
-/// Pods whose sandboxes or containers differ between two overviews.
+/// Pods whose sandboxes or containers differ between two overviews. A container that is only made does not count: its
+/// worker, whose start of it has failed, would try again at once.
 pub fn changed(old: &BTreeMap<String, Overview>, new: &BTreeMap<String, Overview>) -> Vec<String> {
-    let differs = |uid: &&String| old.get(*uid) != new.get(*uid);
+    let is_begun = |(_, state): &(&String, &i32)| observed::state(**state) != State::Created;
+    let same = |(a, b): (&Overview, &Overview)| {
+        a.sandboxes == b.sandboxes
+            && a.containers.iter().filter(is_begun).eq(b.containers.iter().filter(is_begun))
+    };
+    let differs = |uid: &&String| !old.get(*uid).zip(new.get(*uid)).is_some_and(same);
     let gone = old.keys().filter(|uid| !new.contains_key(*uid));
     new.keys().filter(differs).chain(gone).cloned().collect()
 }
@@ -83,15 +90,24 @@ fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
 /// Follows containerd's own events, as long as it is one.
 async fn listen(context: Arc<Context>, sender: mpsc::Sender<Told>, shutdown: CancellationToken) {
     while !shutdown.is_cancelled() {
-        if let Ok(mut exits) = context.runtime.client.exits().await {
+        let mut subscribing = std::pin::pin!(context.runtime.client.exits());
+        let subscribed = match tokio::time::timeout(POLL, &mut subscribing).await {
+            Ok(answer) => answer,
+            // A refusal would have come at once.
+            Err(_) => {
+                let _ = sender.send(Told::Listening(true)).await;
+                subscribing.await
+            }
+        };
+        if let Ok(mut exits) = subscribed {
             let _ = sender.send(Told::Listening(true)).await;
             while let Ok(true) = exits.next().await {
                 if sender.send(Told::Exit).await.is_err() {
                     return;
                 }
             }
-            let _ = sender.send(Told::Listening(false)).await;
         }
+        let _ = sender.send(Told::Listening(false)).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
@@ -108,6 +124,9 @@ mod tests {
         let new =
             BTreeMap::from([("a".to_owned(), pod(1)), ("b".to_owned(), pod(2)), ("d".to_owned(), pod(0))]);
         assert_eq!(changed(&old, &new), ["b", "d", "c"]);
+        let only = |pod| BTreeMap::from([("a".to_owned(), pod)]);
+        assert!(changed(&only(Overview::default()), &only(pod(0))).is_empty());
+        assert_eq!(changed(&only(pod(0)), &only(pod(2))), ["a"]);
     }
 
     #[test]

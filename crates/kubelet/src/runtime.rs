@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use cri::v1;
+use tokio::time::Instant;
 
 use crate::logs;
 use crate::pod::labels;
@@ -20,6 +22,8 @@ pub struct Runtime {
     pub client: cri::Client,
     pod_logs_dir: PathBuf,
     known: Mutex<BTreeMap<String, Known>>,
+    /// When the first overview was asked for that has not come.
+    unlisted: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -41,7 +45,7 @@ pub struct Overview {
 
 impl Runtime {
     pub fn new(client: cri::Client, pod_logs_dir: PathBuf) -> Runtime {
-        Runtime { client, pod_logs_dir, known: Mutex::default() }
+        Runtime { client, pod_logs_dir, known: Mutex::default(), unlisted: Mutex::default() }
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
@@ -114,10 +118,21 @@ impl Runtime {
         out
     }
 
+    /// For how long [`Runtime::overview`] has failed or hung.
+    pub fn unlisted(&self) -> Duration {
+        self.unlisted_since().map(|since| since.elapsed()).unwrap_or_default()
+    }
+
+    fn unlisted_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.unlisted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// All pods that a kubelet has made, by uid.
     pub async fn overview(&self) -> Result<BTreeMap<String, Overview>, cri::Error> {
+        self.unlisted_since().get_or_insert_with(Instant::now);
         let (sandboxes, containers) =
             tokio::try_join!(self.client.list_pod_sandboxes(None), self.client.list_containers(None))?;
+        *self.unlisted_since() = None;
         let mut out: BTreeMap<String, Overview> = BTreeMap::new();
         for s in sandboxes {
             let Some(uid) = s.labels.get(labels::POD_UID) else { continue };

@@ -16,7 +16,11 @@ use std::io;
 use std::net::Ipv6Addr;
 use std::os::fd::AsRawFd;
 use std::process::Stdio;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+
+/// An `nft` that takes longer hangs, and is killed.
+const WITHIN: Duration = Duration::from_secs(300);
 
 /// Address family of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +48,8 @@ pub struct Listing {
     pub chains: BTreeMap<String, usize>,
     /// Set or map to the keys of its elements; concatenations joined by ` . `.
     pub sets: BTreeMap<String, BTreeSet<String>>,
+    /// Such as `dormant`, which switches it off.
+    pub has_flags: bool,
 }
 
 /// Applies `script` in the calling thread's network namespace, all or nothing.
@@ -151,11 +157,17 @@ async fn nft(args: &[&str], input: &str, doing: &str) -> Result<String> {
         }
         Ok::<(), io::Error>(())
     };
-    let (written, output) = tokio::join!(write, child.wait_with_output());
+    let ended = tokio::time::timeout(WITHIN, async { tokio::join!(write, child.wait_with_output()) }).await;
+    let (written, output) = ended.map_err(|late| fail(late.into()))?;
     let output = output.map_err(fail)?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(Error::new(doing, io::Error::other(shorten(said.trim()))));
+        let why = if said.trim().is_empty() {
+            format!("nft ended with {}", output.status)
+        } else {
+            shorten(said.trim())
+        };
+        return Err(Error::new(doing, io::Error::other(why)));
     }
     written.map_err(fail)?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -185,6 +197,9 @@ fn string(value: &serde_json::Value, key: &str) -> Option<String> {
 fn parse_listing(text: &str, doing: &str) -> Result<Listing> {
     let mut listing = Listing::default();
     for object in objects(text, doing)? {
+        if let Some(flags) = object.pointer("/table/flags") {
+            listing.has_flags = flags.as_array().is_none_or(|flags| !flags.is_empty());
+        }
         if let Some(name) = object.get("chain").and_then(|c| string(c, "name")) {
             listing.chains.entry(name).or_default();
         }

@@ -68,6 +68,12 @@ fn keep_alive(socket: &impl AsFd, silence: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether no interface of this machine has the address.
+pub fn is_foreign(address: std::net::IpAddr) -> bool {
+    std::net::UdpSocket::bind((address, 0))
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 #[cfg(test)]
 mod tests {
     use nix::sys::socket::getsockopt;

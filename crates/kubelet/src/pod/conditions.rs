@@ -1,6 +1,7 @@
 //! The conditions that the kubelet writes into a pod's status.
 
 use api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
+use api::meta::v1::Time;
 
 use super::observed::Observed;
 use super::{plan, spec};
@@ -40,6 +41,22 @@ pub fn conditions(
         c.observed_generation = pod.metadata.generation;
     }
     all
+}
+
+/// Sets `Ready` and `ContainersReady` anew, unless they tell of the pod's end.
+pub fn renew_readiness(pod: &Pod, all: &mut [PodCondition], statuses: &[ContainerStatus], now: &Time) {
+    let containers = containers_ready(pod, statuses, "Running");
+    let gates = spec::status(pod).conditions.as_deref().unwrap_or_default();
+    for new in [ready(pod, &containers, gates), containers] {
+        let Some(old) = all.iter_mut().find(|old| old.type_ == new.type_) else { continue };
+        if matches!(old.reason.as_deref(), Some("PodFailed" | "PodCompleted")) {
+            continue;
+        }
+        if old.status != new.status {
+            old.last_transition_time = Some(now.clone());
+        }
+        (old.status, old.reason, old.message) = (new.status, new.reason, new.message);
+    }
 }
 
 fn condition(type_: &str, holds: bool, reason: &str, message: String) -> PodCondition {

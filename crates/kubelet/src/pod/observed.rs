@@ -54,6 +54,13 @@ pub struct Container {
     pub recursive_read_only: Vec<String>,
 }
 
+impl Sandbox {
+    /// Dead, and still on the network. After a reboot none is, though its address is still taken.
+    pub fn lingers(&self) -> bool {
+        !self.ready && !self.ips.is_empty()
+    }
+}
+
 impl Observed {
     /// The newest container of a name.
     pub fn container(&self, name: &str) -> Option<&Container> {

@@ -66,6 +66,12 @@ impl Plan {
         *self == Plan { sandbox_id: self.sandbox_id.clone(), ..Plan::default() }
     }
 
+    /// Whether nothing runs, and nothing ever will. Upstream leaves such a pod `Pending`, and its Job waiting.
+    pub fn is_dead_end(&self, observed: &Observed) -> bool {
+        let is_down = observed.ready_sandbox().is_none() && !observed.has_running();
+        is_down && self.kill_pod && self.create_sandbox.is_none()
+    }
+
     /// Whether what is killed may be left to the next plan. That one knows only the exit code, and would take a
     /// container for one that has ended by itself: for good, or so that all are restarted.
     pub fn starts_can_wait(&self, pod: &Pod) -> bool {

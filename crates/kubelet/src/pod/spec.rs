@@ -94,6 +94,11 @@ pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
+/// Whether this names an init container that is no sidecar. Those have no probes.
+pub fn is_plain_init(pod: &Pod, name: &str) -> bool {
+    init_containers(pod).iter().any(|c| c.name == name && !is_sidecar(c))
+}
+
 /// The ephemeral containers as ordinary ones.
 pub fn ephemeral_containers(pod: &Pod) -> Vec<Container> {
     let convert = |c: &api::core::v1::EphemeralContainer| Container {

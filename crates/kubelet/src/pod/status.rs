@@ -200,6 +200,31 @@ pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -
     out
 }
 
+/// Brings a status up to date in what probes decide, without a look at the runtime. Answers whether that has changed it.
+pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Timestamp) -> bool {
+    let (mut all, mut changed) = (Vec::new(), false);
+    for c in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
+        if c.state.as_ref().is_some_and(|state| state.running.is_some())
+            && !spec::is_plain_init(pod, &c.name)
+            && let Some((_, id)) = c.container_id.as_deref().and_then(|id| id.split_once("://"))
+        {
+            let results = (Some(probed.started.contains(id)), probed.ready.contains(id));
+            changed |= (c.started, c.ready) != results;
+            (c.started, c.ready) = results;
+        }
+        all.push(c.clone());
+    }
+    if changed {
+        conditions::renew_readiness(
+            pod,
+            status.conditions.as_deref_mut().unwrap_or_default(),
+            &all,
+            &seconds(now),
+        );
+    }
+    changed
+}
+
 /// The restart count for the next life of a container that the runtime has forgotten. `by_log` is what its logs tell,
 /// but a life that was never started has left none: the count does not fall below the one that is shown.
 pub fn count_of_forgotten(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
@@ -207,7 +232,7 @@ pub fn count_of_forgotten(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
     all.filter(|s| s.name == name).map(|s| s.restart_count).fold(by_log, i32::max)
 }
 
-/// The pod's addresses. One that has ended still shows those that it had.
+/// The pod's addresses. One that has ended still shows those that it had, and so does one whose containers outlive their sandbox.
 fn addresses(input: &Input, phase: &str) -> Vec<String> {
     let mut before: Vec<String> = input.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
     if spec::host_network(input.pod) {
@@ -215,7 +240,9 @@ fn addresses(input: &Input, phase: &str) -> Vec<String> {
         return sorted_ips(&before, &before);
     }
     let now = sorted_ips(input.observed.ips(), input.host_ips);
-    if now.is_empty() && (input.terminal || spec::is_terminal(Some(phase))) { before } else { now }
+    let outlive = input.observed.has_running() && input.observed.ready_sandbox().is_none();
+    let keeps = input.terminal || spec::is_terminal(Some(phase)) || outlive;
+    if now.is_empty() && keeps { before } else { now }
 }
 
 /// What was never seen to end counts as failed, once no container will be started any more. Containers that the

@@ -7,8 +7,6 @@ pub mod run;
 pub mod state;
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::net::{IpAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -99,9 +97,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 /// Where a pod on the node's network is reached. Behind NAT, or after a move, the node goes by an address that the
 /// machine does not have: a probe sent there would leave the machine, and fail a healthy container.
 fn on_this_machine(node_ip: &str) -> &str {
-    let is_foreign =
-        |ip: IpAddr| UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
-    if node_ip.parse::<IpAddr>().is_ok_and(is_foreign) { "127.0.0.1" } else { node_ip }
+    if node_ip.parse().is_ok_and(linux::tcp::is_foreign) { "127.0.0.1" } else { node_ip }
 }
 
 impl Probes {
@@ -129,9 +125,7 @@ impl Probes {
                 continue;
             }
             let Some(container) = spec::container(pod, &seen.name) else { continue };
-            let regular_init =
-                spec::init_containers(pod).iter().any(|c| c.name == seen.name && !spec::is_sidecar(c));
-            if regular_init {
+            if spec::is_plain_init(pod, &seen.name) {
                 continue;
             }
             let mut all = shown.container_statuses.iter().chain(&shown.init_container_statuses).flatten();

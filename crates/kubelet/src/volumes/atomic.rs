@@ -56,6 +56,11 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
     Ok(true)
 }
 
+/// Whether `dir` has a whole set of files, however old.
+pub fn is_written(dir: &Path) -> bool {
+    dir.join(DATA).exists()
+}
+
 fn fill(base: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
     set(base, 0o755, None, group)?;
     for (path, file) in files {

@@ -7,6 +7,7 @@
 mod admit;
 mod claims;
 mod evict;
+mod readiness;
 mod resize;
 mod sandbox;
 mod start;
@@ -33,6 +34,9 @@ use write::Writer;
 
 /// A sync that failed is repeated after this time.
 const RETRY: Duration = Duration::from_secs(2);
+/// So often. Then upstream's pause: each try may run a hook, or cost an address.
+const QUICK_RETRIES: u32 = 3;
+const SLOW_RETRY: Duration = Duration::from_secs(10);
 
 /// What is wanted of a pod.
 #[derive(Debug, Clone)]
@@ -88,6 +92,8 @@ enum Step {
     Again,
     /// Sleep until something happens, at most this long.
     Wait(Duration),
+    /// The same after deeds that have failed, and for longer if they keep failing.
+    Failed,
     /// Nothing is left of the pod.
     Gone,
 }
@@ -96,6 +102,8 @@ pub struct Worker {
     context: Arc<Context>,
     desired: watch::Receiver<Desired>,
     wake: Arc<Notify>,
+    /// Told when a probe has another result.
+    probed: Arc<Notify>,
     stage: Stage,
     writer: Writer,
     shown: Arc<Mutex<PodStatus>>,
@@ -113,6 +121,8 @@ pub struct Worker {
     paused_until: Option<Instant>,
     /// Held while the runtime makes something. A call that is broken off leaves a killed shim, and a container that failed for no reason.
     making: Arc<tokio::sync::Mutex<()>>,
+    /// The sandboxes that this worker has stopped. Each stop runs the network plugins.
+    stopped: Mutex<Vec<String>>,
     /// What the events said last about volumes, so as not to repeat it.
     complaint: String,
     /// Whether the node has taken the pod.
@@ -134,6 +144,7 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         context,
         desired: receiver,
         wake,
+        probed: Arc::default(),
         stage: Stage::Running,
         shown,
         reasons: Reasons::new(),
@@ -144,13 +155,19 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         next: None,
         paused_until: None,
         making: Arc::default(),
+        stopped: Mutex::default(),
         complaint: String::new(),
         admitted: false,
         cleaned: false,
         resizing: None,
     };
     tokio::spawn(async move {
-        worker.run().await;
+        let readiness = worker.follow_probes();
+        tokio::select! {
+            biased;
+            () = readiness => {}
+            () = worker.run() => {}
+        }
         done();
     });
     handle
@@ -158,6 +175,7 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
 
 impl Worker {
     async fn run(mut self) {
+        let mut failures = 0u32;
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.heed_eviction(&desired);
@@ -169,7 +187,10 @@ impl Worker {
                 Stage::Terminating => self.terminate(&desired).await,
                 Stage::Terminated => self.finish(&desired).await,
             };
+            failures = if matches!(step, Step::Failed) { failures.saturating_add(1) } else { 0 };
             let wait = match step {
+                Step::Failed if failures <= QUICK_RETRIES => RETRY,
+                Step::Failed => SLOW_RETRY,
                 Step::Again => continue,
                 Step::Gone => break,
                 Step::Wait(wait) => wait,
@@ -224,7 +245,7 @@ impl Worker {
     /// One look, one plan, its deeds.
     async fn sync(&mut self, desired: &Desired) -> Step {
         let observed = match self.observe(&desired.pod).await {
-            Ok(observed) => observed,
+            Ok(observed) => self.without_dead_addresses(&desired.pod, observed),
             Err(step) => return step,
         };
         if let Err(step) = self.admit(&desired.pod, &observed).await {
@@ -235,7 +256,7 @@ impl Worker {
         self.follow_resize(pod, &observed);
         self.context.objects.register(pod, &self.wake);
         let known = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.context.probes.sync(pod, &observed, &self.context.host_ips, &known, &self.wake);
+        self.context.probes.sync(pod, &observed, &self.context.host_ips, &known, &self.probed);
         let status = self.show(pod, &observed, false);
         if spec::is_terminal(status.phase.as_deref()) {
             self.stage = Stage::Terminating;
@@ -260,6 +281,13 @@ impl Worker {
         }
 
         let mut plan = plan::plan(pod, &observed, &self.context.probes.healths(uid));
+        if plan.is_dead_end(&observed) && status.phase.as_deref() == Some("Pending") {
+            let message =
+                "The sandbox ended before all containers had started, and the pod is never restarted";
+            self.context.events.pod(pod, true, "SandboxLost", message);
+            self.stage = Stage::Terminating;
+            return Step::Again;
+        }
         if let Some(resizing) = &self.resizing {
             resizing.plan(pod, &observed, &mut plan);
         }
@@ -280,7 +308,9 @@ impl Worker {
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(pod = spec::full(pod), "{error}");
-                return Step::Wait(RETRY);
+                // Nothing wakes a pod that waits for the network.
+                let waits = self.context.readiness.borrow().network.is_err();
+                return if waits { Step::Wait(RETRY) } else { Step::Failed };
             }
         }
         self.collect(&observed).await;

@@ -1,4 +1,6 @@
-//! From which of the runtime's handlers a pod gets its sandbox.
+//! A pod's sandbox: which of the runtime's handlers makes it, whether it is still connected, and its end.
+
+use std::sync::PoisonError;
 
 use api::core::v1::Pod;
 use api::node::v1::RuntimeClass;
@@ -6,9 +8,57 @@ use cri::v1;
 
 use super::Worker;
 use crate::images::describe;
+use crate::pod::observed::{Observed, Sandbox};
 use crate::pod::spec;
 
 impl Worker {
+    /// A sandbox that is cut off counts as one without an address, which the plan replaces.
+    pub(super) fn without_dead_addresses(&self, pod: &Pod, mut observed: Observed) -> Observed {
+        let cut_off = self.context.cut_off.borrow();
+        for sandbox in observed.sandboxes.iter_mut().filter(|s| s.ready && cut_off.contains(&s.id)) {
+            let ips = std::mem::take(&mut sandbox.ips).join(", ");
+            let message =
+                format!("{ips} leads nowhere: the node has another pod range, or its bridge was deleted");
+            self.context.events.pod(pod, true, "NetworkLost", &message);
+        }
+        observed
+    }
+
+    /// Stops each of those `which` once. The error is that of the last one that failed.
+    pub(super) async fn stop_sandboxes(
+        &self,
+        observed: &Observed,
+        which: fn(&Sandbox) -> bool,
+    ) -> Result<(), cri::Error> {
+        let stopped = || self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
+        stopped().retain(|id| observed.sandboxes.iter().any(|s| s.id == *id && !s.ready));
+        let mut result = Ok(());
+        for sandbox in &observed.sandboxes {
+            if !which(sandbox) || stopped().contains(&sandbox.id) {
+                continue;
+            }
+            match self.context.runtime.client.stop_pod_sandbox(&sandbox.id).await {
+                Err(error) if !error.is_not_found() => result = Err(error),
+                _ => stopped().push(sandbox.id.clone()),
+            }
+        }
+        result
+    }
+
+    /// A sandbox that has died holds its address and its ports on the host until it is stopped. Answers whether that went well.
+    /// No pod waits for it: after a power cut the plugins may refuse for ever (containerd#8197).
+    pub(super) async fn release_dead(
+        &self,
+        pod: &Pod,
+        observed: &Observed,
+        which: fn(&Sandbox) -> bool,
+    ) -> bool {
+        let stopped = self.stop_sandboxes(observed, which).await;
+        stopped
+            .inspect_err(|error| tracing::warn!(pod = spec::full(pod), "giving an address back: {error}"))
+            .is_ok()
+    }
+
     /// Makes a sandbox with the handler of the pod's RuntimeClass, and answers with its id.
     pub(super) async fn run_sandbox(
         &self,

@@ -57,8 +57,10 @@ impl Worker {
                 return Err(message);
             }
         }
-        let facts_ips = observed.ips().to_vec();
-        self.prepare(pod, facts_ips).await?;
+        if observed.ready_sandbox().is_some() && self.volumes.is_empty() {
+            self.adopt_files(pod);
+        }
+        self.prepare(pod, observed.ips().to_vec()).await?;
         let mut done = false;
         if plan.kill_pod {
             if plan.create_sandbox.is_some() && plan.sandbox_id.is_some() {
@@ -71,6 +73,10 @@ impl Worker {
             }
             let grace = spec::grace_seconds(pod);
             self.kill_all(pod, observed, grace).await.map_err(|e| describe(&e))?;
+            if let (Some(cgroups), Some(_)) = (&self.context.cgroups, &plan.sandbox_id) {
+                // The runtime takes the processes of a shim that was killed for dead. They would run beside their successors.
+                let _ = cgroups.kill(&self.context.tree.pod(pod));
+            }
             done |= observed.has_running() || observed.sandboxes.iter().any(|s| s.ready);
         }
         for kill in &plan.kill {
@@ -399,6 +405,17 @@ impl Worker {
         }
         self.complaint = complaint;
         made.map(drop)
+    }
+
+    /// Takes over the files that an earlier kubelet has written for a pod which still runs.
+    fn adopt_files(&mut self, pod: &Pod) {
+        let all = spec::spec(pod).volumes.iter().flatten();
+        for volume in all.filter(|volume| volumes::sort(volume).is_some_and(volumes::Sort::is_files)) {
+            let path = volumes::path(&self.context.config.root_dir, pod, volume);
+            if let Some(path) = path.filter(|path| volumes::atomic::is_written(path)) {
+                self.volumes.insert(volume.name.clone(), path);
+            }
+        }
     }
 
     /// No volume waits for another: a token is renewed though a config map has gone. Files that were written once stay as they

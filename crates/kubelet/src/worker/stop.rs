@@ -11,7 +11,7 @@ use futures::future::join_all;
 use super::{Desired, RETRY, Stage, Step, Worker};
 use crate::lifecycle;
 use crate::log_rotation::files;
-use crate::pod::observed::{Container, Observed, State};
+use crate::pod::observed::{Container, Observed, Sandbox, State};
 use crate::pod::plan::Why;
 use crate::pod::{restart_all, spec};
 
@@ -99,13 +99,8 @@ impl Worker {
                 self.kill(pod, c, &message(c), left).await?;
             }
         }
-        for sandbox in observed.sandboxes.iter().filter(|s| s.ready) {
-            match self.context.runtime.client.stop_pod_sandbox(&sandbox.id).await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
+        self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
+        self.stop_sandboxes(observed, |sandbox| sandbox.ready).await
     }
 
     /// Stops a pod's containers without grace and removes them, so that all of them begin anew.
@@ -149,25 +144,20 @@ impl Worker {
         };
         self.context.probes.quiet(&uid);
         self.show(&pod, &observed, false);
-        if observed.has_running() || observed.sandboxes.iter().any(|s| s.ready) {
+        let ends_now = !spec::is_terminal(spec::status(&pod).phase.as_deref());
+        if ends_now || observed.has_running() || observed.sandboxes.iter().any(|s| s.ready) {
             let grace = desired.grace();
             let mut shorter = self.desired.clone();
-            let mut stopping = std::pin::pin!(self.kill_all(&pod, &observed, grace));
-            let stopped = loop {
-                tokio::select! {
-                    biased;
-                    // Deleted once more, with less grace.
-                    _ = shorter.wait_for(|d| d.grace() < grace) => return Step::Again,
-                    stopped = &mut stopping => break stopped,
-                    () = self.wake.notified() => {}
-                }
-                // Services use a pod that drains for as long as it is ready.
-                self.show(&pod, &observed, false);
+            let stopped = tokio::select! {
+                biased;
+                // Deleted once more, with less grace.
+                _ = shorter.wait_for(|d| d.grace() < grace) => return Step::Again,
+                stopped = self.kill_all(&pod, &observed, grace) => stopped,
             };
             if let Err(error) = stopped {
                 let text = crate::images::describe(&error);
                 self.context.events.pod(&pod, true, "FailedKillPod", &format!("error killing pod: {text}"));
-                return Step::Wait(RETRY);
+                return Step::Failed;
             }
         }
         self.context.probes.remove(&uid);
@@ -207,6 +197,10 @@ impl Worker {
         }
         let deleted = pod.metadata.deletion_timestamp.is_some();
         if !deleted && !desired.removed {
+            let Ok(observed) = self.observe(&pod).await else { return Step::Failed };
+            if !self.release_dead(&pod, &observed, Sandbox::lingers).await {
+                return Step::Failed;
+            }
             // Its containers are kept for their logs.
             return Step::Wait(Duration::from_secs(3600));
         }
@@ -261,8 +255,8 @@ impl Worker {
             client.remove_container(&container.id).await.map_err(|e| e.to_string())?;
             self.unlink(pod, container);
         }
+        self.stop_sandboxes(&observed, |_| true).await.map_err(|e| e.to_string())?;
         for sandbox in &observed.sandboxes {
-            client.stop_pod_sandbox(&sandbox.id).await.map_err(|e| e.to_string())?;
             client.remove_pod_sandbox(&sandbox.id).await.map_err(|e| e.to_string())?;
         }
         self.context.runtime.forget(uid);
@@ -299,6 +293,7 @@ impl Worker {
                 Err(error) => tracing::debug!("removing a dead container: {error}"),
             }
         }
+        self.release_dead(&pod, observed, Sandbox::lingers).await;
         for sandbox in observed.sandboxes.iter().skip(1).filter(|s| !s.ready) {
             if !observed.containers.iter().any(|c| c.sandbox_id == sandbox.id) {
                 let _ = client.remove_pod_sandbox(&sandbox.id).await;

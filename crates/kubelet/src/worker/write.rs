@@ -12,6 +12,7 @@ use crate::pod::{spec, status};
 /// The first and the longest pause after a failed write.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
+#[derive(Clone)]
 pub struct Writer {
     wanted: watch::Sender<(u64, Option<PodStatus>)>,
     /// The newest version that needs no writing any more.

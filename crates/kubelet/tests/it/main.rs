@@ -1,6 +1,7 @@
 //! The kubelet against a real containerd and an API in memory.
 
 mod api;
+mod faults;
 mod node;
 mod reserved;
 

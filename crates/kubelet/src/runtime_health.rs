@@ -1,0 +1,93 @@
+//! Whether the runtime can run pods, for the node's Ready condition. The times are upstream's.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cri::v1;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::{Context, Readiness};
+
+/// A runtime that gives no answer for this long counts as down. A node that is not ready takes all its pods out of their
+/// Services, which a restart of the runtime must not.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// The same for one that answers, but does not list its containers.
+const LIST_WITHIN: Duration = Duration::from_secs(180);
+
+/// Asks every five seconds; more often until all is ready.
+pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, stop: CancellationToken) {
+    let mut unanswered = None;
+    loop {
+        let since = *unanswered.get_or_insert_with(Instant::now);
+        let answer = match tokio::time::timeout(ANSWER_WITHIN, context.runtime.client.status()).await {
+            Ok(Ok(answer)) => {
+                unanswered = None;
+                Ok(own_word(&answer.status.unwrap_or_default().conditions))
+            }
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("no answer within {} s", ANSWER_WITHIN.as_secs())),
+        };
+        let is_well = answer.as_ref().is_ok_and(|said| said.runtime.is_ok() && said.network.is_ok());
+        let now = judge(&readiness.borrow(), answer, since.elapsed(), context.runtime.unlisted());
+        let period = if is_well { Duration::from_secs(5) } else { Duration::from_millis(100) };
+        readiness.send_if_modified(|old| std::mem::replace(old, now) != *old);
+        if stop.run_until_cancelled(tokio::time::sleep(period)).await.is_none() {
+            return;
+        }
+    }
+}
+
+fn own_word(conditions: &[v1::RuntimeCondition]) -> Readiness {
+    let of = |name: &str| match conditions.iter().find(|c| c.r#type == name) {
+        Some(c) if c.status => Ok(()),
+        Some(c) => Err(format!(
+            "container runtime network not ready: {name}={} reason:{} message:{}",
+            c.status, c.reason, c.message
+        )),
+        None => Err(format!("container runtime condition {name} is not set")),
+    };
+    Readiness { runtime: of("RuntimeReady"), network: of("NetworkReady") }
+}
+
+/// `unanswered` and `unlisted` are for how long those have been tried in vain.
+fn judge(
+    old: &Readiness,
+    answer: Result<Readiness, String>,
+    unanswered: Duration,
+    unlisted: Duration,
+) -> Readiness {
+    match answer {
+        Err(_) if old.runtime.is_ok() && unanswered < ANSWER_WITHIN => old.clone(),
+        Err(why) => Readiness::down(&why),
+        Ok(said) if unlisted < LIST_WITHIN => said,
+        Ok(said) => {
+            // Alerts match on the first words.
+            let why = "PLEG is not healthy: the container runtime does not list its containers";
+            Readiness { runtime: said.runtime.and(Err(why.into())), ..said }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_count_when_they_last() {
+        let (well, down) = (Readiness { runtime: Ok(()), network: Ok(()) }, Readiness::down("before"));
+        for (old, answers, unanswered, unlisted, expect) in [
+            (&well, false, 29, 0, "well"),
+            (&well, false, 30, 0, "container runtime is down: refused"),
+            (&down, false, 0, 0, "container runtime is down: refused"),
+            (&down, true, 99, 179, "well"),
+            (&well, true, 0, 180, "PLEG is not healthy"),
+        ] {
+            let answer = if answers { Ok(well.clone()) } else { Err("refused".into()) };
+            let now = judge(old, answer, Duration::from_secs(unanswered), Duration::from_secs(unlisted));
+            let said = now.runtime.err().unwrap_or("well".into());
+            assert!(said.starts_with(expect), "{said} for {expect}");
+        }
+    }
+}

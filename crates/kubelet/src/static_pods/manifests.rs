@@ -1,0 +1,231 @@
+//! From files to pods.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api::core::v1::Pod;
+use sha2::{Digest, Sha256};
+
+use super::is_namesake;
+use crate::pod::{manifest, spec};
+
+const SOURCE: &str = "file";
+
+/// A directory of manifests, or a single one.
+pub struct Manifests {
+    path: PathBuf,
+    node_name: String,
+    /// What was read last. It holds while a file cannot be read: a lack of descriptors must not end the control plane.
+    files: BTreeMap<PathBuf, Vec<u8>>,
+}
+
+impl Manifests {
+    pub fn new(path: PathBuf, node_name: &str) -> Manifests {
+        Manifests { path, node_name: node_name.into(), files: BTreeMap::new() }
+    }
+
+    /// The pods by uid. A file that is no valid pod is said in the log and passed over, and so is one whose pod's name an
+    /// earlier file has: mostly a copy that was left there.
+    pub fn read(&mut self) -> BTreeMap<String, Arc<Pod>> {
+        self.refresh();
+        let mut out: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
+        for (path, bytes) in &self.files {
+            let text = str::from_utf8(bytes).map_err(|e| e.to_string());
+            let why = match text.and_then(|text| parse(text, &self.node_name)) {
+                Ok(pod) if out.values().any(|other| is_namesake(other, &pod)) => {
+                    format!("another file has a pod {}", spec::name(&pod))
+                }
+                Ok(pod) => {
+                    out.insert(spec::uid(&pod).to_owned(), Arc::new(pod));
+                    continue;
+                }
+                Err(why) => why,
+            };
+            tracing::warn!(path = %path.display(), "the static pod of this file does not run: {why}");
+        }
+        out
+    }
+
+    fn refresh(&mut self) {
+        let Some(paths) = or_nothing(&self.path, list(&self.path)) else { return };
+        self.files.retain(|path, _| paths.contains(path));
+        for path in paths {
+            let read = path.metadata().and_then(|it| it.is_file().then(|| std::fs::read(&path)).transpose());
+            match or_nothing(&path, read) {
+                Some(Some(bytes)) => drop(self.files.insert(path, bytes)),
+                Some(None) => drop(self.files.remove(&path)),
+                None => {}
+            }
+        }
+    }
+}
+
+/// What is not there is empty. Of what cannot be read nothing is known.
+fn or_nothing<T: Default>(path: &Path, read: io::Result<T>) -> Option<T> {
+    match read {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            tracing::warn!(path = %path.display(), "static pods stay as they are, since this cannot be read: {error}");
+            None
+        }
+        read => Some(read.unwrap_or_default()),
+    }
+}
+
+fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if path.metadata()?.is_file() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries = std::fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+    let shown = entries.iter().filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+    Ok(shown.map(|entry| entry.path()).collect())
+}
+
+/// A pod from its manifest (YAML or JSON): named after the node, with upstream's annotations and the defaults
+/// that the API server would have set.
+fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
+    let (value, _) = apimachinery::codec::yaml::parse(text.as_bytes()).map_err(|e| e.to_string())?;
+    let mut pod = manifest::checked(value, node_name)?;
+    let hash: String =
+        Sha256::digest(format!("{node_name}\n{text}")).iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let meta = &mut pod.metadata;
+    if meta.uid.as_deref().unwrap_or_default().is_empty() {
+        meta.uid = Some(hash.clone());
+    }
+    let annotations = meta.annotations.get_or_insert_default();
+    annotations.insert(spec::CONFIG_HASH.into(), hash);
+    annotations.insert(spec::CONFIG_SOURCE.into(), SOURCE.into());
+    if let Some(pod_spec) = &mut pod.spec {
+        pod_spec.node_name = Some(node_name.into());
+        // They must not be evicted for a taint.
+        let tolerations = pod_spec.tolerations.get_or_insert_default();
+        tolerations.push(api::core::v1::Toleration {
+            operator: Some("Exists".into()),
+            effect: Some("NoExecute".into()),
+            ..Default::default()
+        });
+    }
+    Ok(pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifests() {
+        let text =
+            "apiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec:\n  containers:\n  - {name: c, image: i}\n";
+        let pod = parse(text, "Node1").expect("a pod");
+        assert_eq!((spec::namespace(&pod), spec::name(&pod)), ("default", "a-node1"));
+        assert!(spec::is_static(&pod) && !spec::is_mirror(&pod));
+        assert!(!spec::is_static(&spec::from_api(Arc::new(pod.clone()))), "the same words from the API");
+        assert_eq!(spec::uid(&pod).len(), 32);
+        assert_ne!(spec::uid(&pod), spec::uid(&parse(text, "Node2").expect("a pod")));
+        let mode =
+            parse(&format!("{text}  volumes:\n  - {{name: v, downwardAPI: {{defaultMode: 0644}}}}\n"), "n");
+        let volume = mode.expect("a pod").spec.and_then(|spec| spec.volumes?.pop());
+        assert_eq!(volume.and_then(|volume| volume.downward_api?.default_mode), Some(0o644));
+        for bad in ["", "kind: Service", "kind: Pod\nmetadata: {}", ": :"] {
+            assert!(parse(bad, "n").is_err(), "{bad}");
+        }
+    }
+
+    /// The four that kubeadm writes have this form.
+    #[test]
+    fn kubeadms_manifest_is_taken() {
+        let text = "\
+apiVersion: v1
+kind: Pod
+metadata:
+  annotations: {kubeadm.kubernetes.io/etcd.advertise-client-urls: 'https://192.0.2.1:2379'}
+  creationTimestamp: null
+  labels: {component: etcd, tier: control-plane}
+  name: etcd
+  namespace: kube-system
+spec:
+  containers:
+  - command: [etcd, --data-dir=/var/lib/etcd]
+    image: registry.k8s.io/etcd:3.6.4-0
+    imagePullPolicy: IfNotPresent
+    livenessProbe:
+      failureThreshold: 8
+      httpGet: {host: 127.0.0.1, path: /livez, port: probe-port, scheme: HTTP}
+      initialDelaySeconds: 10
+      periodSeconds: 10
+      timeoutSeconds: 15
+    name: etcd
+    ports:
+    - {containerPort: 2381, name: probe-port, protocol: TCP}
+    resources:
+      requests: {cpu: 100m, memory: 100Mi}
+    volumeMounts:
+    - {mountPath: /var/lib/etcd, name: etcd-data}
+  hostNetwork: true
+  priority: 2000001000
+  priorityClassName: system-node-critical
+  securityContext:
+    seccompProfile: {type: RuntimeDefault}
+  volumes:
+  - hostPath: {path: /var/lib/etcd, type: DirectoryOrCreate}
+    name: etcd-data
+status: {}
+";
+        let pod = parse(text, "n").expect("a pod");
+        assert_eq!((spec::namespace(&pod), spec::name(&pod)), ("kube-system", "etcd-n"));
+        assert_eq!(crate::pod::resources::qos_class(&pod), "Burstable");
+    }
+
+    #[test]
+    fn a_bad_file_stops_no_other() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        for (name, container) in [("a", "Not_A_Label"), ("b", "c")] {
+            let pod = tree::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+                "spec": {"containers": [{"name": container, "image": "i"}]}});
+            std::fs::write(dir.path().join(name), pod.to_string()).expect("write");
+        }
+        let names: Vec<String> = Manifests::new(dir.path().into(), "n")
+            .read()
+            .values()
+            .map(|pod| spec::name(pod).to_owned())
+            .collect();
+        assert_eq!(names, ["b-n"]);
+    }
+
+    fn write(path: &Path, container: &str) {
+        let pod = tree::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
+            "spec": {"containers": [{"name": container, "image": "i"}]}});
+        std::fs::write(path, pod.to_string()).expect("write");
+    }
+
+    fn containers(manifests: &mut Manifests) -> String {
+        manifests.read().values().map(|pod| spec::spec(pod).containers[0].name.as_str()).collect()
+    }
+
+    #[test]
+    fn a_copy_runs_only_if_the_path_names_it() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        write(&dir.path().join("p.yaml.bak"), "old");
+        write(&dir.path().join("p.yaml"), "new");
+        assert_eq!(containers(&mut Manifests::new(dir.path().into(), "n")), "new");
+        assert_eq!(containers(&mut Manifests::new(dir.path().join("p.yaml.bak"), "n")), "old");
+    }
+
+    #[test]
+    fn what_cannot_be_read_stays_and_what_is_gone_goes() {
+        for name in ["d", "d/p"] {
+            let top = tempfile::tempdir().expect("tempdir");
+            let (dir, broken) = (top.path().join("d"), top.path().join(name));
+            std::fs::create_dir(&dir).expect("dir");
+            write(&dir.join("p"), "c");
+            let mut manifests = Manifests::new(dir, "n");
+            assert_eq!(containers(&mut manifests), "c");
+            std::fs::rename(&broken, top.path().join("away")).expect("rename");
+            std::os::unix::fs::symlink(&broken, &broken).expect("a loop");
+            assert_eq!(containers(&mut manifests), "c", "{name}");
+            std::fs::remove_file(&broken).expect("remove");
+            assert_eq!(containers(&mut manifests), "", "{name}");
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! What the API sees of static pods.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::{Node, Pod};
+use api::meta::v1::{DeleteOptions, OwnerReference};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::context::Context;
+use crate::pod::{spec, status};
+use crate::pods::Pods;
+
+/// Before a mirror that was refused is offered again.
+const AFTER_REFUSAL: Duration = Duration::from_secs(10);
+
+/// When that was, by the pod's uid.
+pub type Refused = Arc<Mutex<BTreeMap<String, Instant>>>;
+
+/// Brings the API's mirrors in line, with their statuses.
+pub async fn sync(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc<Pod>>, refused: Refused) {
+    let mut refused = refused.lock().await;
+    refused.retain(|_, at| at.elapsed() < AFTER_REFUSAL);
+    let client = &context.client;
+    for mirror in pods.mirrors() {
+        let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
+        // No worker ends a mirror that somebody has deleted with grace. It goes here, and is made anew.
+        let waits = mirror.metadata.deletion_grace_period_seconds.is_some_and(|grace| grace > 0);
+        if !waits && known.values().any(|p| spec::annotation(p, spec::CONFIG_HASH) == Some(hash)) {
+            continue;
+        }
+        let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+        let options = client::with_uid(options, spec::uid(&mirror));
+        let deleted = client.delete::<Pod>(spec::namespace(&mirror), spec::name(&mirror), &options).await;
+        if let Err(error) = deleted.or_else(|e| if e.is_not_found() { Ok(()) } else { Err(e) }) {
+            tracing::debug!("deleting a mirror pod: {}", error.chain());
+        }
+    }
+    for pod in known.values() {
+        let Some(mirror) = pods.mirror(pod) else {
+            // A node that cannot register says so itself.
+            if !refused.contains_key(spec::uid(pod))
+                && let Ok(node) = client.get("", &context.config.node_name).await
+                && let Err(error) = create(&context, node, pod).await
+            {
+                tracing::warn!(pod = spec::full(pod), "the API does not show this static pod: {error}");
+                refused.insert(spec::uid(pod).to_owned(), Instant::now());
+            }
+            continue;
+        };
+        let Some(handle) = pods.get(spec::uid(pod)) else { continue };
+        let wanted = handle.status();
+        let Some(patch) = status::patch(spec::uid(&mirror), spec::status(&mirror), &wanted) else { continue };
+        let patch = client::Patch::Strategic(patch);
+        if let Err(error) = client.patch_status::<Pod>(spec::namespace(pod), spec::name(pod), &patch).await {
+            tracing::debug!("writing a mirror pod's status: {}", error.chain());
+        }
+    }
+}
+
+async fn create(context: &Context, node: Node, pod: &Pod) -> Result<(), String> {
+    let mut mirror = pod.clone();
+    let hash = spec::annotation(pod, spec::CONFIG_HASH).unwrap_or_default().to_owned();
+    (mirror.metadata.uid, mirror.metadata.resource_version) = (None, None);
+    mirror.metadata.annotations.get_or_insert_default().insert(spec::CONFIG_MIRROR.into(), hash);
+    mirror.metadata.owner_references = Some(vec![OwnerReference {
+        api_version: "v1".into(),
+        kind: "Node".into(),
+        name: context.config.node_name.clone(),
+        uid: node.metadata.uid.unwrap_or_default(),
+        controller: Some(true),
+        ..OwnerReference::default()
+    }]);
+    match context.client.create(&mirror).await {
+        Err(error) if !error.is_already_exists() => Err(error.chain()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,100 @@
+//! Pods from files on the node. They run without the API server, which sees them as mirror pods.
+
+mod manifests;
+mod mirrors;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::core::v1::Pod;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::context::Context;
+use crate::pod::spec;
+use crate::pods::Pods;
+use manifests::Manifests;
+
+/// How soon a mirror shows a change of its pod.
+const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Starts the directory's pods before it returns: to housekeeping, what runs without a worker is left over.
+pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) {
+    let Some(dir) = context.config.static_pod_path.clone() else { return };
+    let mut manifests = Manifests::new(dir, &context.config.node_name);
+    let known = manifests.read();
+    start(pods, &known);
+    tokio::spawn(run(context.clone(), pods.clone(), manifests, known, shutdown.clone()));
+}
+
+/// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
+async fn run(
+    context: Arc<Context>,
+    pods: Pods,
+    mut manifests: Manifests,
+    mut known: BTreeMap<String, Arc<Pod>>,
+    shutdown: CancellationToken,
+) {
+    let refused = mirrors::Refused::default();
+    let mut mirroring: Option<AbortOnDropHandle<()>> = None;
+    loop {
+        let read_again = tokio::time::Instant::now() + context.config.file_check_frequency;
+        loop {
+            start(&pods, &known);
+            // No pod waits for it, since it may be the one that the API needs. Nor is it broken off: behind a slow
+            // webhook no mirror would ever be made.
+            if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
+                let round = mirrors::sync(context.clone(), pods.clone(), known.clone(), refused.clone());
+                mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
+            }
+            // Statuses are compared in memory: only a change costs a request.
+            let quick = if known.is_empty() && pods.mirrors().is_empty() {
+                read_again
+            } else {
+                tokio::time::Instant::now() + MIRROR
+            };
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                () = tokio::time::sleep_until(quick.min(read_again)) => {}
+            }
+            if tokio::time::Instant::now() >= read_again {
+                break;
+            }
+        }
+        let found = manifests.read();
+        for (uid, pod) in &known {
+            if !found.contains_key(uid) {
+                pods.remove(pod);
+            }
+        }
+        known = found;
+    }
+}
+
+/// Starts the pods that have no worker. One whose file has changed waits for the end of the former, which has its ports
+/// and its files. So does one whose file has come back: a worker never goes back.
+/// A file that names its uid stays one pod, as upstream has it, and its worker is told of the change.
+fn start(pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
+    for (uid, pod) in known {
+        if let Some(handle) = pods.get(uid) {
+            let desired = handle.desired.borrow().clone();
+            let changed =
+                spec::annotation(&desired.pod, spec::CONFIG_HASH) != spec::annotation(pod, spec::CONFIG_HASH);
+            if changed && !desired.removed && is_namesake(&desired.pod, pod) {
+                pods.put(pod.clone());
+            }
+            continue;
+        }
+        let is_former = |other: &Pod| {
+            spec::is_static(other) && !known.contains_key(spec::uid(other)) && is_namesake(other, pod)
+        };
+        if !pods.list().iter().any(|handle| is_former(&handle.pod())) {
+            pods.put(pod.clone());
+        }
+    }
+}
+
+fn is_namesake(a: &Pod, b: &Pod) -> bool {
+    (spec::namespace(a), spec::name(a)) == (spec::namespace(b), spec::name(b))
+}

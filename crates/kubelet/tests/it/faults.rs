@@ -1,0 +1,132 @@
+//! Sandboxes that die, and workers that are busy.
+
+use std::process::Command;
+
+use tree::{Value, json};
+
+use crate::node::{self, Node};
+use crate::{WAIT, container, phase, ready, shell, until_event, until_ready};
+
+/// The processes of a pod whose command line has this word: each one's id, and its parent's.
+fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
+    let uid = pod["metadata"]["uid"].as_str().unwrap();
+    let (root, own) = (format!("/corten-test-{}/", std::process::id()), format!("/pod{uid}/"));
+    let of = |entry: std::fs::DirEntry| {
+        let read = |name| std::fs::read_to_string(entry.path().join(name)).ok();
+        let (groups, status) = (read("cgroup")?, read("status")?);
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned();
+        let fits = groups.contains(&root) && groups.contains(&own) && read("cmdline")?.contains(word);
+        fits.then(|| (entry.file_name().to_string_lossy().into_owned(), parent))
+    };
+    std::fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
+}
+
+fn kill(pid: &str) {
+    assert!(Command::new("sh").args(["-c", &format!("kill -9 {pid}")]).status().unwrap().success());
+}
+
+fn is_leased(node: &Node, pod: &Value) -> bool {
+    node.dir.path().join("ipam/t").join(pod["status"]["podIP"].as_str().unwrap()).exists()
+}
+
+async fn until_restarted(node: &Node) -> Value {
+    let again = |pod: &Value| ready(pod) && container(pod, "c")["restartCount"] == json!(1);
+    node.api.until("a restart", |api| api.pod("p").filter(again)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_dies_gives_its_address_back() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("dies").await;
+    node.create("p", json!({"containers": [shell(WAIT)]}));
+    node.create("once", json!({"restartPolicy": "Never", "containers": [shell(WAIT)]}));
+    let pods = [until_ready(&node, "p").await, until_ready(&node, "once").await];
+    for pod in &pods {
+        assert!(is_leased(&node, pod));
+        kill(&processes(pod, "pause")[0].0);
+    }
+    until_restarted(&node).await;
+    let ended = node.api.until("the end", |api| api.pod("once").filter(|pod| phase(pod) != "Running")).await;
+    assert_eq!(ended["status"]["podIP"], pods[1]["status"]["podIP"]);
+    node.api.until("free addresses", |_| pods.iter().all(|pod| !is_leased(&node, pod)).then_some(())).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_can_never_start_any_more_fails() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("stuck").await;
+    let init = json!({"name": "i", "command": ["true"]});
+    let waits = json!({"name": "c", "image": "localhost/none:1", "imagePullPolicy": "Never"});
+    node.create("p", json!({"restartPolicy": "Never", "initContainers": [init], "containers": [waits]}));
+    until_event(&node, "p", "Failed", "ErrImageNeverPull").await;
+    let pod =
+        node.api.until("an address", |api| api.pod("p").filter(|p| p["status"]["podIP"].is_string())).await;
+    kill(&processes(&pod, "pause")[0].0);
+    node.api.until("failed", |api| api.pod("p").filter(|pod| phase(pod) == "Failed")).await;
+    until_event(&node, "p", "SandboxLost", "").await;
+    node.api.until("a free address", |_| (!is_leased(&node, &pod)).then_some(())).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_does_not_run_twice_after_its_shim_was_killed() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("shim").await;
+    let sleeps = json!({"name": "c", "command": ["sleep", "100000"]});
+    node.create("p", json!({"terminationGracePeriodSeconds": 1, "containers": [sleeps]}));
+    let pod = until_ready(&node, "p").await;
+    kill(&processes(&pod, "sleep")[0].1);
+    until_restarted(&node).await;
+    node.api.until("one process", |_| (processes(&pod, "sleep").len() == 1).then_some(())).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readiness_is_told_while_a_container_has_its_grace() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("busy").await;
+    let unless = |file: &str| json!({"exec": {"command": ["test", "!", "-e", file]}, "periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 30});
+    let mut stays = shell(&format!("trap '' TERM; {WAIT}"));
+    (stays["livenessProbe"], stays["readinessProbe"]) = (unless("/dead"), unless("/away"));
+    node.create("p", json!({"terminationGracePeriodSeconds": 3600, "containers": [stays]}));
+    until_ready(&node, "p").await;
+    node.exec("p", "c", &["touch", "/dead"]).await;
+    until_event(&node, "p", "Killing", "liveness").await;
+    node.exec("p", "c", &["touch", "/away"]).await;
+    let pod = node.api.until("not ready", |api| api.pod("p").filter(|pod| !ready(pod))).await;
+    assert_eq!(container(&pod, "c")["ready"], json!(false));
+    node.exec("p", "c", &["rm", "/away"]).await;
+    until_ready(&node, "p").await;
+    node.api.delete_pod("p", 1);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_kubelet_restarts_a_container_with_the_files_that_it_finds() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("finds").await;
+    let map = |data: Value| json!({"metadata": {"name": "a", "namespace": "default"}, "data": data});
+    node.api.put("api/v1", "configmaps", map(json!({"k": "old"})));
+    let sleeps = json!({"name": "c", "command": ["sleep", "100000"], "volumeMounts": [{"name": "a", "mountPath": "/a"}]});
+    let volume = json!({"name": "a", "configMap": {"name": "a", "items": [{"key": "k", "path": "k"}]}});
+    node.create("p", json!({"containers": [sleeps], "volumes": [volume]}));
+    let pod = until_ready(&node, "p").await;
+    node.stop_kubelet().await;
+    node.api.put("api/v1", "configmaps", map(json!({})));
+    node.start_kubelet().await;
+    kill(&processes(&pod, "sleep")[0].0);
+    until_restarted(&node).await;
+    assert_eq!(node.exec("p", "c", &["cat", "/a/k"]).await, "old");
+    node.end().await;
+}
