@@ -247,6 +247,10 @@ impl Directory {
     pub fn cni(&self) -> PathBuf {
         self.root.join("cni")
     }
+    /// The names that the DNS of a joined node knew last.
+    pub fn dns_memory(&self) -> PathBuf {
+        self.root.join("dns.json")
+    }
     /// The persistent volumes that are directories of this node.
     pub fn volumes(&self) -> PathBuf {
         self.root.join("volumes")

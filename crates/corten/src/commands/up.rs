@@ -261,6 +261,12 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
     {
         progress.say(&clash);
     }
+    let address = settings.advertise_address;
+    if settings.address_given && linux::tcp::is_foreign(address) {
+        progress.say(&format!(
+            "the node goes by {address}, which no interface has: others reach it only if that leads here"
+        ));
+    }
 
     let runtime = wiring::runtime()?;
     let ended = runtime.block_on(async {

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod joined;
 mod kubeconfigs;
 pub mod node;
+mod pod_network;
 pub mod store;
 pub mod teardown;
 pub mod transport;

@@ -1,24 +1,22 @@
 //! The node's half: containerd, kubelet, pod network, Service proxy and DNS.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use api::core::v1::{Node, Service};
-use api::discovery::v1::EndpointSlice;
-use client::{Access, Backoff, Client, HttpTransport, Informer, ListParams, Secret, SharedInformers};
+use client::{Access, Client, HttpTransport, Secret, SharedInformers};
 use cri::containerd::{Containerd, Images, Mirror};
 use kubelet::Kubelet;
 use kubelet::config::{Signal, Threshold};
 use linux::cgroup::Cgroups;
 use linux::netlink::Prefix;
-use network::{cni, dns, proxy, routes};
+use network::{cni, proxy, routes};
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::pod_network::PodNetwork;
 use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
 use crate::certificates::trusted;
@@ -242,6 +240,7 @@ pub async fn start(
     let kubelet = Kubelet::build(config, clients.kubelet, world.clock.clone(), world.entropy.clone())
         .await
         .context("starting the kubelet")?;
+    let sandboxes = kubelet.sandboxes();
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
     volumes::provision(directory, settings, clients.volumes, world, parts);
 
@@ -266,10 +265,10 @@ pub async fn start(
         settings: settings.clone(),
         services,
         admin: clients.admin,
-        client: clients.proxy,
+        sandboxes,
         informers,
         world: world.clone(),
-        parts: parts.clone(),
+        shutdown: parts.shutdown.clone(),
     };
     parts.spawn_vital("setting up the pod network", network.run());
     Ok(())
@@ -314,7 +313,7 @@ fn cgroup_root(settings: &Settings) -> String {
     format!("/corten-{}", settings.id)
 }
 
-fn prefix(range: crate::cluster::ranges::Range) -> Option<Prefix> {
+pub fn prefix(range: crate::cluster::ranges::Range) -> Option<Prefix> {
     range.to_string().parse().ok()
 }
 
@@ -348,128 +347,6 @@ pub fn cni_config(directory: &Directory, settings: &Settings, pod_cidrs: Vec<Pre
         state_dir: directory.root.join("ipam"),
         mtu: None,
     }
-}
-
-/// The bridge and the DNS behind it, once the node knows its range.
-struct PodNetwork {
-    directory: Directory,
-    settings: Settings,
-    services: proxy::Handle,
-    admin: Option<Client>,
-    client: Client,
-    informers: SharedInformers,
-    world: World,
-    parts: Parts,
-}
-
-impl PodNetwork {
-    async fn run(self) -> Result<()> {
-        let Some(cidrs) = self.pod_cidrs().await? else { return Ok(()) };
-        let setup = cni::setup(&cni_config(&self.directory, &self.settings, cidrs))
-            .await
-            .context("making the bridge for pods")?;
-        for warning in &setup.warnings {
-            tracing::warn!("{warning}");
-        }
-        self.dns(*setup.gateways.first().context("the node has no pod range")?).await
-    }
-
-    /// Waits for node IPAM.
-    async fn pod_cidrs(&self) -> Result<Option<Vec<Prefix>>> {
-        let own = ListParams::fields(format!("metadata.name={}", self.settings.node_name));
-        let nodes: Informer<Node> = Informer::new(self.client.clone(), "", own, self.world.entropy.clone());
-        let (told, mut known) = tokio::sync::watch::channel(Vec::new());
-        nodes.add_handler(move |event| {
-            let spec = event.object().spec.as_ref();
-            let cidrs = spec.and_then(|spec| spec.pod_cidrs.clone()).unwrap_or_default();
-            if !cidrs.is_empty() {
-                told.send_replace(cidrs);
-            }
-        });
-        let done = self.parts.shutdown.child_token();
-        let following = tokio::spawn({
-            let (nodes, done) = (nodes.clone(), done.clone());
-            async move { nodes.run(done).await }
-        });
-        let cidrs = tokio::select! {
-            biased;
-            () = self.parts.shutdown.cancelled() => None,
-            found = known.wait_for(|cidrs| !cidrs.is_empty()) => found.ok().map(|cidrs| cidrs.clone()),
-        };
-        done.cancel();
-        following.await.context("following the node")?;
-        let Some(cidrs) = cidrs else { return Ok(None) };
-        let parse = |text: &String| text.parse().with_context(|| format!("the node's pod range {text}"));
-        cidrs.iter().map(parse).collect::<Result<_>>().map(Some)
-    }
-
-    /// DNS on the bridge, on a port of its own: pods come to it through the Service, which leads to their own node's.
-    /// Others' nodes, if there are any, are led to that of the control plane's machine.
-    async fn dns(&self, gateway: IpAddr) -> Result<()> {
-        let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
-        config.domain = self.settings.cluster_domain.clone();
-        let own = vec![gateway, self.settings.ranges.dns_address()];
-        config.resolv_conf = Some(dns::ResolvConf { path: "/etc/resolv.conf".into(), own });
-        config.reverse = [self.settings.ranges.pods, self.settings.ranges.services]
-            .into_iter()
-            .filter_map(prefix)
-            .collect();
-        let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
-        let address = *server.addresses().first().context("the DNS listens nowhere")?;
-        self.parts.tracker.spawn(server.run(self.parts.shutdown.clone()));
-        let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
-        self.services.stand_in(slice.clone());
-        if let Some(admin) = &self.admin {
-            self.parts.shutdown.run_until_cancelled(self.publish(admin, &service, &slice)).await;
-        }
-        Ok(())
-    }
-
-    /// Writes the objects of the DNS, however long that takes: a webhook that refuses them may be a pod that is yet to start.
-    async fn publish(&self, admin: &Client, service: &Service, slice: &EndpointSlice) {
-        let write = || async {
-            ensure_service(admin, service.clone()).await.context("making the Service kube-dns")?;
-            ensure_slice(admin, slice.clone()).await.context("making the endpoints of kube-dns")
-        };
-        let mut backoff = Backoff::reflector();
-        while let Err(error) = write().await {
-            tracing::warn!("{error:#}; this is tried again");
-            tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
-        }
-    }
-}
-
-/// Looked for first: creating it again would fail for its address before its name.
-async fn ensure_service(admin: &Client, service: Service) -> Result<()> {
-    let meta = &service.metadata;
-    let (namespace, name) =
-        (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
-    match admin.get::<Service>(namespace, name).await {
-        Err(error) if error.is_not_found() => {
-            admin.create(&service).await?;
-            Ok(())
-        }
-        found => found.map(|_| ()).map_err(Into::into),
-    }
-}
-
-/// The port is another one at every start.
-async fn ensure_slice(admin: &Client, mut slice: EndpointSlice) -> Result<()> {
-    let (namespace, name) = (
-        slice.metadata.namespace.clone().unwrap_or_default(),
-        slice.metadata.name.clone().unwrap_or_default(),
-    );
-    match admin.get::<EndpointSlice>(&namespace, &name).await {
-        Ok(present) => {
-            slice.metadata.resource_version = present.metadata.resource_version;
-            admin.update(&slice).await?;
-        }
-        Err(error) if error.is_not_found() => {
-            admin.create(&slice).await?;
-        }
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
 }
 
 /// Whether the cluster's control groups are there, as they are from its start until `corten down` or a reboot.

@@ -46,6 +46,13 @@ metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}], sessionAffinity: ClientIP}
 "#;
 
+const NODE: &str = r#"
+apiVersion: v1
+kind: Node
+metadata: {name: second, labels: {kubernetes.io/hostname: second}}
+spec: {podCIDR: RANGE}
+"#;
+
 #[track_caller]
 fn ip(words: &str) {
     run(Command::new("ip").args(words.split_whitespace()), "").ok();
@@ -85,6 +92,14 @@ impl Machine {
         let mut corten = Command::new("nsenter");
         corten.args([&network, CORTEN, command, "--data-dir"]).arg(&self.dir).args(args);
         run(&mut corten, "").ok()
+    }
+
+    /// Ends its process, and leaves its pods.
+    fn stop(&self) {
+        let pid = std::fs::read_to_string(self.dir.join("corten.pid")).unwrap().trim().parse().unwrap();
+        kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
+        let runs = || Path::new(&format!("/proc/{pid}/exe")).exists();
+        eventually("the process has ended", || if runs() { Err("it runs") } else { Ok(()) });
     }
 
     /// Becomes the node `second`.
@@ -152,13 +167,33 @@ fn another_machine_joins() {
 
     step("the second node has names without the first one's process");
     kill(Pid::from_raw(c.pid()), Signal::SIGKILL).unwrap();
-    let before = answers(1);
-    eventually("the Service answers by its name", || {
-        let now = answers(1);
-        if now > before + 20 { Ok(()) } else { Err(format!("{before} {now}")) }
+    let more_on_second = || {
+        let before = answers(1);
+        eventually("the Service answers by its name", || {
+            let now = answers(1);
+            if now > before + 20 { Ok(()) } else { Err(format!("{before} {now}")) }
+        });
+    };
+    more_on_second();
+
+    step("and after a restart of its own");
+    machine.stop();
+    std::thread::scope(|scope| {
+        scope.spawn(|| machine.corten("up", &["--detach"]).has(&["node second is Ready"]));
+        more_on_second();
+        c.up().ok();
     });
-    c.up().ok();
     more();
+
+    step("its pod follows it into another range");
+    let range = c.field("default", "node/second", "{.spec.podCIDR}").ok().out;
+    let net = format!("{}.77", range.rsplitn(3, '.').last().unwrap());
+    c.kubectl(&["delete", "node", "second"]).ok();
+    c.apply(&NODE.replace("RANGE", &format!("{net}.0/24")));
+    c.until_field("default", "pod/second", "{.status.podIP}", &format!("{net}.2"));
+    let ask = format!("curl -sS -f --max-time 10 http://{net}.2:8080/");
+    eventually("it answers there", || c.sh("default", "first", &ask).is("second"));
+    more_on_second();
 
     step("started again as it was, but for its copy of the authority, which is about to run out");
     machine.corten("down", &[]);

@@ -12,6 +12,10 @@
 //! netfilter (`bridge-nf-call-iptables`, which counts for nftables too), or the answer would go straight to
 //! the pod, under an address that it never talked to.
 
+mod leases;
+
+pub use leases::Leases;
+
 use linux::netlink::{Netlink, Prefix, Route};
 use linux::nftables::{self, Family};
 use linux::sysctl;
@@ -80,6 +84,8 @@ pub struct Setup {
     pub gateways: Vec<IpAddr>,
     /// What could not be had and what that means, for the log.
     pub warnings: Vec<String>,
+    /// What was not as it should be, for the log.
+    pub made: Vec<String>,
 }
 
 /// The first address of a pod range, which is the node's own; `None` when the range has less than two.
@@ -122,10 +128,24 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
 /// Makes everything that pods need, and changes nothing that is already so. Works in the calling thread's
 /// network namespace, within a tokio runtime.
 pub async fn setup(config: &Config) -> Result<Setup, Error> {
+    let allowed = allow_forwarding(&config.bridge).await;
+    let mut done = repair(config).await?;
+    if let Err(error) = allowed {
+        done.warnings
+            .push(format!("{error}: if the firewall forbids forwarding, pods reach nothing outside"));
+    }
+    Ok(done)
+}
+
+/// [`setup`] but for the firewall, which the proxy watches. It starts no program, so it can be done often.
+pub async fn repair(config: &Config) -> Result<Setup, Error> {
     let text = conflist(config)?;
     let mut done = Setup::default();
     kernel_settings(config, &mut done)?;
     let netlink = Netlink::connect()?;
+    if !netlink.link(&config.bridge).await?.is_some_and(|link| link.up) {
+        done.made.push(format!("the bridge {}", config.bridge));
+    }
     let bridge = netlink.ensure_bridge(&config.bridge).await?;
     for cidr in &config.pod_cidrs {
         let gateway = gateway(cidr).ok_or(Error::Range(*cidr))?;
@@ -142,18 +162,17 @@ pub async fn setup(config: &Config) -> Result<Setup, Error> {
                 netlink.delete_address(bridge.index, found.prefix).await?;
             }
         }
-        netlink.ensure_address(bridge.index, own).await?;
+        if netlink.ensure_address(bridge.index, own).await? {
+            done.made.push(format!("the address {own}"));
+        }
         done.gateways.push(gateway);
     }
     for cidr in &config.service_cidrs {
         let source = done.gateways.iter().copied().find(|g| g.is_ipv4() == cidr.is_ipv4());
         let Some(source) = source else { continue };
-        let other = netlink
-            .routes()
-            .await?
-            .into_iter()
-            .find(|r| r.destination == cidr.network() && r.index != Some(bridge.index));
-        if other.is_some() {
+        let mut routes = netlink.routes().await?;
+        routes.retain(|route| route.destination == cidr.network());
+        if routes.iter().any(|route| route.index != Some(bridge.index)) {
             done.warnings.push(format!(
                 "the machine already has another route to the service range {cidr} (another cluster's?): \
                  from the host itself, Services may lead there"
@@ -161,15 +180,16 @@ pub async fn setup(config: &Config) -> Result<Setup, Error> {
             continue;
         }
         let (index, source) = (Some(bridge.index), Some(source));
-        netlink
-            .ensure_route(Route { destination: cidr.network(), gateway: None, index, source, metric: 0 })
-            .await?;
+        if !routes.iter().any(|route| route.source == source) {
+            netlink
+                .ensure_route(Route { destination: cidr.network(), gateway: None, index, source, metric: 0 })
+                .await?;
+            done.made.push(format!("the route to {cidr}"));
+        }
     }
-    if let Err(error) = allow_forwarding(&config.bridge).await {
-        done.warnings
-            .push(format!("{error}: if the firewall forbids forwarding, pods reach nothing outside"));
+    if write_conflist(config, &text)? {
+        done.made.push(conflist_path(config).display().to_string());
     }
-    write_conflist(config, &text)?;
     Ok(done)
 }
 
@@ -181,16 +201,19 @@ fn is_outdated(found: Prefix, own: Prefix) -> bool {
 }
 
 fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {
+    let mut switch_on = |name: &str| {
+        sysctl::ensure(name, "1").map(|changed| done.made.extend(changed.then(|| name.to_owned())))
+    };
     if config.pod_cidrs.iter().any(Prefix::is_ipv4) {
-        sysctl::ensure("net/ipv4/ip_forward", "1")?;
+        switch_on("net/ipv4/ip_forward")?;
     }
     if config.pod_cidrs.iter().any(|c| !c.is_ipv4()) {
-        sysctl::ensure("net/ipv6/conf/all/forwarding", "1")?;
+        switch_on("net/ipv6/conf/all/forwarding")?;
     }
     for family in ["iptables", "ip6tables"] {
         let name = format!("net/bridge/bridge-nf-call-{family}");
         if sysctl::exists(&name) {
-            sysctl::ensure(&name, "1")?;
+            switch_on(&name)?;
         } else if family == "iptables" {
             done.warnings.push(
                 "the kernel has no bridge netfilter (load the module br_netfilter): \
@@ -238,17 +261,18 @@ fn conflist_path(config: &Config) -> PathBuf {
 }
 
 /// By renaming, and only when it changes: the container runtime watches the directory.
-fn write_conflist(config: &Config, value: &Value) -> Result<(), Error> {
+fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
     let path = conflist_path(config);
     let text = format!("{value:#}\n");
     if fs::read_to_string(&path).is_ok_and(|old| old == text) {
-        return Ok(());
+        return Ok(false);
     }
     let failed = |source| Error::Write { path: path.clone(), source };
     let temporary = config.conf_dir.join(".10-corten.conflist.new");
     fs::create_dir_all(&config.conf_dir)
         .and_then(|()| fs::write(&temporary, &text))
         .and_then(|()| fs::rename(&temporary, &path))
+        .map(|()| true)
         .map_err(failed)
 }
 
@@ -265,7 +289,7 @@ pub async fn cleanup(config: &Config) -> Result<(), Error> {
     let path = conflist_path(config);
     let removed = fs::remove_file(&path);
     gone(path, removed)?;
-    let path = config.state_dir.join(&config.network);
+    let path = leases::directory(config);
     let removed = fs::remove_dir_all(&path);
     gone(path, removed)
 }

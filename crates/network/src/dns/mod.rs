@@ -5,6 +5,7 @@
 //! Zone      the informers' stores, with indexes     no state of its own
 //! answer    answer(zone, question) -> Answer        pure; all rules are there
 //! Server    UDP and TCP, truncation, forwarding     I/O, thin
+//! Memory    the port and the names, in a file       for a start without the API server
 //! ```
 //!
 //! It runs inside the node's process and listens on an address that pods reach (the bridge's gateway). Pods
@@ -14,11 +15,13 @@
 //! Not here: caching of foreign answers, DNSSEC, zone transfers.
 
 mod forward;
+mod memory;
 mod objects;
 mod server;
 mod zone;
 
 pub use forward::{ResolvConf, Resolvers};
+pub use memory::Memory;
 pub use objects::service_objects;
 pub use server::{BindError, Config, Handle, Server};
 pub use zone::{Answer, Question, Zone, answer};

@@ -1,6 +1,7 @@
 //! Sockets around [`answer`](super::answer).
 
 use super::forward::{ResolvConf, Resolvers, Unanswered};
+use super::memory::{self, Memory};
 use super::zone::{Answer, Question, Zone, answer};
 use api::core::v1::Service;
 use api::discovery::v1::EndpointSlice;
@@ -12,12 +13,13 @@ use linux::netlink::Prefix;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +32,10 @@ const MIN_UDP: u16 = 512;
 /// Questions that wait for other servers, and TCP connections, at a time.
 const LIMIT: usize = 512;
 const TCP_IDLE: Duration = Duration::from_secs(10);
+/// How long the first lists are waited for before the memory answers. Resolvers wait for longer.
+const LISTS_WITHIN: Duration = Duration::from_secs(1);
+/// How often a port is picked: one that is free for TCP may be taken for UDP.
+const PICKS: usize = 8;
 /// Aliases that are followed before we give up: they may go in a circle.
 const MAX_ALIASES: usize = 8;
 /// The questions, answers, authorities and additional records that a query may have, as with CoreDNS.
@@ -49,6 +55,9 @@ pub struct Config {
     pub reverse: Vec<Prefix>,
     /// Seconds; 5 to 30 is sensible.
     pub ttl: u32,
+    /// A file for the ports and the names. The next server takes the same ports in place of 0 if they are free, and answers
+    /// with these names until it has reached the API server.
+    pub memory: Option<PathBuf>,
 }
 
 impl Config {
@@ -60,6 +69,7 @@ impl Config {
             resolv_conf: None,
             reverse: Vec::new(),
             ttl: 5,
+            memory: None,
         }
     }
 }
@@ -72,10 +82,15 @@ pub struct Server {
     informers: SharedInformers,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
+    /// Over the informers.
+    live: Zone,
+    /// Whether the core begins with the names of the last run.
+    recalls: bool,
+    memory: Option<PathBuf>,
 }
 
 struct Core {
-    zone: Zone,
+    zone: RwLock<Zone>,
     resolvers: Resolvers,
     /// Turns the order of several addresses from answer to answer: most clients take the first.
     turn: AtomicUsize,
@@ -126,15 +141,19 @@ impl Server {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, BindError> {
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
+        let memory = config.memory.as_deref().and_then(Memory::read);
         for address in &config.listen {
             let failed = |source| BindError { address: *address, source };
-            let tcp = TcpListener::bind(address).await.map_err(failed)?;
-            let bound = tcp.local_addr().map_err(failed)?;
-            sockets.push((UdpSocket::bind(bound).await.map_err(failed)?, tcp));
-            addresses.push(bound);
+            let former =
+                memory.iter().flat_map(|memory| &memory.addresses).find(|at| at.ip() == address.ip());
+            let (udp, tcp) = bind(*address, former.copied()).await.map_err(failed)?;
+            addresses.push(tcp.local_addr().map_err(failed)?);
+            sockets.push((udp, tcp));
         }
+        let live = Zone::of(&config.domain, config.ttl, config.reverse, informers);
+        let recalls = memory.is_some();
         let core = Core {
-            zone: Zone::of(&config.domain, config.ttl, config.reverse, informers),
+            zone: RwLock::new(memory.map_or_else(|| live.clone(), |memory| live.recall(memory))),
             resolvers: Resolvers::new(config.resolvers, config.resolv_conf, entropy),
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
@@ -147,6 +166,9 @@ impl Server {
             services: informers.get(),
             slices: informers.get(),
             informers: informers.clone(),
+            live,
+            recalls,
+            memory: config.memory,
         })
     }
 
@@ -159,22 +181,73 @@ impl Server {
         Handle { stats: self.core.stats.clone() }
     }
 
-    /// Runs until `shutdown`. Questions that come before the first list is there wait in the sockets: a wrong
+    /// Runs until `shutdown`. Questions that come while no names are known wait in the sockets: a wrong
     /// "no such name" would be remembered.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         self.informers.start(&shutdown);
-        if !self.services.wait_for_sync(&shutdown).await || !self.slices.wait_for_sync(&shutdown).await {
-            return;
-        }
-        let mut tasks = JoinSet::new();
-        for (udp, tcp) in self.sockets {
-            let (core, stop) = (self.core.clone(), shutdown.clone());
-            tasks.spawn(async move { serve_udp(core, Arc::new(udp), stop).await });
-            let (core, stop) = (self.core.clone(), shutdown.clone());
-            tasks.spawn(async move { serve_tcp(core, tcp, stop).await });
-        }
-        while tasks.join_next().await.is_some() {}
+        let sockets = std::mem::take(&mut self.sockets);
+        let may_answer = CancellationToken::new();
+        let serve = async {
+            may_answer.cancelled().await;
+            let mut tasks = JoinSet::new();
+            for (udp, tcp) in sockets {
+                tasks.spawn(serve_udp(self.core.clone(), Arc::new(udp), shutdown.clone()));
+                tasks.spawn(serve_tcp(self.core.clone(), tcp, shutdown.clone()));
+            }
+            while tasks.join_next().await.is_some() {}
+        };
+        let follow = async {
+            if self.recalls && timeout(LISTS_WITHIN, self.catch_up(&shutdown)).await.is_err() {
+                tracing::warn!("DNS answers with the names of its last run until the API server is reached");
+                may_answer.cancel();
+            }
+            let is_live = self.catch_up(&shutdown).await;
+            may_answer.cancel();
+            if is_live {
+                self.remember(&shutdown).await;
+            }
+        };
+        tokio::join!(serve, follow);
     }
+
+    /// Waits for the first lists, and answers from the informers from then on. False if `shutdown` came first.
+    async fn catch_up(&self, shutdown: &CancellationToken) -> bool {
+        let synced = self.services.wait_for_sync(shutdown).await && self.slices.wait_for_sync(shutdown).await;
+        if synced {
+            *self.core.zone.write().unwrap_or_else(PoisonError::into_inner) = self.live.clone();
+        }
+        synced
+    }
+
+    async fn remember(&self, shutdown: &CancellationToken) {
+        let Some(path) = self.memory.as_deref() else { return };
+        let changed = Arc::new(Notify::new());
+        let (of_services, of_slices) = (changed.clone(), changed.clone());
+        self.services.add_handler(move |_| of_services.notify_one());
+        let zone = self.live.clone();
+        self.slices.add_handler(move |event| {
+            if zone.is_remembered(event.object()) {
+                of_slices.notify_one();
+            }
+        });
+        memory::keep(path, || self.live.memory(self.addresses.clone()), &changed, shutdown).await;
+    }
+}
+
+/// Both protocols on one port. In place of port 0, `former` is tried first.
+async fn bind(address: SocketAddr, former: Option<SocketAddr>) -> io::Result<(UdpSocket, TcpListener)> {
+    let both = |at| async move {
+        let tcp = TcpListener::bind(at).await?;
+        Ok((UdpSocket::bind(tcp.local_addr()?).await?, tcp))
+    };
+    if address.port() == 0 {
+        for at in former.into_iter().chain([address; PICKS - 1]) {
+            if let Ok(sockets) = both(at).await {
+                return Ok(sockets);
+            }
+        }
+    }
+    both(address).await
 }
 
 async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: CancellationToken) {
@@ -342,8 +415,9 @@ impl Core {
             return done(ResponseCode::Refused);
         }
         let mut question = Question { name: asked.name.clone(), kind: asked.query_type };
+        let zone = self.zone.read().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..MAX_ALIASES {
-            match answer(&self.zone, &question) {
+            match answer(&zone, &question) {
                 Answer::Records { mut answers, additionals } => {
                     if answers.len() > 1 {
                         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % answers.len();

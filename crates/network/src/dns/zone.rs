@@ -1,13 +1,15 @@
 //! What names there are, and what they stand for.
 
+use super::Memory;
 use api::core::v1::Service;
 use api::discovery::v1::{Endpoint, EndpointSlice};
+use api::meta::v1::ObjectMeta;
 use client::{SharedInformers, Store};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use linux::netlink::Prefix;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -79,6 +81,39 @@ impl Zone {
     pub fn of(domain: &str, ttl: u32, reverse: Vec<Prefix>, informers: &SharedInformers) -> Self {
         let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
         Zone::new(domain, ttl, reverse, services.store().clone(), slices.store().clone())
+    }
+
+    /// Only the endpoints of headless Services are: the others change all the time, and hardly anybody asks for them.
+    pub(super) fn is_remembered(&self, slice: &EndpointSlice) -> bool {
+        let key = service_of(slice).unwrap_or_default();
+        let service = key.split_once('/').and_then(|(namespace, name)| self.services.get(namespace, name));
+        service.is_some_and(|service| cluster_ips(&service).is_empty())
+    }
+
+    /// Without versions, annotations and status, which change when no name does.
+    pub(super) fn memory(&self, addresses: Vec<SocketAddr>) -> Memory {
+        let brief = |all: &ObjectMeta| ObjectMeta {
+            namespace: all.namespace.clone(),
+            name: all.name.clone(),
+            labels: all.labels.clone(),
+            ..ObjectMeta::default()
+        };
+        let service =
+            |s: &Arc<Service>| Service { metadata: brief(&s.metadata), spec: s.spec.clone(), status: None };
+        let slice = |s: &Arc<EndpointSlice>| EndpointSlice { metadata: brief(&s.metadata), ..(**s).clone() };
+        Memory {
+            addresses,
+            services: self.services.list().iter().map(service).collect(),
+            slices: self.slices.list().iter().filter(|s| self.is_remembered(s)).map(slice).collect(),
+        }
+    }
+
+    /// The same domain with the names that it had then.
+    pub(super) fn recall(&self, memory: Memory) -> Zone {
+        let (services, slices) = (Store::new(), Store::new());
+        memory.services.into_iter().for_each(|service| drop(services.put(Arc::new(service))));
+        memory.slices.into_iter().for_each(|slice| drop(slices.put(Arc::new(slice))));
+        Zone::new(&self.domain.join("."), self.ttl, self.reverse.clone(), services, slices)
     }
 
     fn name(&self, labels: &[&str]) -> Option<Name> {
@@ -366,7 +401,7 @@ fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Answer {
     zone.records(names.into_iter().map(|n| zone.record(&question.name, RData::PTR(PTR(n)))).collect())
 }
 
-fn key_of(metadata: &api::meta::v1::ObjectMeta) -> (&str, &str) {
+fn key_of(metadata: &ObjectMeta) -> (&str, &str) {
     (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
 }
 

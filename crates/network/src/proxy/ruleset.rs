@@ -169,5 +169,5 @@ pub fn is_intact(found: &Listing, wanted: &Table, retired: &BTreeSet<&str>) -> b
                 s.dynamic || same()
             })
         });
-    chains && sets
+    chains && sets && !found.has_flags
 }

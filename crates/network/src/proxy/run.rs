@@ -263,7 +263,12 @@ impl Proxy {
                 state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
                 let endpoints: usize = ports.iter().map(|p| p.endpoints.len()).sum();
                 state.endpoints.store(endpoints as u64, Ordering::Relaxed);
-                stale.add(stale_flows(known, &ports));
+                let mut flows = stale_flows(known, &ports);
+                if tables.take_replaced() {
+                    // A flow that began without rules leads nowhere, and each of its packets keeps it alive.
+                    flows.extend(stale_flows(&[], &ports));
+                }
+                stale.add(flows);
                 stale.forget(FLOWS_PER_ROUND).await;
                 state.progress().applied(Instant::now());
                 *known = ports;

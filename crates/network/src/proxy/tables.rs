@@ -15,6 +15,8 @@ pub struct Tables {
     retired: BTreeMap<(TableName, String), Instant>,
     /// The kernel's generation when our tables were last known to be as applied.
     generation: Option<u32>,
+    /// See [`Tables::take_replaced`].
+    replaced: bool,
 }
 
 /// What [`Tables::check`] found.
@@ -66,7 +68,7 @@ impl Tables {
             Err(error) => return Err(error),
         };
         self.retired = retired;
-        self.applied = Some(wanted);
+        self.replaced |= self.applied.replace(wanted).is_none();
         self.generation = match (before, nftables::generation().ok()) {
             (Some(before), Some(after)) if undisturbed && after == before.wrapping_add(1) => Some(after),
             // Somebody else's transaction came between: look again at the next check.
@@ -93,6 +95,11 @@ impl Tables {
         }
         self.generation = Some(generation);
         Ok(Check::Intact)
+    }
+
+    /// Whether everything was replaced since this was last asked. What the kernel held before that is not known.
+    pub fn take_replaced(&mut self) -> bool {
+        std::mem::take(&mut self.replaced)
     }
 
     pub fn has_retired(&self) -> bool {

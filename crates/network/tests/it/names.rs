@@ -310,3 +310,46 @@ async fn a_resolver_that_knows_no_edns() {
     assert!(answer.edns.is_none());
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn the_next_server_has_the_port_and_the_names_until_the_api_answers() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("dns.json");
+    std::fs::write(&file, "{damaged").unwrap();
+    let api = Api::default();
+    let start = async || {
+        let entropy = Arc::new(SystemEntropy::new());
+        let informers = SharedInformers::new(api.client(), entropy.clone());
+        // An address at which no other test takes the port in between.
+        let config =
+            Config { memory: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
+        let server = Server::build(config, &informers, entropy).await.unwrap();
+        let shutdown = CancellationToken::new();
+        (server.addresses()[0], tokio::spawn(server.run(shutdown.clone())), shutdown)
+    };
+    let web = |ip: &str| api.set("services", &*service("n", "web", json!({"clusterIP": ip})));
+    let until = async |server, ip: &str| {
+        let wait = async { while !ask(server, "web.n.svc.cluster.local.").await[0].ends_with(ip) {} };
+        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    };
+    api.set("services", &*service("n", "db", json!({"clusterIP": "None"})));
+    api.set("endpointslices", &*slice("n", "db", &["10.244.0.2".to_owned()]));
+    let (first, running, shutdown) = start().await;
+    for ip in ["10.96.0.7", "10.96.0.8"] {
+        web(ip);
+        until(first, ip).await;
+    }
+    shutdown.cancel();
+    running.await.unwrap();
+
+    web("10.96.0.9");
+    let away = api.away().await;
+    let (second, _running, shutdown) = start().await;
+    assert_eq!(second, first);
+    assert_eq!(ask(second, "web.n.svc.cluster.local.").await, ["web.n.svc.cluster.local. 10.96.0.8"]);
+    assert_eq!(ask(second, "db.n.svc.cluster.local.").await, ["db.n.svc.cluster.local. 10.244.0.2"]);
+    assert_ne!(start().await.0, first, "a port that is taken");
+    drop(away);
+    until(second, "10.96.0.9").await;
+    shutdown.cancel();
+}

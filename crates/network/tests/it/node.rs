@@ -163,3 +163,59 @@ fn damage_is_noticed_while_changes_never_pause() {
     };
     world.host.run_async(run).unwrap();
 }
+
+#[test]
+fn what_others_have_taken_away_is_restored_and_named() {
+    if !root_or_skip("a bridge that others change") {
+        return;
+    }
+    let world = World::new(1);
+    let run = async || {
+        let made = async || cni::repair(&world.network).await.unwrap().made.join(", ");
+        assert_eq!(made().await, "");
+        linux::sysctl::ensure("net/ipv4/ip_forward", "0").unwrap();
+        assert_eq!(made().await, "net/ipv4/ip_forward");
+        let (bridge, routes) =
+            (&world.network.bridge, "the route to 10.96.0.0/16, the route to 10.112.0.0/16");
+        let mut leases = cni::Leases::default();
+        assert!(leases.cut_off(&world.network).await.unwrap().is_empty());
+        Netlink::connect().unwrap().delete_link(bridge).await.unwrap();
+        assert_eq!(made().await, format!("the bridge {bridge}, the address 10.244.3.1/24, {routes}"));
+        assert_eq!(made().await, "");
+        assert_eq!(Vec::from_iter(leases.cut_off(&world.network).await.unwrap()), ["pod0"]);
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
+    if !root_or_skip("UDP across a repair") {
+        return;
+    }
+    let world = World::new(1);
+    let run = async || {
+        let api = Api::default();
+        let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}]);
+        api.set("services", &*service("n", "dns", json!({"clusterIP": "10.96.0.9", "ports": ports})));
+        api.set("endpointslices", &*slice("n", "dns", &[world.pods[0].address.to_string()]));
+        let config = proxy::Config { sync_period: Duration::from_secs(1), ..proxy::Config::new("here") };
+        let table = config.table.clone();
+        start_proxy(&api, config).await;
+        // Somebody else's, by which the kernel goes on following flows.
+        let other = "add table ip other\nadd chain ip other out { type nat hook output priority 0; }\n\
+            add rule ip other out ip daddr 192.0.2.1 dnat to 192.0.2.2\n";
+        nftables::apply(other).await.unwrap();
+        for damage in
+            [format!("delete table ip {table}"), format!("add table ip {table} {{ flags dormant; }}")]
+        {
+            let socket = tokio::net::UdpSocket::bind("10.244.3.1:0").await.unwrap();
+            nftables::apply(&damage).await.unwrap();
+            let answered = async || {
+                socket.send_to(b"who", "10.96.0.9:53").await.unwrap();
+                tokio::time::timeout(Duration::from_millis(200), socket.recv(&mut [0; 32])).await.is_ok()
+            };
+            until(&damage, answered).await;
+        }
+    };
+    world.host.run_async(run).unwrap();
+}

@@ -227,6 +227,7 @@ pub struct Api {
     /// Every change so far; its place is its resourceVersion.
     log: Arc<watch::Sender<Vec<Change>>>,
     objects: Arc<Mutex<BTreeMap<(String, String), Value>>>,
+    gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone)]
@@ -238,13 +239,18 @@ struct Change {
 
 impl Default for Api {
     fn default() -> Self {
-        Api { log: Arc::new(watch::Sender::new(Vec::new())), objects: Arc::default() }
+        Api { log: Arc::new(watch::Sender::new(Vec::new())), objects: Arc::default(), gate: Arc::default() }
     }
 }
 
 impl Api {
     pub fn client(&self) -> Client {
         Client::new(Arc::new(self.clone()), "test")
+    }
+
+    /// Lists and watches begin only once this is dropped.
+    pub async fn away(&self) -> impl Sized {
+        self.gate.lock().await
     }
 
     pub fn set<T: Serialize>(&self, resource: &str, object: &T) {
@@ -318,6 +324,10 @@ impl Transport for Api {
             }
             _ => client::full_body(self.list(&resource)),
         };
-        Box::pin(async move { Ok(http::Response::new(body)) })
+        let gate = self.gate.clone();
+        Box::pin(async move {
+            drop(gate.lock().await);
+            Ok(http::Response::new(body))
+        })
     }
 }
