@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::pod::{PodInfo, Uid};
 
-/// The nominated pods of all nodes.
+/// The nominated pods of all nodes. Decisions go by this alone: a status is written later, or never.
 #[derive(Debug, Default)]
 pub struct Nominated {
     by_node: BTreeMap<Box<str>, Vec<Arc<PodInfo>>>,
@@ -22,14 +22,16 @@ impl Nominated {
         }
     }
 
-    pub fn remove(&mut self, uid: Uid) {
-        let Some(node) = self.nodes.remove(&uid) else { return };
+    /// Answers with the node that it has waited for.
+    pub fn remove(&mut self, uid: Uid) -> Option<Box<str>> {
+        let node = self.nodes.remove(&uid)?;
         if let Some(pods) = self.by_node.get_mut(&node) {
             pods.retain(|pod| pod.uid != uid);
             if pods.is_empty() {
                 self.by_node.remove(&node);
             }
         }
+        Some(node)
     }
 
     /// The node that a pod waits for, though its status may not say so yet.
@@ -49,5 +51,14 @@ impl Nominated {
         let goes_first =
             |other: &&Arc<PodInfo>| other.template.priority >= pod.template.priority && other.uid != pod.uid;
         self.on(node).iter().filter(goes_first)
+    }
+
+    /// Those that lose their place on the node if room is made there for `pod`.
+    pub fn behind(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
+        self.on(node)
+            .iter()
+            .filter(|other| other.template.priority < pod.template.priority)
+            .cloned()
+            .collect()
     }
 }

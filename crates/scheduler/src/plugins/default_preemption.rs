@@ -201,7 +201,7 @@ impl DefaultPreemption {
                 pods: node.pods.clone(),
                 victims: victims.pods.clone(),
                 violations: victims.violations,
-                waiting: less_important(&pod, cluster.nominated().on(&node.name)),
+                waiting: cluster.nominated().behind(&pod, &node.name),
             }
         };
         let candidates: Vec<Candidate> = found.into_iter().map(candidate).collect();
@@ -225,11 +225,6 @@ impl DefaultPreemption {
         };
         PostFilter { later: Some(Box::pin(later)), ..PostFilter::default() }
     }
-}
-
-/// Those of less importance than the pod.
-fn less_important(pod: &PodInfo, others: &[Arc<PodInfo>]) -> Vec<Arc<PodInfo>> {
-    others.iter().filter(|other| other.template.priority < pod.template.priority).cloned().collect()
 }
 
 /// What is left to do: the victims go, and those that wait for the node look elsewhere.
@@ -298,7 +293,7 @@ fn ineligible(unfit: &Unfit<'_>) -> Option<&'static str> {
     if pod.template.preemption_policy.as_deref() == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
-    let node = cluster.find(cluster.nominated().node_of(pod.uid).unwrap_or(&pod.nominated_node_name))?;
+    let node = cluster.find(&pod.nominated_node_name)?;
     let hopeless = |(id, why): (NodeId, &Rejection)| id == node.id && why.code == Code::Unresolvable;
     if diagnosis.nodes_refused().any(hopeless) {
         return None;
@@ -339,7 +334,7 @@ impl Plugin for DefaultPreemption {
         };
         let node = cluster.node(best.node).name.clone();
         let nominated = Some(node.as_ref().into());
-        let waiting = less_important(pod, cluster.nominated().on(&node));
+        let waiting = cluster.nominated().behind(pod, &node);
         let work = evict(self.handle.clone(), pod.clone(), node, best.pods.clone(), waiting);
         PostFilter { nominated, work: Some(Box::pin(work)), ..PostFilter::default() }
     }

@@ -369,6 +369,11 @@ impl Queue {
     /// What an event means for a pod: a plugin that had refused it must want it tried again.
     fn worth(&self, uid: Uid, change: &Change) -> Worth {
         let Some(entry) = self.entries.get(&uid) else { return Worth::Nothing };
+        // Its own attempt has moved its nomination. Another before its victims are seen to go could pick more.
+        let is_own = change.before::<PodInfo>().is_some_and(|pod| pod.uid == uid);
+        if entry.held.is_some() && is_own && !change.is_of(&entry.pod) {
+            return Worth::Nothing;
+        }
         let helps = |plugins: &Plugins| {
             plugins.iter().any(|plugin| self.profiles.may_help(plugin, &entry.pod, change))
         };

@@ -34,7 +34,7 @@ impl Plugin for Gate {
     }
 }
 
-/// Wants to hear of new nodes, but not for pods called `picky`.
+/// Wants to hear of new nodes and of pods that go, but not for pods called `picky`.
 struct Fit;
 
 impl Plugin for Fit {
@@ -47,7 +47,7 @@ impl Plugin for Fit {
     }
 
     fn events(&self) -> Vec<ClusterEvent> {
-        vec![ClusterEvent::new(Resource::Node, Action::ADD)]
+        vec![ClusterEvent::new(Resource::Node, Action::ADD), ClusterEvent::ASSIGNED_POD_DELETE]
     }
 
     fn hint(&self, pod: &PodInfo, _change: &Change) -> bool {
@@ -214,4 +214,18 @@ fn a_pod_is_held_back_while_room_is_made() {
     assert_eq!(pop(&mut queue, 0), "p");
     refuse(&mut queue);
     assert_eq!(pop(&mut queue, 400), "p", "not for ever");
+}
+
+#[test]
+fn the_place_that_its_own_attempt_gives_up_does_not_wake_a_pod() {
+    for (gone, expect) in [("p", ""), ("other", "p")] {
+        let mut queue = queue();
+        queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
+        assert_eq!(pop(&mut queue, 0), "p");
+        queue.event(&Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod(gone, 0, &[])), None), SECOND);
+        queue.hold(uid("p"));
+        queue.failed(uid("p"), by(&["Fit"]), SECOND);
+        queue.release(uid("p"), SECOND);
+        assert_eq!(pop(&mut queue, 20), expect);
+    }
 }

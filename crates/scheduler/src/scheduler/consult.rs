@@ -35,7 +35,7 @@ impl Shared {
     /// `None` when extenders refuse the node that the pod is nominated for.
     async fn find(&self, next: &Next, pod: &Arc<PodInfo>, profile: &Profile) -> Option<Outcome> {
         let (found, names) = {
-            let mut core = self.core();
+            let mut core = self.settled_core();
             let super::Core { cluster, deciders, .. } = &mut *core;
             let found = deciders[next.profile].feasible(pod, cluster, profile);
             let nodes = found.as_ref().map(|feasible| feasible.nodes().to_vec()).unwrap_or_default();
@@ -46,7 +46,7 @@ impl Shared {
             Ok(feasible) => feasible,
             Err(Failure::Error(rejection)) => return Some(self.failed(&mut self.core(), pod, &rejection)),
             Err(Failure::Unfit(diagnosis, state)) => {
-                return Some(self.make_room(pod, profile, diagnosis, &state, None).await);
+                return Some(self.make_room(&next.pod, profile, diagnosis, &state, None).await);
             }
         };
         let judged = match self.judge(pod, names.clone()).await {
@@ -91,7 +91,7 @@ impl Shared {
         state: &CycleState,
         refused_by: Option<&'static str>,
     ) -> Outcome {
-        let mut done = post_filter(&self.core().cluster, pod, profile, &mut diagnosis, state);
+        let mut done = post_filter(&self.settled_core().cluster, pod, profile, &mut diagnosis, state);
         if let Some(later) = done.later.take() {
             done = done.then(later.await);
         }
@@ -172,6 +172,7 @@ mod tests {
         }
         let pod = trial.pod(json!({"metadata": {"name": "p", "namespace": "n"},
             "spec": {"containers": []}, "status": {"nominatedNodeName": nominated}}));
+        shared.set_nomination(&mut shared.core(), &pod, nominated);
         shared.core().queue.set(pod, &[], shared.now());
         let (attempts, asked) = shared.decide();
         assert!(attempts.is_empty());
@@ -229,5 +230,26 @@ mod tests {
             assert!(matches!(attempt.outcome, Outcome::Skipped));
             assert_eq!(shared.core().cluster.pods(), 0);
         }
+    }
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "the list is told on another thread")]
+    async fn no_room_is_looked_for_in_the_midst_of_a_list() {
+        let filter = (json!({"prioritizeVerb": "", "preemptVerb": ""}), json!({"NodeNames": ["b"]}));
+        let (shared, next) = taken_up(&[filter], "");
+        let ((begins, begun), listing) = (std::sync::mpsc::channel(), shared.clone());
+        let (decides, decided) = std::sync::mpsc::channel::<()>();
+        let list = std::thread::spawn(move || {
+            listing.pods.between_changes(|| {
+                begins.send(()).unwrap();
+                let _ = decided.recv_timeout(std::time::Duration::from_millis(300));
+                let full = json!({"metadata": {"name": "b"}, "status": {"allocatable": {"pods": "0"}}});
+                listing.core().cluster.set_node(Arc::new(tree::from_value(full).unwrap()));
+            });
+        });
+        begun.recv().unwrap();
+        assert!(matches!(shared.consult(next).await.outcome, Outcome::Refused(_)));
+        drop(decides);
+        list.join().unwrap();
     }
 }

@@ -109,7 +109,7 @@ impl Shared {
     /// Decides about the next pods. Those that fit count on their nodes from now on. Stops at one that extenders have a
     /// say in, which comes last.
     pub(super) fn decide(&self) -> (Vec<Attempt>, Option<Next>) {
-        let mut core = self.core();
+        let mut core = self.settled_core();
         let mut attempts = Vec::new();
         while attempts.len() < AT_ONCE {
             let Some(next) = self.next(&mut core) else { break };
@@ -134,7 +134,7 @@ impl Shared {
         let waited = self.now().saturating_sub(queued.first_ready.unwrap_or_default());
         let counts = Scheduled { attempts: queued.attempts, waited, flushed: queued.flushed };
         let (profile, _) = self.profiles.find(&pod)?;
-        Some(Next { pod, profile, begun, counts })
+        Some(Next { pod: core.with_nomination(pod), profile, begun, counts })
     }
 
     /// A number that picks among equals.
@@ -173,6 +173,7 @@ impl Shared {
             Ok(place) => Outcome::Place(place),
             Err(rejection) => {
                 core.queue.failed(pod.uid, refused_by(&rejection), self.now());
+                self.end_nomination(core, pod, "");
                 Outcome::Refused(on_one_node(&rejection))
             }
         }
@@ -181,6 +182,7 @@ impl Shared {
     /// Something went wrong: the pod is tried again after a while.
     pub(super) fn failed(&self, core: &mut Core, pod: &Arc<PodInfo>, rejection: &Rejection) -> Outcome {
         core.queue.failed(pod.uid, Refused::default(), self.now());
+        self.end_nomination(core, pod, "");
         Outcome::Refused(Failed::error(rejection))
     }
 
@@ -204,7 +206,11 @@ impl Shared {
             refused.plugins.insert("NodeName");
         }
         if let Some(node) = &done.nominated {
-            core.cluster.nominated_mut().set(pod, node);
+            self.set_nomination(core, pod, node);
+            // Preemption takes it out of their statuses, where it may never have been.
+            for other in core.cluster.nominated().behind(pod, node) {
+                self.end_nomination(core, &other, "");
+            }
         }
         core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
@@ -254,7 +260,7 @@ impl Shared {
         }
         let plugins: BTreeSet<&'static str> = waits.iter().map(|(plugin, _)| *plugin).collect();
         let permit = (!plugins.is_empty()).then(|| self.handle.waiting.add(pod.clone(), plugins));
-        core.cluster.nominated_mut().remove(pod.uid);
+        self.end_nomination(core, pod, &name);
         if permit.is_none() {
             core.queue.binding(pod.uid);
         }

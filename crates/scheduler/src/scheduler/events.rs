@@ -134,12 +134,9 @@ impl Shared {
                 self.waiting_pod_updated(core, old, new)
             }
             Event::Updated { old, new } if old.node_name.is_empty() => {
-                core.cluster.nominated_mut().remove(new.uid);
                 core.queue.remove(new.uid);
                 self.pod_added(core, new);
-                if old.nominated_node_name != new.node_name {
-                    self.nomination_ended(core, old);
-                }
+                self.end_nomination(core, old, &new.node_name);
             }
             Event::Updated { old, new } => {
                 core.cluster.place(new.clone(), &new.node_name, false);
@@ -156,7 +153,7 @@ impl Shared {
             core.cluster.place(pod.clone(), &pod.node_name, false);
             self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_ADD, None, Some(pod.clone())));
         } else if self.profiles.find(pod).is_some() {
-            core.cluster.nominated_mut().set(pod, &pod.nominated_node_name);
+            self.set_nomination(core, pod, &pod.nominated_node_name);
             core.queue.set(pod.clone(), &[], self.now());
             self.wake.notify_one();
         }
@@ -171,44 +168,27 @@ impl Shared {
             if core.queue.get(new.uid).is_some() {
                 core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
             }
-            // Its binding has named another node: when it is bound, nothing will tell of the first any more.
-            if old.nominated_node_name != new.nominated_node_name {
-                self.nomination_ended(core, old);
-            }
             if new.is_terminating() && !old.is_terminating() {
                 self.assumed_pod_deleted(core, new);
             }
             return;
         }
-        if old.nominated_node_name != new.nominated_node_name {
-            core.cluster.nominated_mut().set(new, &new.nominated_node_name);
-            self.nomination_ended(core, old);
-        }
+        // It is set even if it stays: others keep away from the pod by the labels that it has now.
+        let is_news = old.nominated_node_name != new.nominated_node_name;
+        let known = if is_news { new.clone() } else { core.with_nomination(new.clone()) };
+        self.set_nomination(core, new, &known.nominated_node_name);
         core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
         self.wake.notify_one();
     }
 
     fn pod_deleted(&self, core: &mut Core, pod: &Arc<PodInfo>) {
-        let nominated = core.cluster.nominated().node_of(pod.uid).map(Box::from);
-        core.cluster.nominated_mut().remove(pod.uid);
         core.queue.remove(pod.uid);
         if core.cluster.is_assumed(pod.uid) {
             self.assumed_pod_deleted(core, pod);
         } else if core.cluster.remove_pod(pod.uid).is_some() {
             self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod.clone()), None));
-        } else {
-            // Its status may never have told of it.
-            let mut last = PodInfo::clone(pod);
-            last.nominated_node_name = nominated.unwrap_or(last.nominated_node_name);
-            self.nomination_ended(core, &Arc::new(last));
         }
-    }
-
-    /// If the pod was nominated, others have left it a place: to them it is as if it had gone from that node.
-    fn nomination_ended(&self, core: &mut Core, pod: &Arc<PodInfo>) {
-        if !pod.nominated_node_name.is_empty() {
-            self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(pod.clone()), None));
-        }
+        self.end_nomination(core, pod, "");
     }
 
     /// A pod that is being bound goes: its place is free at once. Its binding will fail.
@@ -226,9 +206,7 @@ impl Shared {
         }
         let node = core.cluster.node_of(pod.uid).map(|node| node.name.as_ref().into()).unwrap_or_default();
         core.cluster.remove_pod(pod.uid);
-        let mut there = pod.as_ref().clone();
-        there.node_name = node;
-        self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(Arc::new(there)), None));
+        self.vacated(core, pod, node);
     }
 }
 

@@ -6,6 +6,7 @@ mod consult;
 mod decide;
 mod events;
 mod explain;
+mod nomination;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -203,8 +204,7 @@ impl Scheduler {
         while !shutdown.is_cancelled() {
             let wake = shared.wake.notified();
             loop {
-                // A new list tells first who has left a node, and then who has taken the place.
-                let (attempts, asked) = shared.pods.between_changes(|| shared.decide());
+                let (attempts, asked) = shared.decide();
                 if attempts.is_empty() && asked.is_none() || shutdown.is_cancelled() {
                     break;
                 }
@@ -235,6 +235,11 @@ impl Scheduler {
 impl Shared {
     fn core(&self) -> MutexGuard<'_, Core> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For whoever looks for room: a new list tells first who has left a node, and then who has taken the place.
+    fn settled_core(&self) -> MutexGuard<'_, Core> {
+        self.pods.between_changes(|| self.core())
     }
 
     fn now(&self) -> Duration {

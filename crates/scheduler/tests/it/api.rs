@@ -140,6 +140,7 @@ impl Inner {
             ["apis", _, _, "namespaces", _, "resourceclaims", rest @ ..] => {
                 self.claim(request.method().as_str(), rest, body)
             }
+            ["api", "v1", "persistentvolumes", _] => Ok(self.put("persistentvolumes", body)),
             ["api", "v1", "namespaces", _, "events", ..] => {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
                 if body["reason"].is_string() {

@@ -7,14 +7,11 @@ use std::time::Duration;
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use client::{Client, Key, Kind, key_of};
 use kinds::volume_binding::{BIND_COMPLETED, SELECTED_NODE, annotation, bind_volume, reachable_from};
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use super::assumed::Assumed;
 use super::wanted::Plan;
 use crate::node::Node;
-
-/// How often a claim is looked at though nothing was heard of it, as upstream.
-const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) struct Binder {
     pub client: Client,
@@ -23,20 +20,37 @@ pub(super) struct Binder {
     pub awaited: Arc<Awaited>,
 }
 
-/// Claims that somebody waits for.
-pub(super) type Awaited = Mutex<BTreeMap<Key, Arc<Notify>>>;
+/// Claims and volumes that somebody waits for. Only claims have a namespace.
+pub(super) type Awaited = Mutex<BTreeMap<Key, watch::Sender<()>>>;
 
-/// Takes a claim out of [`Awaited`] after the last who waits for it, also when the wait is given up.
+/// Hears of one of them. It leaves [`Awaited`] with the last who waits for it, also when the wait is given up.
 struct Waiting<'a> {
     awaited: &'a Awaited,
-    claim: &'a Key,
+    key: Key,
+    /// `None` only while it is dropped.
+    changes: Option<watch::Receiver<()>>,
+}
+
+impl<'a> Waiting<'a> {
+    fn new(awaited: &'a Awaited, key: Key) -> Self {
+        let mut all = awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        Waiting { changes: Some(all.entry(key.clone()).or_default().subscribe()), awaited, key }
+    }
+
+    /// Since it was made, or since the last time.
+    async fn changed(&mut self) {
+        if let Some(changes) = &mut self.changes {
+            let _ = changes.changed().await;
+        }
+    }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
+        self.changes = None;
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        if awaited.get(self.claim).is_some_and(|notify| Arc::strong_count(notify) == 1) {
-            awaited.remove(self.claim);
+        if awaited.get(&self.key).is_some_and(watch::Sender::is_closed) {
+            awaited.remove(&self.key);
         }
     }
 }
@@ -62,7 +76,7 @@ fn version<K: Kind>(object: &K) -> u64 {
 
 pub(super) fn wake(awaited: &Awaited, key: &Key) {
     if let Some(waiting) = awaited.lock().unwrap_or_else(PoisonError::into_inner).get(key) {
-        waiting.notify_waiters();
+        waiting.send_replace(());
     }
 }
 
@@ -76,6 +90,7 @@ impl Binder {
         let (of_claims, of_volumes) = (awaited.clone(), awaited.clone());
         claims.informer().add_handler(move |event| wake(&of_claims, &key_of(&**event.object())));
         volumes.informer().add_handler(move |event| {
+            wake(&of_volumes, &key_of(&**event.object()));
             let of = event.object().spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
             if let Some(of) = of {
                 let text = |field: &Option<String>| field.clone().unwrap_or_default();
@@ -140,19 +155,15 @@ impl Binder {
     }
 
     async fn until_bound(&self, claim: &Key, written: &Written, node: &Node) -> Result<(), String> {
-        let awaited = || self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        // Before `notify`, so that it is dropped after it.
-        let _waiting = Waiting { awaited: &self.awaited, claim };
-        let notify = awaited().entry(claim.clone()).or_default().clone();
-        loop {
-            let mut changed = std::pin::pin!(notify.notified());
-            changed.as_mut().enable();
-            if self.is_bound(claim, written, node)? {
-                return Ok(());
-            }
-            // A volume that has lost its `claimRef` wakes nobody.
-            let _ = tokio::time::timeout(LOOK, changed).await;
+        let mut waits = vec![Waiting::new(&self.awaited, claim.clone())];
+        // One that has lost its `claimRef` does not tell whose it was.
+        if let Written::Volume(name, _) = written {
+            waits.push(Waiting::new(&self.awaited, Key { namespace: String::new(), name: name.clone() }));
         }
+        while !self.is_bound(claim, written, node)? {
+            futures::future::select_all(waits.iter_mut().map(|wait| Box::pin(wait.changed()))).await;
+        }
+        Ok(())
     }
 
     /// Whether the API has done all for a claim.

@@ -1,0 +1,40 @@
+//! Every change of a nomination, with the word to those who have left the pod its place.
+
+use std::sync::Arc;
+
+use super::{Core, Shared};
+use crate::framework::{Change, ClusterEvent};
+use crate::pod::PodInfo;
+
+impl Core {
+    /// The pod as it will be when its status has caught up.
+    pub(super) fn with_nomination(&self, mut pod: Arc<PodInfo>) -> Arc<PodInfo> {
+        let node = self.cluster.nominated().node_of(pod.uid).unwrap_or_default();
+        if *pod.nominated_node_name != *node {
+            Arc::make_mut(&mut pod).nominated_node_name = node.into();
+        }
+        pod
+    }
+}
+
+impl Shared {
+    /// The pod waits for this node; for none, if the name is empty.
+    pub(super) fn set_nomination(&self, core: &mut Core, pod: &Arc<PodInfo>, node: &str) {
+        self.end_nomination(core, pod, node);
+        core.cluster.nominated_mut().set(pod, node);
+    }
+
+    /// The pod waits no more. On the node `kept`, if that is not empty, it has a place all the same.
+    pub(super) fn end_nomination(&self, core: &mut Core, pod: &PodInfo, kept: &str) {
+        if let Some(node) = core.cluster.nominated_mut().remove(pod.uid).filter(|node| **node != *kept) {
+            self.vacated(core, pod, node);
+        }
+    }
+
+    /// A place that was held for the pod is free: to others it is as if it had gone from that node.
+    pub(super) fn vacated(&self, core: &mut Core, pod: &PodInfo, node: Box<str>) {
+        let mut there = pod.clone();
+        there.node_name = node;
+        self.tell(core, &Change::new(ClusterEvent::ASSIGNED_POD_DELETE, Some(Arc::new(there)), None));
+    }
+}
