@@ -8,6 +8,7 @@
 
 pub mod cni;
 pub mod dns;
+mod file;
 pub mod proxy;
 pub mod routes;
 

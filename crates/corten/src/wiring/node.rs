@@ -336,12 +336,13 @@ pub fn routes_config(settings: &Settings) -> routes::Config {
     }
 }
 
-pub fn cni_config(directory: &Directory, settings: &Settings, pod_cidrs: Vec<Prefix>) -> cni::Config {
+pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
     let names = cni::names(&directory.root);
     cni::Config {
         network: names.table,
         bridge: names.bridge,
-        pod_cidrs,
+        // The Node has them.
+        pod_cidrs: Vec::new(),
         service_cidrs: prefix(settings.ranges.services).into_iter().collect(),
         conf_dir: directory.cni(),
         state_dir: directory.root.join("ipam"),

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Service};
@@ -16,9 +15,6 @@ use super::World;
 use super::node::{cni_config, prefix};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-
-/// How often it is looked whether others have changed the bridge, as the proxy does for its rules.
-const CHECK: Duration = Duration::from_secs(30);
 
 pub struct PodNetwork {
     pub directory: Directory,
@@ -44,57 +40,16 @@ impl PodNetwork {
         tokio::try_join!(bridge, self.keep_dns(gateway)).map(drop)
     }
 
-    /// What node IPAM has said last. A Node that is made again may get other ranges.
-    fn pod_cidrs(&self) -> watch::Receiver<Vec<String>> {
-        let (told, known) = watch::channel(Vec::new());
-        let name = Some(self.settings.node_name.clone());
-        self.informers.get::<Node>().add_handler(move |event| {
-            let spec = event.object().spec.as_ref().filter(|_| event.object().metadata.name == name);
-            if let Some(cidrs) = spec.and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| !all.is_empty()) {
-                told.send_if_modified(|old| std::mem::replace(old, cidrs.clone()) != *cidrs);
-            }
-        });
+    /// Tells the kubelet which pods have lost the network, and `gateway` the bridge's address.
+    async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+        let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
-        known
-    }
-
-    /// Tells `laid` of the bridge's address whenever it has a new one.
-    async fn keep_bridge(&self, laid: watch::Sender<Option<IpAddr>>) -> Result<()> {
-        let (mut wanted, mut leases) = (self.pod_cidrs(), cni::Leases::default());
-        // The informer ends only with the process.
-        let (mut is_followed, mut is_new) = (wanted.changed().await.is_ok(), true);
-        while is_followed {
-            let cidrs = wanted.borrow().clone();
-            let is_first = laid.borrow().is_none();
-            match self.lay(&cidrs, &mut leases, is_first).await {
-                Ok(done) if std::mem::take(&mut is_new) => {
-                    done.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-                    laid.send_replace(done.gateways.first().copied());
-                }
-                Ok(done) if done.made.is_empty() => {}
-                Ok(done) => {
-                    tracing::warn!("somebody changed the pod network; restored {}", done.made.join(", "))
-                }
-                Err(error) if is_first => return Err(error),
-                Err(error) => tracing::warn!("{error:#}; this is tried again"),
-            }
-            if let Ok(changed) = tokio::time::timeout(CHECK, wanted.changed()).await {
-                (is_followed, is_new) = (changed.is_ok(), true);
-            }
-        }
-        Ok(())
-    }
-
-    /// Pods that have lost the network are given up only when there is one that they can begin anew in.
-    async fn lay(&self, cidrs: &[String], leases: &mut cni::Leases, is_first: bool) -> Result<cni::Setup> {
-        let parse = |text: &String| text.parse().with_context(|| format!("the node's pod range {text}"));
-        let config =
-            cni_config(&self.directory, &self.settings, cidrs.iter().map(parse).collect::<Result<_>>()?);
-        let cut_off = leases.cut_off(&config).await.context("looking for the bridge of pods")?;
-        let done = if is_first { cni::setup(&config).await } else { cni::repair(&config).await };
-        let done = done.context("making the bridge for pods")?;
-        self.sandboxes.cut_off(cut_off);
-        Ok(done)
+        let tell = |laid: cni::Laid| {
+            self.sandboxes.cut_off(laid.cut_off);
+            gateway.send_replace(laid.gateways.first().copied());
+        };
+        let config = cni_config(&self.directory, &self.settings);
+        cni::keep(config, &self.settings.node_name, &nodes, tell).await.context("making the bridge for pods")
     }
 
     /// Only a joined node can run without its API server.

@@ -27,7 +27,7 @@ pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
     network::proxy::cleanup(&node::proxy_config(directory, settings))
         .await
         .context("removing the cluster's network rules")?;
-    network::cni::cleanup(&node::cni_config(directory, settings, Vec::new()))
+    network::cni::cleanup(&node::cni_config(directory, settings))
         .await
         .context("removing the pod network")?;
     network::routes::cleanup(&node::routes_config(settings))

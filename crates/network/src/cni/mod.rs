@@ -12,8 +12,10 @@
 //! netfilter (`bridge-nf-call-iptables`, which counts for nftables too), or the answer would go straight to
 //! the pod, under an address that it never talked to.
 
+mod keep;
 mod leases;
 
+pub use keep::{Laid, keep};
 pub use leases::Leases;
 
 use linux::netlink::{Netlink, Prefix, Route};
@@ -75,6 +77,8 @@ pub enum Error {
     Write { path: PathBuf, source: io::Error },
     #[error("the pod range {0} has no room for a gateway address")]
     Range(Prefix),
+    #[error("the pod range {0:?} is not a CIDR")]
+    NoRange(String),
 }
 
 /// What [`setup`] leaves behind.
@@ -260,20 +264,12 @@ fn conflist_path(config: &Config) -> PathBuf {
     config.conf_dir.join("10-corten.conflist")
 }
 
-/// By renaming, and only when it changes: the container runtime watches the directory.
+/// The container runtime watches the directory, and knows its files by their endings.
 fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
     let path = conflist_path(config);
-    let text = format!("{value:#}\n");
-    if fs::read_to_string(&path).is_ok_and(|old| old == text) {
-        return Ok(false);
-    }
-    let failed = |source| Error::Write { path: path.clone(), source };
-    let temporary = config.conf_dir.join(".10-corten.conflist.new");
     fs::create_dir_all(&config.conf_dir)
-        .and_then(|()| fs::write(&temporary, &text))
-        .and_then(|()| fs::rename(&temporary, &path))
-        .map(|()| true)
-        .map_err(failed)
+        .and_then(|()| crate::file::ensure(&path, format!("{value:#}\n").as_bytes()))
+        .map_err(|source| Error::Write { path, source })
 }
 
 /// Takes away the bridge (with its addresses and routes), its rules in the firewall, the configuration and the

@@ -30,14 +30,8 @@ impl Memory {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
-    /// Not synced: no pod outlives the machine.
-    fn write(&self, path: &Path) -> io::Result<()> {
-        let text = serde_json::to_vec(self)?;
-        if fs::read(path).is_ok_and(|old| old == text) {
-            return Ok(());
-        }
-        let temporary = path.with_added_extension("new");
-        fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path))
+    fn write(&self, path: &Path) -> io::Result<bool> {
+        crate::file::ensure(path, &serde_json::to_vec(self)?)
     }
 }
 

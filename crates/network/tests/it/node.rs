@@ -211,7 +211,10 @@ fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
             let socket = tokio::net::UdpSocket::bind("10.244.3.1:0").await.unwrap();
             nftables::apply(&damage).await.unwrap();
             let answered = async || {
-                socket.send_to(b"who", "10.96.0.9:53").await.unwrap();
+                // Refused in the moment in which the rules are back and the old flow is not yet forgotten.
+                if socket.send_to(b"who", "10.96.0.9:53").await.is_err() {
+                    return false;
+                }
                 tokio::time::timeout(Duration::from_millis(200), socket.recv(&mut [0; 32])).await.is_ok()
             };
             until(&damage, answered).await;

@@ -1,0 +1,87 @@
+//! Keeps the bridge, for whichever ranges the Node has and whatever others do to it.
+
+use std::collections::BTreeSet;
+use std::error::Error as _;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api::core::v1::Node;
+use client::Informer;
+use tokio::sync::watch;
+
+use super::{Config, Error, Leases, Setup, repair, setup};
+
+/// How often it is looked whether others have changed the bridge, as the proxy does for its rules.
+const CHECK: Duration = Duration::from_secs(30);
+
+/// A network that pods can begin in.
+#[derive(Debug)]
+pub struct Laid {
+    /// See [`Setup::gateways`].
+    pub gateways: Vec<IpAddr>,
+    /// See [`Leases::cut_off`].
+    pub cut_off: BTreeSet<String>,
+}
+
+/// Goes on until it is dropped, and calls `tell` after each look that has gone well. The pod ranges are the Node's, not those
+/// of `config`.
+///
+/// # Errors
+/// When the first ranges cannot be set up. Later faults are logged and tried again.
+pub async fn keep(
+    mut config: Config,
+    node_name: &str,
+    nodes: &Informer<Node>,
+    mut tell: impl FnMut(Laid),
+) -> Result<(), Error> {
+    let (mut wanted, mut leases) = (pod_cidrs(node_name, nodes), Leases::default());
+    let (mut is_followed, mut is_first, mut is_new) = (wanted.changed().await.is_ok(), true, true);
+    while is_followed {
+        let cidrs = wanted.borrow().clone();
+        let lay = async {
+            let parse = |text: String| text.parse().map_err(|_| Error::NoRange(text));
+            config.pod_cidrs = cidrs.into_iter().map(parse).collect::<Result<_, _>>()?;
+            let cut_off = leases.cut_off(&config).await?;
+            let done = if is_first { setup(&config).await } else { repair(&config).await };
+            done.map(|done| (done, cut_off))
+        };
+        match lay.await {
+            Ok((done, cut_off)) => {
+                report(&done, is_new);
+                (is_first, is_new) = (false, false);
+                tell(Laid { gateways: done.gateways, cut_off });
+            }
+            Err(error) if is_first => return Err(error),
+            Err(error) => tracing::warn!(
+                cause = error.source(),
+                "keeping the bridge for pods: {error}; this is tried again"
+            ),
+        }
+        if let Ok(changed) = tokio::time::timeout(CHECK, wanted.changed()).await {
+            (is_followed, is_new) = (changed.is_ok(), true);
+        }
+    }
+    Ok(())
+}
+
+/// What is made for new ranges is no repair, and what cannot be had is said once.
+fn report(done: &Setup, is_new: bool) {
+    if is_new {
+        done.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    } else if !done.made.is_empty() {
+        tracing::warn!("somebody changed the pod network; restored {}", done.made.join(", "));
+    }
+}
+
+/// What node IPAM has said last. A Node that is made again may get other ranges.
+fn pod_cidrs(node_name: &str, nodes: &Informer<Node>) -> watch::Receiver<Vec<String>> {
+    let (told, known) = watch::channel(Vec::new());
+    let name = Some(node_name.to_owned());
+    nodes.add_handler(move |event| {
+        let spec = event.object().spec.as_ref().filter(|_| event.object().metadata.name == name);
+        if let Some(cidrs) = spec.and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| !all.is_empty()) {
+            told.send_if_modified(|old| std::mem::replace(old, cidrs.clone()) != *cidrs);
+        }
+    });
+    known
+}
