@@ -17,8 +17,16 @@ use crate::pods::Pods;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Runs until `shutdown`; begins at once, so it must not be started before all pods are known.
-pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+/// Runs from `manifests_listed` until `shutdown`. It must not be started before the API's pods are known.
+pub async fn run(
+    context: Arc<Context>,
+    pods: Pods,
+    manifests_listed: CancellationToken,
+    shutdown: CancellationToken,
+) {
+    if shutdown.run_until_cancelled(manifests_listed.cancelled()).await.is_none() {
+        return;
+    }
     loop {
         once(&context, &pods).await;
         tokio::select! {

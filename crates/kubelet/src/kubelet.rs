@@ -219,7 +219,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
     let _informer = tokio::spawn(async move { running.run(until).await });
 
     // Static pods run without the API.
-    static_pods::begin(&context, &pods, &stop);
+    let manifests_listed = static_pods::begin(&context, &pods, &stop);
     // Pods wait for the runtime; cleaning up waits for the pods.
     let mut ready = context.readiness.clone();
     if ready.wait_for(|r| r.runtime.is_ok()).await.is_err() {
@@ -244,7 +244,8 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
             synced = informer.wait_for_sync(&stop), if cleaning.is_none() => if synced && events.is_empty() {
                 context.eviction.begin();
                 tokio::spawn(crate::images::gc::run(context.clone(), pods.clone(), stop.clone()));
-                cleaning = Some(tokio::spawn(housekeeping::run(context.clone(), pods.clone(), stop.clone())));
+                let run = housekeeping::run(context.clone(), pods.clone(), manifests_listed.clone(), stop.clone());
+                cleaning = Some(tokio::spawn(run));
             },
             () = pods.changed.notified() => class_shares(&context, &pods),
         }

@@ -1,6 +1,6 @@
 //! The kernel's interfaces, one module each, and the real clock and entropy. The only crate with `unsafe`.
 //!
-//! Start with the module whose name says what you want: [`cgroup`], [`conntrack`], [`mount`], [`netlink`], [`netns`],
+//! Start with the module whose name says what you want: [`cgroup`], [`conntrack`], [`inotify`], [`mount`], [`netlink`], [`netns`],
 //! [`nftables`], [`process`], [`resolver`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`]. Each is thin: it turns one intention into
 //! kernel calls and says in its error what it was doing. What can be decided without the kernel (which files
 //! a limit touches, what a mount table says) is a pure function beside it.
@@ -11,6 +11,7 @@ pub mod allocator;
 pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
+pub mod inotify;
 pub mod mount;
 pub mod netlink;
 pub mod netns;

@@ -31,6 +31,13 @@ pub struct Probed {
     pub ready: BTreeSet<String>,
 }
 
+impl Probed {
+    /// `started` and `ready` of a running container's status.
+    fn of(&self, id: &str) -> (Option<bool>, bool) {
+        (Some(self.started.contains(id)), self.ready.contains(id))
+    }
+}
+
 /// Everything that goes into a status.
 pub struct Input<'a> {
     pub pod: &'a Pod,
@@ -208,7 +215,7 @@ pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Time
             && !spec::is_plain_init(pod, &c.name)
             && let Some((_, id)) = c.container_id.as_deref().and_then(|id| id.split_once("://"))
         {
-            let results = (Some(probed.started.contains(id)), probed.ready.contains(id));
+            let results = probed.of(id);
             changed |= (c.started, c.ready) != results;
             (c.started, c.ready) = results;
         }
@@ -465,9 +472,7 @@ fn probe_results(
         out.started = Some(running.is_some());
         return;
     }
-    let is = |set: &BTreeSet<String>| running.is_some_and(|c| set.contains(&c.id));
-    out.started = Some(is(&input.probed.started));
-    out.ready = is(&input.probed.ready);
+    (out.started, out.ready) = running.map_or((Some(false), false), |c| input.probed.of(&c.id));
 }
 
 fn any_regular_created(input: &Input) -> bool {

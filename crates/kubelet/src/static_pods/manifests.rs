@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
+use super::changes::Due;
 use super::is_namesake;
 use crate::pod::{manifest, spec};
 
@@ -19,17 +20,23 @@ pub struct Manifests {
     node_name: String,
     /// What was read last. It holds while a file cannot be read: a lack of descriptors must not end the control plane.
     files: BTreeMap<PathBuf, Vec<u8>>,
+    is_listed: bool,
 }
 
 impl Manifests {
     pub fn new(path: PathBuf, node_name: &str) -> Manifests {
-        Manifests { path, node_name: node_name.into(), files: BTreeMap::new() }
+        Manifests { path, node_name: node_name.into(), files: BTreeMap::new(), is_listed: false }
+    }
+
+    /// Whether it was ever known which files there are.
+    pub fn is_listed(&self) -> bool {
+        self.is_listed
     }
 
     /// The pods by uid. A file that is no valid pod is said in the log and passed over, and so is one whose pod's name an
     /// earlier file has: mostly a copy that was left there.
-    pub fn read(&mut self) -> BTreeMap<String, Arc<Pod>> {
-        self.refresh();
+    pub fn read(&mut self, due: &Due) -> BTreeMap<String, Arc<Pod>> {
+        self.refresh(due);
         let mut out: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
         for (path, bytes) in &self.files {
             let text = str::from_utf8(bytes).map_err(|e| e.to_string());
@@ -48,10 +55,15 @@ impl Manifests {
         out
     }
 
-    fn refresh(&mut self) {
+    fn refresh(&mut self, due: &Due) {
         let Some(paths) = or_nothing(&self.path, list(&self.path)) else { return };
         self.files.retain(|path, _| paths.contains(path));
-        for path in paths {
+        let was_listed = std::mem::replace(&mut self.is_listed, true);
+        let is_due = |path: &PathBuf| match due {
+            Due::Files(names) if was_listed => path.file_name().is_some_and(|name| names.contains(name)),
+            _ => true,
+        };
+        for path in paths.into_iter().filter(is_due) {
             let read = path.metadata().and_then(|it| it.is_file().then(|| std::fs::read(&path)).transpose());
             match or_nothing(&path, read) {
                 Some(Some(bytes)) => drop(self.files.insert(path, bytes)),
@@ -186,7 +198,7 @@ status: {}
             std::fs::write(dir.path().join(name), pod.to_string()).expect("write");
         }
         let names: Vec<String> = Manifests::new(dir.path().into(), "n")
-            .read()
+            .read(&Due::All)
             .values()
             .map(|pod| spec::name(pod).to_owned())
             .collect();
@@ -200,7 +212,7 @@ status: {}
     }
 
     fn containers(manifests: &mut Manifests) -> String {
-        manifests.read().values().map(|pod| spec::spec(pod).containers[0].name.as_str()).collect()
+        manifests.read(&Due::All).values().map(|pod| spec::spec(pod).containers[0].name.as_str()).collect()
     }
 
     #[test]
@@ -227,5 +239,16 @@ status: {}
             std::fs::remove_file(&broken).expect("remove");
             assert_eq!(containers(&mut manifests), "", "{name}");
         }
+    }
+
+    #[test]
+    fn a_file_that_is_being_written_is_not_read_for_the_sake_of_another() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let mut manifests = Manifests::new(dir.path().into(), "n");
+        let mut pods_after = |name: &str| manifests.read(&Due::Files([name.into()].into())).len();
+        write(&dir.path().join("p"), "c");
+        assert_eq!(pods_after("other"), 1, "at first all is read");
+        std::fs::write(dir.path().join("p"), "").expect("write");
+        assert_eq!([pods_after("other"), pods_after("p")], [1, 0]);
     }
 }

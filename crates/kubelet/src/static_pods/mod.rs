@@ -1,5 +1,6 @@
 //! Pods from files on the node. They run without the API server, which sees them as mirror pods.
 
+mod changes;
 mod manifests;
 mod mirrors;
 
@@ -13,56 +14,66 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::context::Context;
 use crate::pod::spec;
 use crate::pods::Pods;
+use changes::{Changes, Due};
 use manifests::Manifests;
 
 /// How soon a mirror shows a change of its pod.
 const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Starts the directory's pods before it returns: to housekeeping, what runs without a worker is left over.
-pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) {
-    let Some(dir) = context.config.static_pod_path.clone() else { return };
+/// Starts the directory's pods before it returns. The answer is cancelled when all of them are known, which is later only if
+/// the directory cannot be read: to housekeeping, what runs without a worker is left over.
+pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) -> CancellationToken {
+    let listed = CancellationToken::new();
+    let Some(dir) = context.config.static_pod_path.clone() else {
+        listed.cancel();
+        return listed;
+    };
+    let changes = Changes::of(dir.clone(), context.config.file_check_frequency);
     let mut manifests = Manifests::new(dir, &context.config.node_name);
-    let known = manifests.read();
+    let known = manifests.read(&Due::All);
     start(pods, &known);
-    tokio::spawn(run(context.clone(), pods.clone(), manifests, known, shutdown.clone()));
+    let run = run(context.clone(), pods.clone(), manifests, changes, known, listed.clone());
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(run));
+    listed
 }
 
-/// Reads the directory again and again until `shutdown`, and keeps mirrors in the API.
+/// Reads the directory again and again, and keeps mirrors in the API.
 async fn run(
     context: Arc<Context>,
     pods: Pods,
     mut manifests: Manifests,
+    mut changes: Changes,
     mut known: BTreeMap<String, Arc<Pod>>,
-    shutdown: CancellationToken,
+    listed: CancellationToken,
 ) {
+    while !manifests.is_listed() {
+        known = manifests.read(&changes.next().await);
+    }
+    start(&pods, &known);
+    listed.cancel();
     let refused = mirrors::Refused::default();
     let mut mirroring: Option<AbortOnDropHandle<()>> = None;
     loop {
-        let read_again = tokio::time::Instant::now() + context.config.file_check_frequency;
-        loop {
-            start(&pods, &known);
-            // No pod waits for it, since it may be the one that the API needs. Nor is it broken off: behind a slow
-            // webhook no mirror would ever be made.
-            if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
-                let round = mirrors::sync(context.clone(), pods.clone(), known.clone(), refused.clone());
-                mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
+        let keep = async {
+            while !(known.is_empty() && pods.mirrors().is_empty()) {
+                start(&pods, &known);
+                // No pod waits for it, since it may be the one that the API needs. Nor is it broken off: behind a slow
+                // webhook no mirror would ever be made.
+                if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
+                    let round = mirrors::sync(context.clone(), pods.clone(), known.clone(), refused.clone());
+                    mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
+                }
+                // Statuses are compared in memory: only a change costs a request.
+                tokio::time::sleep(MIRROR).await;
             }
-            // Statuses are compared in memory: only a change costs a request.
-            let quick = if known.is_empty() && pods.mirrors().is_empty() {
-                read_again
-            } else {
-                tokio::time::Instant::now() + MIRROR
-            };
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep_until(quick.min(read_again)) => {}
-            }
-            if tokio::time::Instant::now() >= read_again {
-                break;
-            }
-        }
-        let found = manifests.read();
+            std::future::pending().await
+        };
+        let due = tokio::select! {
+            biased;
+            never = keep => never,
+            due = changes.next() => due,
+        };
+        let found = manifests.read(&due);
         for (uid, pod) in &known {
             if !found.contains_key(uid) {
                 pods.remove(pod);

@@ -176,7 +176,9 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
 impl Worker {
     async fn run(mut self) {
         let mut failures = 0u32;
+        let mut readiness = self.context.readiness.clone();
         loop {
+            readiness.mark_unchanged();
             let desired = self.desired.borrow_and_update().clone();
             self.heed_eviction(&desired);
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
@@ -200,6 +202,8 @@ impl Worker {
                 biased;
                 changed = self.desired.changed() => if changed.is_err() { break },
                 () = wake.notified() => {}
+                // The runtime or the network may be what was missing.
+                Ok(()) = readiness.changed(), if failures > 0 => failures = 0,
                 () = tokio::time::sleep(wait) => {}
             }
         }
@@ -308,9 +312,7 @@ impl Worker {
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(pod = spec::full(pod), "{error}");
-                // Nothing wakes a pod that waits for the network.
-                let waits = self.context.readiness.borrow().network.is_err();
-                return if waits { Step::Wait(RETRY) } else { Step::Failed };
+                return Step::Failed;
             }
         }
         self.collect(&observed).await;

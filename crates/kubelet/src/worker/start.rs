@@ -73,10 +73,6 @@ impl Worker {
             }
             let grace = spec::grace_seconds(pod);
             self.kill_all(pod, observed, grace).await.map_err(|e| describe(&e))?;
-            if let (Some(cgroups), Some(_)) = (&self.context.cgroups, &plan.sandbox_id) {
-                // The runtime takes the processes of a shim that was killed for dead. They would run beside their successors.
-                let _ = cgroups.kill(&self.context.tree.pod(pod));
-            }
             done |= observed.has_running() || observed.sandboxes.iter().any(|s| s.ready);
         }
         for kill in &plan.kill {

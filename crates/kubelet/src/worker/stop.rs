@@ -100,7 +100,12 @@ impl Worker {
             }
         }
         self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
-        self.stop_sandboxes(observed, |sandbox| sandbox.ready).await
+        self.stop_sandboxes(observed, |sandbox| sandbox.ready).await?;
+        if let Some(cgroups) = self.context.cgroups.as_ref().filter(|_| !observed.sandboxes.is_empty()) {
+            // The runtime takes the processes of a shim that was killed for dead. They would run beside their successors.
+            let _ = cgroups.kill(&self.context.tree.pod(pod));
+        }
+        Ok(())
     }
 
     /// Stops a pod's containers without grace and removes them, so that all of them begin anew.

@@ -1,6 +1,8 @@
-//! Sandboxes that die, and workers that are busy.
+//! Sandboxes that die, workers that are busy, and manifests that come and go.
 
+use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use tree::{Value, json};
 
@@ -128,5 +130,63 @@ async fn the_next_kubelet_restarts_a_container_with_the_files_that_it_finds() {
     kill(&processes(&pod, "sleep")[0].0);
     until_restarted(&node).await;
     assert_eq!(node.exec("p", "c", &["cat", "/a/k"]).await, "old");
+    node.end().await;
+}
+
+/// Writes the static pod `s`, and answers with its directory.
+fn manifest(node: &Node) -> PathBuf {
+    let mut c = shell(WAIT);
+    c["image"] = json!("localhost/busybox:1");
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"},
+        "spec": {"hostNetwork": true, "containers": [c]}});
+    let dir = node.dir.path().join("manifests");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("s.yaml"), pod.to_string()).unwrap();
+    dir
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_that_is_moved_away_and_back_restarts_its_pod() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("moved").await;
+    node.stop_kubelet().await;
+    let (file, away) = (manifest(&node).join("s.yaml"), node.dir.path().join("away"));
+    node.config.file_check_frequency = Duration::from_secs(3600);
+    node.start_kubelet().await;
+    let id = |pod: &Value| container(pod, "c")["containerID"].clone();
+    let first = id(&until_ready(&node, "s-moved").await);
+    std::fs::rename(&file, &away).unwrap();
+    until_event(&node, "s-moved", "Killing", "").await;
+    std::fs::rename(&away, &file).unwrap();
+    node.api.until("another", |api| api.pod("s-moved").filter(|pod| ready(pod) && id(pod) != first)).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn static_pods_outlast_a_start_without_their_directory() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("blind").await;
+    let (dir, away) = (manifest(&node), node.dir.path().join("away"));
+    let before = until_ready(&node, "s-blind").await;
+    node.stop_kubelet().await;
+    let left_over = node.config.root_dir.join("pods/nobodys");
+    std::fs::create_dir(&left_over).unwrap();
+    std::fs::rename(&dir, &away).unwrap();
+    std::os::unix::fs::symlink(&dir, &dir).unwrap();
+    node.start_kubelet().await;
+    node.create("p", json!({"containers": [shell(WAIT)]}));
+    until_ready(&node, "p").await;
+    // In one step: a directory that is missing is empty.
+    std::os::unix::fs::symlink(&away, node.dir.path().join("link")).unwrap();
+    std::fs::rename(node.dir.path().join("link"), &dir).unwrap();
+    node.api.until("housekeeping", |_| (!left_over.exists()).then_some(())).await;
+    let after = until_ready(&node, "s-blind").await;
+    assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
+    assert_eq!(container(&after, "c")["containerID"], container(&before, "c")["containerID"]);
+    assert_eq!(node.exec("s-blind", "c", &["echo", "here"]).await, "here\n");
     node.end().await;
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cri::containerd::{self, Containerd, Images};
 use kubelet::{Config, Kubelet};
+use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -36,7 +37,8 @@ pub struct Node {
     pub config: Config,
     pub cri: cri::Client,
     runtime: containerd::Config,
-    kubelet: Option<(CancellationToken, JoinHandle<()>)>,
+    /// With threads of its own: its workers end with them, as with its process.
+    kubelet: Option<(CancellationToken, JoinHandle<()>, Runtime)>,
     containerd: Option<(CancellationToken, JoinHandle<()>)>,
     /// Where the kubelet's server listens.
     pub address: std::net::SocketAddr,
@@ -126,17 +128,20 @@ impl Node {
         let client = client::Client::new(Arc::new(self.api.clone()), "kubelet-test");
         let clock = Arc::new(linux::time::SystemClock);
         let entropy = Arc::new(linux::time::SystemEntropy::new());
-        let kubelet = Kubelet::build(self.config.clone(), client, clock, entropy).await.expect("kubelet");
+        let threads = Runtime::new().expect("threads");
+        let built = threads.spawn(Kubelet::build(self.config.clone(), client, clock, entropy));
+        let kubelet = built.await.expect("no panic").expect("kubelet");
         self.address = kubelet.address();
         let stop = CancellationToken::new();
-        let running = tokio::spawn(kubelet.run(stop.clone()));
-        self.kubelet = Some((stop, running));
+        let running = threads.spawn(kubelet.run(stop.clone()));
+        self.kubelet = Some((stop, running, threads));
     }
 
     pub async fn stop_kubelet(&mut self) {
-        if let Some((stop, running)) = self.kubelet.take() {
+        if let Some((stop, running, threads)) = self.kubelet.take() {
             stop.cancel();
             running.await.expect("kubelet");
+            tokio::task::block_in_place(|| drop(threads));
         }
     }
 
