@@ -312,6 +312,11 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::time::Instant;
+
     use super::*;
 
     #[test]
@@ -345,5 +350,58 @@ mod tests {
                 expect
             );
         }
+    }
+
+    type Story = Arc<Mutex<Vec<(u64, &'static str)>>>;
+
+    /// A server in memory that begins HTTP/2 and then answers nothing, no ping either. With the virtual seconds at which its
+    /// connections came and went.
+    fn mute() -> (Endpoint, Story) {
+        const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(crate::server::tls::provider());
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let mut config =
+            config.with_single_cert(vec![made.cert.der().clone()], made.signing_key.into()).unwrap();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let (begun, story) = (Instant::now(), Story::default());
+        let told = story.clone();
+        let dial: client::Dial = Arc::new(move |_, _| {
+            let ((near, far), told) = (tokio::io::duplex(1 << 16), told.clone());
+            let accepted = acceptor.accept(far);
+            tokio::spawn(async move {
+                let note = |what| told.lock().unwrap().push((begun.elapsed().as_secs(), what));
+                note("came");
+                let mut stream = accepted.await.unwrap();
+                stream.write_all(&NO_SETTINGS).await.unwrap();
+                let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+                note("went");
+            });
+            Box::pin(async { Ok(Box::new(near) as _) })
+        });
+        let certificate_authority = Some(Secret::Inline(made.cert.pem().into_bytes()));
+        let access = Access { server: "https://h".into(), certificate_authority, ..Access::default() };
+        let transport = HttpTransport::through(access.clone(), Some(dial)).unwrap();
+        (Endpoint { transport, ..Endpoint::new(access, Reach::default()).unwrap() }, story)
+    }
+
+    /// `may_pass` knows such a loss by hyper's words.
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_connection_is_tried_again_after_ever_longer_pauses() {
+        let (endpoint, story) = mute();
+        let endpoint = endpoint.retrying_after(Duration::from_secs(8));
+        endpoint.post(&Value::Null, Duration::from_secs(3600)).await.unwrap_err();
+        let story = story.lock().unwrap();
+        let pauses = story.windows(2).filter(|two| two[0].1 == "went").map(|two| two[1].0 - two[0].0);
+        assert_eq!(Vec::from_iter(pauses), [8, 12, 18, 27], "{story:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_connection_is_found_while_nobody_uses_it() {
+        let (endpoint, story) = mute();
+        assert!(endpoint.post(&Value::Null, Duration::from_secs(1)).await.unwrap_err().is_late());
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(*story.lock().unwrap(), [(0, "came"), (45, "went")]);
     }
 }
