@@ -84,7 +84,16 @@ async fn a_container_does_not_run_twice_after_its_shim_was_killed() {
     let sleeps = json!({"name": "c", "command": ["sleep", "100000"]});
     node.create("p", json!({"terminationGracePeriodSeconds": 1, "containers": [sleeps]}));
     let pod = until_ready(&node, "p").await;
-    kill(&processes(&pod, "sleep")[0].1);
+    let (_, shim) = processes(&pod, "sleep").remove(0);
+    // Whether the container's own outlives the shim depends on the runtime. Of this one no runtime knows.
+    let uid = pod["metadata"]["uid"].as_str().unwrap();
+    let group = format!("{}/kubepods/besteffort/pod{uid}/stray", node.config.cgroup_root);
+    let stray = tokio::process::Command::new("sleep").arg("100000").kill_on_drop(true).spawn().unwrap();
+    let groups = linux::cgroup::Cgroups::discover().unwrap();
+    groups.create(&group, &Default::default()).unwrap();
+    groups.add(&group, stray.id().unwrap().cast_signed()).unwrap();
+    node.api.until("two processes", |_| (processes(&pod, "sleep").len() == 2).then_some(())).await;
+    kill(&shim);
     until_restarted(&node).await;
     node.api.until("one process", |_| (processes(&pod, "sleep").len() == 1).then_some(())).await;
     node.end().await;
