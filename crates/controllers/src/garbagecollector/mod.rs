@@ -260,7 +260,8 @@ impl Controller {
                 return self.remove_finalizer(&node, &meta, FOREGROUND).await;
             }
             let waiting = blocking.into_iter().filter(|dependent| !dependent.deleting_dependents);
-            self.queue_all(waiting.map(|dependent| Task::Delete(dependent.uid.clone())).collect());
+            // Those that were there when the deletion began are queued already.
+            waiting.for_each(|dependent| self.queue.add_after(Task::Delete(dependent.uid.clone()), REPRIEVE));
             return Ok(());
         }
         let usual = asked.elapsed();

@@ -64,7 +64,7 @@ pub(crate) fn start(context: &Context) {
         started: (context.clock.now(), Instant::now()),
     });
     let queue = WorkQueue::new();
-    let into = queue.clone();
+    let (into, of) = (queue.clone(), context.clone());
     nodes.add_handler(move |event| {
         let shows = |node: &Node| {
             let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -74,7 +74,9 @@ pub(crate) fn start(context: &Context) {
         };
         // Heartbeats come every few seconds and say nothing here.
         let same = matches!(event, Event::Updated { old, new } if shows(old) == shows(new));
-        if !same && !matches!(event, Event::Deleted(_)) {
+        // But any version may be the one that a write has conflicted with, and its back-off may have grown to minutes.
+        let is_owed = || plan::taints(event.object(), true, Execute::Leave, &of.now()).is_some();
+        if (!same || is_owed()) && !matches!(event, Event::Deleted(_)) {
             into.add(key_of(&**event.object()));
         }
     });

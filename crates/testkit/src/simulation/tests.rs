@@ -9,13 +9,21 @@ const EACH: u64 = 1000;
 
 fn hold(part: u64) {
     let begun = Instant::now();
-    for seed in (part * EACH + 1..).take_while(|_| begun.elapsed() < TIME) {
-        let report = run(seed, false).unwrap();
-        if let Some(violation) = report.violation {
-            let newest = report.trace.len().saturating_sub(150);
-            panic!("{}\nseed {seed}: {violation}", report.trace[newest..].join("\n"));
-        }
+    (part * EACH + 1..).take_while(|_| begun.elapsed() < TIME).for_each(holds);
+}
+
+fn holds(seed: u64) {
+    let report = run(seed, false).unwrap();
+    if let Some(violation) = report.violation {
+        let newest = report.trace.len().saturating_sub(150);
+        panic!("{}\nseed {seed}: {violation}", report.trace[newest..].join("\n"));
     }
+}
+
+/// See `docs/SIMULATION.md`. They guard their mends only as long as seeds play as they did.
+#[test]
+fn seeds_that_have_broken_a_rule() {
+    [61181, 61257].into_iter().for_each(holds);
 }
 
 #[test]
