@@ -1,13 +1,12 @@
 //! Sandboxes that die, workers that are busy, and manifests that come and go.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use tree::{Value, json};
 
 use crate::node::{self, Node};
-use crate::{WAIT, container, phase, ready, shell, until_event, until_ready};
+use crate::{WAIT, container, manifest, phase, ready, shell, until_event, until_ready};
 
 /// The processes of a pod whose command line has this word: each one's id, and its parent's.
 fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
@@ -140,18 +139,6 @@ async fn the_next_kubelet_restarts_a_container_with_the_files_that_it_finds() {
     until_restarted(&node).await;
     assert_eq!(node.exec("p", "c", &["cat", "/a/k"]).await, "old");
     node.end().await;
-}
-
-/// Writes the static pod `s`, and answers with its directory.
-fn manifest(node: &Node) -> PathBuf {
-    let mut c = shell(WAIT);
-    c["image"] = json!("localhost/busybox:1");
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"},
-        "spec": {"hostNetwork": true, "containers": [c]}});
-    let dir = node.dir.path().join("manifests");
-    std::fs::create_dir_all(&dir).unwrap();
-    std::fs::write(dir.join("s.yaml"), pod.to_string()).unwrap();
-    dir
 }
 
 #[tokio::test(flavor = "multi_thread")]

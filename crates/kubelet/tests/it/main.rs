@@ -851,15 +851,21 @@ async fn a_static_pod_gets_its_mirror_behind_a_slow_webhook() {
     }
     let node = Node::start("slow").await;
     node.api.admit_pods_after(Duration::from_secs(6));
-    let mut c = shell(WAIT);
-    c["image"] = json!("localhost/busybox:1");
-    let manifest = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"},
-        "spec": {"hostNetwork": true, "containers": [c]}});
-    let dir = node.dir.path().join("manifests");
-    std::fs::create_dir_all(&dir).expect("dir");
-    std::fs::write(dir.join("s.yaml"), manifest.to_string()).expect("write");
+    manifest(&node);
     until_ready(&node, "s-slow").await;
     node.end().await;
+}
+
+/// Writes the static pod `s`, and answers with its directory.
+fn manifest(node: &Node) -> std::path::PathBuf {
+    let mut c = shell(WAIT);
+    c["image"] = json!("localhost/busybox:1");
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "s"},
+        "spec": {"hostNetwork": true, "containers": [c]}});
+    let dir = node.dir.path().join("manifests");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("s.yaml"), pod.to_string()).unwrap();
+    dir
 }
 
 /// One GET over TLS with whatever certificate.
