@@ -76,12 +76,18 @@ impl<T: Ord + Clone> WorkQueue<T> {
 
     /// Adds an item after a delay that doubles with every call until [`WorkQueue::forget`].
     pub fn add_rate_limited(&self, item: T) {
+        self.add_rate_limited_within(item, NEVER);
+    }
+
+    /// As [`WorkQueue::add_rate_limited`], for a failure that is soon over. From `limit` on the delay does not grow, also
+    /// not for the next failure of another sort.
+    pub fn add_rate_limited_within(&self, item: T, limit: Duration) {
         let delay = {
             let mut core = self.core();
             if let Some(meter) = &core.meter {
                 meter.retried();
             }
-            core.failed(&item)
+            core.failed(&item, limit)
         };
         self.add_after(item, delay);
     }
@@ -229,12 +235,12 @@ impl<T: Ord + Clone> Core<T> {
         self.delayed.insert((at, self.added), item);
     }
 
-    fn failed(&mut self, item: &T) -> Duration {
+    fn failed(&mut self, item: &T, limit: Duration) -> Duration {
         let count = self.failures.entry(item.clone()).or_insert(0);
         let (first, last) = self.delays;
         let delay = first.saturating_mul(2u32.saturating_pow(*count)).min(last);
-        *count = count.saturating_add(1);
-        delay
+        *count = count.saturating_add(u32::from(delay < limit));
+        delay.min(limit)
     }
 
     fn advance(&mut self, now: Instant) {

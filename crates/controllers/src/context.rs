@@ -132,13 +132,13 @@ impl Context {
                     } else {
                         tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
                     }
-                    // Conflicts end when the informer has caught up, which not every handler tells.
-                    if error.is_conflict() {
-                        queue.add_after(item.clone(), FAR_BEHIND);
-                    }
                     match wait {
                         // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
                         Some(wait) => queue.add_after(item.clone(), wait),
+                        // Conflicts end when the informer has caught up, which not every handler tells.
+                        None if error.is_conflict() => {
+                            queue.add_rate_limited_within(item.clone(), FAR_BEHIND)
+                        }
                         None => queue.add_rate_limited(item.clone()),
                     }
                 }
@@ -265,6 +265,7 @@ pub(crate) fn unless_zero(number: i32) -> Option<i32> {
 
 #[cfg(test)]
 mod tests {
+    use apimachinery::status::{Status, reason};
     use client::{Body, Transport, TransportError};
     use futures::future::BoxFuture;
 
@@ -327,5 +328,23 @@ mod tests {
             let next = tokio::time::timeout(Duration::from_secs(60), told.recv()).await;
             assert_eq!(next.unwrap(), Some(expect));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn conflicts_do_not_add_up_to_a_long_wait_after_another_failure() {
+        let (queue, begun) = (WorkQueue::<()>::new(), Instant::now());
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        context().work("test", &queue, 1, move |()| {
+            let is_late = begun.elapsed() < Duration::from_secs(120);
+            tell.send(is_late).unwrap();
+            let reason = if is_late { reason::CONFLICT } else { reason::ALREADY_EXISTS };
+            let status = Status::failure(409, reason, "");
+            std::future::ready(Err(client::Error::Status(status.into())).doing(String::new))
+        });
+        queue.add(());
+        let mut next = async || tokio::time::timeout(2 * FAR_BEHIND, told.recv()).await;
+        while next().await.expect("a try after a conflict") == Some(true) {}
+        assert!(next().await.is_ok());
+        assert!(next().await.is_err(), "other failures do add up");
     }
 }

@@ -66,18 +66,10 @@ pub(crate) fn start(context: &Context) {
     let queue = WorkQueue::new();
     let (into, of) = (queue.clone(), context.clone());
     nodes.add_handler(move |event| {
-        let shows = |node: &Node| {
-            let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let conditions: Vec<_> = conditions.map(|c| (c.type_.clone(), c.status.clone())).collect();
-            let spec = node.spec.as_ref().map(|spec| (spec.taints.clone(), spec.unschedulable));
-            (conditions, spec, plan::labels(node))
-        };
-        // Heartbeats come every few seconds and say nothing here.
-        let same = matches!(event, Event::Updated { old, new } if shows(old) == shows(new));
-        // But any version may be the one that a write has conflicted with, and its back-off may have grown to minutes.
-        let is_owed = || plan::taints(event.object(), true, Execute::Leave, &of.now()).is_some();
-        if (!same || is_owed()) && !matches!(event, Event::Deleted(_)) {
-            into.add(key_of(&**event.object()));
+        let node = &**event.object();
+        // Heartbeats come every few seconds and mostly ask for nothing.
+        if plan::taints(node, true, Execute::Leave, &of.now()).is_some() || !plan::labels(node).is_empty() {
+            into.add(key_of(node));
         }
     });
     let this = controller.clone();

@@ -278,19 +278,29 @@ async fn on_a_slow_server_the_dependents_of_a_waiting_owner_go_side_by_side() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_made_again_and_again_for_an_owner_that_is_gone_is_collected_slowly() {
-    let world = World::start().await;
-    world.fake.put("configmaps", owned("n", "owner", &[]));
-    let owner = [world.owner("configmaps", "n", "owner", false)];
-    world.fake.delete("configmaps", "n", "owner", json!({}));
-    let mut made = 0;
-    for _ in 0..1000 {
-        if !world.has("again") {
-            world.fake.put("configmaps", owned("n", "again", &owner));
-            made += 1;
+async fn what_is_made_again_and_again_for_an_owner_that_goes_is_collected_slowly() {
+    for policy in ["Background", "Foreground"] {
+        let world = World::start().await;
+        world.fake.put("configmaps", owned("n", "owner", &[]));
+        let owner = [world.owner("configmaps", "n", "owner", true)];
+        let mut held = owned("n", "held", &owner);
+        held["metadata"]["finalizers"] = json!(["example.com/held"]);
+        world.fake.put("configmaps", held);
+        world.settle().await;
+        world.fake.delete("configmaps", "n", "owner", json!({"propagationPolicy": policy}));
+        world.settle().await;
+        let mut made = 0;
+        for _ in 0..1000 {
+            if !world.has("again") {
+                world.fake.put("configmaps", owned("n", "again", &owner));
+                made += 1;
+            }
+            // The end of one dependent makes an owner that waits look at all.
+            world.fake.put("configmaps", owned("n", "other", &owner));
+            world.fake.delete("configmaps", "n", "other", json!({}));
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert!((10..=20).contains(&made), "{policy}: {made}");
+        world.stop().await;
     }
-    assert!((10..=20).contains(&made), "{made}");
-    world.stop().await;
 }
