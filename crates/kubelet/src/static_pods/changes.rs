@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,7 +34,6 @@ pub struct Changes {
 impl Changes {
     /// From now on. Within a tokio runtime.
     pub fn of(path: PathBuf, period: Duration) -> Changes {
-        let unheard = |error: &linux::Error| tracing::warn!("manifests are only polled: {}", error.chain());
         let watch = FileWatch::open().inspect_err(unheard).ok();
         let mut changes = Changes { path, watch, period, next_poll: Instant::now(), if_missing: MISSING };
         changes.listen();
@@ -55,11 +55,17 @@ impl Changes {
 
     /// Before all is read, so that no change falls between the two. The path may be new, or another directory than before.
     fn listen(&mut self) {
-        let is_missing = self.watch.as_ref().is_some_and(|watch| watch.add(&self.path).is_err());
+        let refused = self.watch.as_ref().and_then(|watch| watch.add(&self.path).err());
+        let is_missing = refused.as_ref().is_some_and(|error| error.kind() == ErrorKind::NotFound);
+        refused.iter().filter(|_| !is_missing).for_each(unheard);
         let wait = if is_missing { self.if_missing.min(self.period) } else { self.period };
         self.if_missing = if is_missing { wait.saturating_mul(2) } else { MISSING };
         self.next_poll = Instant::now() + wait;
     }
+}
+
+fn unheard(error: &linux::Error) {
+    tracing::warn!("manifests are only polled: {}", error.chain());
 }
 
 /// The names in a burst of changes; `None` if anything may have changed.
