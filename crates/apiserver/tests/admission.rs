@@ -251,6 +251,27 @@ async fn nothing_comes_into_a_namespace_that_went_while_a_quota_was_charged() {
     assert!(store.get(b"/registry/pods/default/a").is_none());
 }
 
+#[tokio::test]
+async fn nothing_comes_into_a_namespace_behind_its_deletion() {
+    let (w, store) = stepped().await;
+    let (namespace, maps) = ("/api/v1/namespaces/n", "/api/v1/namespaces/n/configmaps");
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
+    for (name, expect) in [("labelled", 201), ("deleted", 403)] {
+        let mut first = Box::pin(async {
+            match name {
+                "deleted" => w.delete(namespace).await,
+                _ => w.patch("merge", namespace, json!({"metadata": {"labels": {"a": "b"}}})).await,
+            }
+        });
+        let mut second = Box::pin(w.post(maps, json!({"metadata": {"name": name}})));
+        assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
+        assert_eq!(store.waiting(), 2);
+        first.await.ok();
+        assert_eq!(second.await.code, expect);
+    }
+    assert_eq!(w.get(&format!("{maps}/deleted")).await.code, 404);
+}
+
 /// The quota controller reads a quota, lists, and writes what it has counted.
 #[tokio::test]
 async fn a_list_has_all_that_a_quota_was_charged_for() {

@@ -445,3 +445,37 @@ async fn who_owns_what_the_server_writes() {
     let service = world.get("/api/v1/namespaces/default/services/kubernetes").await.ok();
     assert_eq!(service["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"]["f:ipFamilyPolicy"], json!({}));
 }
+
+#[tokio::test]
+async fn what_is_refused_hinders_nothing_else() {
+    let mut world = cluster(true).await;
+    let hook = json!({"name": "w.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "none"}},
+        "matchConditions": [{"name": "n", "expression": "request.name in ['system:heapster', 'kubernetes', 'v1.a.io']"}],
+        "rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"],
+            "resources": ["clusterroles", "servicecidrs", "apiservices"]}]});
+    let hooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    world.post(hooks, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
+    let (role, binding) = (
+        format!("{RBAC}/clusterroles/system:heapster"),
+        format!("{RBAC}/clusterrolebindings/system:kube-scheduler"),
+    );
+    let cidr = "/apis/networking.k8s.io/v1/servicecidrs/kubernetes";
+    let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
+    for path in [&role, &binding, cidr, endpoints] {
+        world.delete(path).await.ok();
+    }
+    for group in ["a.io", "b.io"] {
+        let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+        let definition = json!({"metadata": {"name": format!("ws.{group}")},
+            "spec": {"group": group, "scope": "Cluster", "names": {"plural": "ws", "kind": "W"}, "versions": [version]}});
+        world.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.ok();
+    }
+    world.server = world.another(config(true));
+    apiserver::bootstrap::run(&world.server).await.unwrap();
+    let [a, b] = ["a", "b"].map(|name| format!("/apis/apiregistration.k8s.io/v1/apiservices/v1.{name}.io"));
+    for (refused, made) in [(&*role, &*binding), (cidr, endpoints), (&a, &b)] {
+        until(&world, made, |_| true).await;
+        assert_eq!(world.get(refused).await.code, 404, "{refused}");
+    }
+}

@@ -140,6 +140,8 @@ async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), 
     let wanted = server.aggregator.custom().clone();
     let existing = services.iter().map(|service| &service.description);
     let steps = wanted.map(|wanted| registration::plan(existing, &wanted)).unwrap_or_default();
+    // One that is refused hinders no other.
+    let mut all = Ok(());
     for step in steps {
         let done = match step {
             Step::Create(object) => write(server, Method::POST, "", "", Some(&object)).await,
@@ -156,14 +158,14 @@ async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), 
                 write(server, Method::PUT, name, "", Some(&object)).await
             }
         };
-        settled(done)?;
+        all = all.and(settled(done));
     }
     for service in services.iter().filter(|service| service.remote.is_none()) {
         if !service.description.says_local {
-            settled(judge(server, &service.description.name, &Verdict::local()).await)?;
+            all = all.and(settled(judge(server, &service.description.name, &Verdict::local()).await));
         }
     }
-    Ok(())
+    all
 }
 
 /// Somebody else was quicker: their write is an event, and we come by again.

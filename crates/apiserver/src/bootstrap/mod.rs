@@ -40,6 +40,8 @@ pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 
 /// How long to wait before trying again what did not work: at first, and at last. Jitter adds up to as much again.
 const RETRY: Duration = Duration::from_secs(1);
+/// Before the server of a new cluster gives up.
+const FIRST_RETRIES: u32 = 3;
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in its order, each with the duty that ends it (`None`: it ends with the start) and the
@@ -123,7 +125,9 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
             // Before the endpoints lead here, or another server would take this one out of them.
             presence.appear(server).await?;
         }
-        if let Err(status) = duty.carry_out(server).await {
+        if let Err(status) =
+            with_retries(if has_run { 0 } else { FIRST_RETRIES }, || duty.carry_out(server)).await
+        {
             if !has_run || crate::health::etcd(server).await.is_err() {
                 return Err(status);
             }
@@ -147,6 +151,20 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
+/// After faults that may pass: a store that was slow, or other servers that lay the same objects.
+async fn with_retries<F: Future<Output = Result<(), Status>>>(
+    retries: u32,
+    work: impl Fn() -> F,
+) -> Result<(), Status> {
+    for _ in 0..retries {
+        match work().await {
+            Err(status) if status.code >= 500 => tokio::time::sleep(RETRY).await,
+            done => return done,
+        }
+    }
+    work().await
+}
+
 /// Before the server ends: nobody finds it any more through the `kubernetes` Service, nor as a peer.
 ///
 /// # Errors
@@ -156,9 +174,16 @@ pub async fn leave(server: &Arc<ApiServer>) -> Result<(), Status> {
     presence::disappear(server).await
 }
 
-/// What must not go or change while the server runs.
+/// What must not go or change while the server runs. A part that is refused hinders no other.
 async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
-    ensure_all(server, system::namespaces(), reconcile::leave).await?;
+    let namespaces = ensure_all(server, system::namespaces(), reconcile::leave).await;
+    namespaces
+        .and(keep_service_cidr(server).await)
+        .and(keep_endpoints(server).await)
+        .and(keep_trust(server).await)
+}
+
+async fn keep_service_cidr(server: &Arc<ApiServer>) -> Result<(), Status> {
     ensure_all(server, system::service_cidr(server), reconcile::service_cidr).await?;
     if let (Some((cidr, ready)), Some((_, cidrs))) =
         (system::ready_service_cidr(server), addresses::resources())
@@ -166,8 +191,7 @@ async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
         let status = json!({"status": {"conditions": [ready]}});
         apply(server, cidrs, "status", "kubernetes-service-cidr-controller", &cidr, status).await?;
     }
-    keep_endpoints(server).await?;
-    keep_trust(server).await
+    Ok(())
 }
 
 /// Extension servers believe whom this one does.
@@ -230,9 +254,9 @@ impl Duty {
             Self::Roles => {
                 let (roles, bindings) =
                     policy::objects(&server.gates).into_iter().partition(|o| o.get("roleRef").is_none());
-                ensure_all(server, roles, reconcile::role).await?;
-                ensure_all(server, bindings, reconcile::binding).await?;
-                sum_up_roles(server).await
+                let roles = ensure_all(server, roles, reconcile::role).await;
+                let bindings = ensure_all(server, bindings, reconcile::binding).await;
+                roles.and(bindings).and(sum_up_roles(server).await)
             }
             Self::PriorityClasses => ensure_all(server, system::priority_classes(), reconcile::leave).await,
             Self::FlowControl => keep_flow_control(server).await,
@@ -240,7 +264,7 @@ impl Duty {
             Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::since).await,
             Self::Objects => keep(server).await,
             Self::ApiServices => crate::aggregator::follow::register(server).await,
-            Self::Allocations => repair::once(server).await,
+            Self::Allocations => repair::once(server).await.map(drop),
         }
     }
 }
@@ -420,4 +444,20 @@ async fn ensure(
         }
     }
     Err(Status::internal(format_args!("writing {kind} {name}: too many writers")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_what_may_pass_is_tried_again() {
+        for (codes, expect) in [(&[500, 504][..], None), (&[403], Some(403)), (&[500, 500, 503], Some(503))] {
+            let codes = std::cell::RefCell::new(codes.iter());
+            let work = || async {
+                codes.borrow_mut().next().map_or(Ok(()), |code| Err(Status::failure(*code, "", "")))
+            };
+            assert_eq!(with_retries(2, work).await.err().map(|status| status.code), expect);
+        }
+    }
 }

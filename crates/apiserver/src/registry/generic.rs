@@ -400,12 +400,20 @@ impl Scope<'_> {
     }
 
     /// A namespace can be emptied and gone while a request waits, as for a webhook; what comes then would stay for ever.
-    fn check_namespace(&self, object: &Value, options: &WriteOptions) -> Result<(), Status> {
-        if !self.server.admission.has(namespace_lifecycle::NAME) {
-            return Ok(());
-        }
+    /// Answers the key and revision of what it has judged.
+    fn check_namespace(
+        &self,
+        object: &Value,
+        options: &WriteOptions,
+    ) -> Result<Option<(Bytes, i64)>, Status> {
+        let is_held = self.resource.namespaced && self.server.admission.has(namespace_lifecycle::NAME);
+        let Some(namespaces) = api::resource("", "v1", "namespaces").filter(|_| is_held) else {
+            return Ok(None);
+        };
+        let seen = self.server.storage.store().get(&storage::key(namespaces, "", self.namespace)?);
         let attributes = self.attributes(Operation::Create, None, options.into());
-        self.view(&Conversions::default(), |view| namespace_lifecycle::judge(view, &attributes, object))
+        self.view(&Conversions::default(), |view| namespace_lifecycle::judge(view, &attributes, object))?;
+        Ok(seen.map(|kv| (kv.key.clone(), kv.mod_revision)))
     }
 
     /// [`Scope::insert_once`], again when somebody else took at the same moment what was reserved.
@@ -506,8 +514,16 @@ impl Scope<'_> {
         let value = self.encode(&mut object, None).await?;
         // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
         self.check_definition(&name)?;
-        self.check_namespace(&object, options)?;
-        let written = self.store((&key, 0), &mut object, value, beside, owners).await?;
+        // The namespace's deletion may be on its way to the disk. But one that is written all the time must not keep all out.
+        let mut careful = 0..2;
+        let written = loop {
+            let unchanged = self.check_namespace(&object, options)?.filter(|_| careful.next().is_some());
+            let (is_last, beside) = (unchanged.is_none(), storage::Beside { unchanged, ..beside.clone() });
+            match self.store((&key, 0), &mut object, value.clone(), beside, owners).await? {
+                Err(None) if !is_last => {}
+                written => break written,
+            }
+        };
         match written {
             Ok(kv) => {
                 self.note_written(&kv, object, None, found);

@@ -27,7 +27,7 @@ impl Storage {
     }
 
     /// [`Storage::put`] together with what stands beside the object: all of it at one revision, or none. It also
-    /// comes to nothing when something that is to be made beside it is there already.
+    /// comes to nothing when something that is to be made beside it is there already, or what is to be unchanged is not.
     ///
     /// # Errors
     /// What the client gets when the store does not take the write.
@@ -73,6 +73,7 @@ impl Storage {
                 return Ok(Err(self.store.get(&key)));
             }
             let mut compare = vec![Compare::mod_revision(key.clone(), revision)];
+            compare.extend(beside.unchanged.clone().map(|(key, at)| Compare::mod_revision(key, at)));
             compare.extend(still_absent(&new, seen));
             let txn = Txn { compare, success: success.clone(), failure: vec![Op::get(key.clone())] };
             let newest = match self.store.txn(txn).await?.responses.into_iter().next() {
@@ -81,7 +82,10 @@ impl Storage {
                 other => unreachable!("a put was answered with {other:?}"),
             };
             // Otherwise a neighbour of the new keys may have been all that was in the way.
-            if new.len() <= WIDTH || newest.as_ref().map_or(0, |kv| kv.mod_revision) != revision {
+            if new.len() <= WIDTH
+                || beside.unchanged.is_some()
+                || newest.as_ref().map_or(0, |kv| kv.mod_revision) != revision
+            {
                 return Ok(Err(newest));
             }
         }
@@ -139,10 +143,12 @@ pub struct Beside {
     /// Keys that must not be there yet, and their values.
     pub create: Vec<(Bytes, Bytes)>,
     pub delete: Vec<Bytes>,
+    /// A key whose newest version must still be the one of this revision.
+    pub unchanged: Option<(Bytes, i64)>,
 }
 
 impl Beside {
     pub fn is_empty(&self) -> bool {
-        self.create.is_empty() && self.delete.is_empty()
+        self.create.is_empty() && self.delete.is_empty() && self.unchanged.is_none()
     }
 }

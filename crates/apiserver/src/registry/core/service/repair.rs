@@ -85,13 +85,11 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         let held = service.is_some_and(|service| {
             held_addresses(service).iter().any(|address| address.to_string() == meta::name(object))
         });
-        let made = apimachinery::time::timestamp(meta::text(object, "creationTimestamp"));
-        let old = made.is_some_and(|made| now.duration_since(made) > GRACE);
         let wanted = repairs.iter().any(|repair| match repair {
             Repair::Recreate { wanted, .. } => meta::name(wanted) == meta::name(object),
             _ => false,
         });
-        if !wanted && (!is_of_service(object) || !held && old) {
+        if !wanted && (!is_of_service(object) || !held && is_old(object, now)) {
             repairs.push(Repair::Delete {
                 name: meta::name(object).to_owned(),
                 uid: meta::text(object, "uid").to_owned(),
@@ -99,6 +97,11 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         }
     }
     repairs
+}
+
+fn is_old(object: &Value, now: Timestamp) -> bool {
+    let made = apimachinery::time::timestamp(meta::text(object, "creationTimestamp"));
+    made.is_some_and(|made| now.duration_since(made) > GRACE)
 }
 
 fn key_of(service: &Value) -> (&str, &str) {
@@ -121,13 +124,13 @@ fn is_labelled(object: &Value, address: &IpAddr) -> bool {
     })
 }
 
-/// Mends everything once.
+/// Mends everything once. Answers whether all was old enough to be judged.
 ///
 /// # Errors
 /// The first write that was refused for another reason than that somebody else was faster.
-pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let Some((resource, cidrs)) = addresses::resources() else { return Ok(()) };
-    let Some(services) = api::resource("", "v1", "services") else { return Ok(()) };
+pub async fn once(server: &Arc<ApiServer>) -> Result<bool, Status> {
+    let Some((resource, cidrs)) = addresses::resources() else { return Ok(true) };
+    let Some(services) = api::resource("", "v1", "services") else { return Ok(true) };
     let storage = &server.storage;
     let era = storage.era();
     let (ports, stored) = (node_ports::listed(server)?, storage.read_all(resource, ""));
@@ -138,14 +141,15 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<(), Status> {
     );
     // What a Service holds that cannot be decrypted would look left over.
     storage.knew_the_rules(era)?;
-    let repairs = plan(&services, &stored, &ranges, server.clock.now());
+    let now = server.clock.now();
+    let repairs = plan(&services, &stored, &ranges, now);
     node_ports::repair(server, ports, &services).await?;
     let mut done = futures::stream::iter(repairs).map(|repair| mend(server, repair)).buffer_unordered(64);
     while let Some(result) = done.next().await {
         result?;
     }
     addresses::look(server, |known| server.allocators.settle(known));
-    Ok(())
+    Ok(stored.iter().all(|object| is_old(object, now)))
 }
 
 async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
@@ -181,16 +185,16 @@ pub async fn keep(server: Arc<ApiServer>) {
     server.shutdown.run_until_cancelled(turns).await;
 }
 
-/// Repairs some time after a change in `ranges` or a repair that failed, or when told to do it `at_once`.
+/// Repairs some time after the start, a change in `ranges` or a repair that left something, or when told to do it `at_once`.
 async fn in_turns<F>(store: &Store, ranges: &[KeyRange], at_once: &Notify, repair: impl Fn() -> F)
 where
-    F: Future<Output = Result<(), Status>>,
+    F: Future<Output = Result<bool, Status>>,
 {
-    let (mut watches, mut failed) = (watch(store, ranges), false);
+    let (mut watches, mut is_whole) = (watch(store, ranges), false);
     loop {
         let changed = futures::future::select_all(watches.iter_mut().map(|watch| watch.next().boxed()));
         let waited = async {
-            if !failed {
+            if is_whole {
                 changed.await;
             }
             tokio::time::sleep(DELAY).await;
@@ -203,7 +207,7 @@ where
         // Before the repair looks: what changes while it writes is for the next one.
         watches = watch(store, ranges);
         let done = repair().await;
-        failed = done.is_err();
+        is_whole = done == Ok(true);
         if let Err(status) = done {
             tracing::warn!(error = %status, "repairing the addresses of Services");
         }
@@ -253,7 +257,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn another_repair_follows_one_that_failed_or_met_a_change() {
-        for (fails, changes, expect) in [(false, false, 1), (true, false, 2), (false, true, 2)] {
+        let failed = Err(Status::internal("the store is full"));
+        for (ends, changes, expect) in
+            [(&Ok(true), false, 1), (&failed, false, 2), (&Ok(false), false, 2), (&Ok(true), true, 2)]
+        {
             let (store, writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
             let (ranges, at_once, count) = ([KeyRange::key("k")], Notify::new(), Cell::new(0));
             let repair = || {
@@ -262,13 +269,13 @@ mod tests {
                     if first && changes {
                         store.put(Put::new("k", "v")).await.unwrap();
                     }
-                    if first && fails { Err(Status::internal("the store is full")) } else { Ok(()) }
+                    if first { ends.clone() } else { Ok(true) }
                 }
             };
             at_once.notify_one();
             let both = futures::future::join(writer.drive(), in_turns(&store, &ranges, &at_once, repair));
             assert!(tokio::time::timeout(DELAY * 10, both).await.is_err());
-            assert_eq!(count.get(), expect, "{fails} {changes}");
+            assert_eq!(count.get(), expect, "{ends:?} {changes}");
         }
     }
 
