@@ -13,7 +13,7 @@ pub(crate) mod pvprotection;
 pub(crate) mod selinuxwarning;
 pub(crate) mod vacprotection;
 
-use api::core::v1::PersistentVolumeClaim;
+use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use client::{Informer, Key};
 use kinds::volume_binding::claim_name_by;
 
@@ -54,6 +54,12 @@ pub(crate) fn is_over(pod: &Pod) -> bool {
 /// The phase of a claim, empty if it has none.
 pub(crate) fn claim_phase(claim: &PersistentVolumeClaim) -> &str {
     claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+}
+
+/// The claim that a volume names.
+fn claim_of(volume: &PersistentVolume) -> Option<Key> {
+    let of = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default()))
 }
 
 #[cfg(test)]

@@ -496,3 +496,16 @@ async fn a_volume_is_released_though_its_claim_never_showed() {
     assert_eq!(phase(&world, "persistentvolumes", "", "v"), "Released");
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_keeps_the_volume_of_a_claim_that_was_removed_by_force() {
+    let world = mounted().await;
+    world.fake.delete("persistentvolumeclaims", "n", "c", json!({}));
+    mount(&world, json!([])).await;
+    assert_eq!(world.count("persistentvolumeclaims"), 0);
+    assert_eq!(holders(&world), ["node"]);
+    world.fake.delete("pods", "n", "p", json!({}));
+    world.settle().await;
+    assert!(holders(&world).is_empty());
+    world.stop().await;
+}

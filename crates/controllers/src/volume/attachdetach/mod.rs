@@ -17,12 +17,12 @@ use std::time::Duration;
 use api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
-use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of};
+use client::{Client, Event, EventType, Patch, Recorder, Store, WorkQueue};
 use kinds::volume_binding::annotation;
 use tokio::time::Instant;
 use tree::json;
 
-use super::{BY_CLAIM, claims, index_by_claim, is_over};
+use super::{BY_CLAIM, claim_of, claims, index_by_claim, is_over};
 use crate::context::{Context, name, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
@@ -196,22 +196,28 @@ impl Controller {
     }
 
     fn pod(&self, pod: &Pod) {
-        claims(pod).filter_map(|key| self.claims.get_key(&key)).for_each(|claim| self.claim(&claim));
+        for key in claims(pod) {
+            match self.claims.get_key(&key) {
+                Some(claim) => self.claim(&claim),
+                None => self.attached_to(pods::node_name(pod)),
+            }
+        }
     }
 
     fn node(&self, name: &str) {
         self.queue.add(Item::Node(name.to_owned()));
-        self.attachments.by_index(BY_NODE, name).iter().for_each(|attachment| self.attachment(attachment));
+        self.attached_to(name);
+    }
+
+    fn attached_to(&self, node: &str) {
+        self.attachments.by_index(BY_NODE, node).iter().for_each(|attachment| self.attachment(attachment));
     }
 
     /// What the stores have of a volume.
     fn observe(&self, volume: Arc<PersistentVolume>) -> Observed {
-        let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone()).unwrap_or_default();
-        let key =
-            Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
         Observed {
             is_stored: self.volumes().is_stored(name(&*volume)),
-            claim: self.claims.get_key(&key),
+            claim: claim_of(&volume).and_then(|key| self.claims.get_key(&key)),
             attachments: self.attachments.by_index(BY_VOLUME, name(&*volume)),
             volume,
         }
@@ -220,8 +226,8 @@ impl Controller {
     /// The pods that need a volume, on the nodes that are this controller's. Not observed with the rest: thousands may share
     /// one that is never attached, and each of them brings a sync about.
     fn wanted(&self, one: &Observed) -> BTreeMap<String, Vec<Arc<Pod>>> {
-        let Some(claim) = one.claim.as_deref() else { return BTreeMap::new() };
-        let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &key_of(claim).to_string()));
+        let Some(claim) = claim_of(&one.volume) else { return BTreeMap::new() };
+        let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &claim.to_string()));
         pods.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
         one.wanted(pods)
     }

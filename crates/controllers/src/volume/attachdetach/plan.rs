@@ -53,18 +53,18 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Which of its claim's pods need it. If it was removed the claim is lost: they keep it where it is attached, and get it
+    /// Which of its claim's pods need it. If it or the claim was removed by force, they keep it where it is attached, and get it
     /// nowhere else.
     pub(super) fn wanted(&self, mut pods: ByNode) -> ByNode {
         let of = self.volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
-        let is_bound = self.claim.as_deref().is_some_and(|claim| {
+        let is_bound = self.claim.as_deref().is_none_or(|claim| {
             let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
             Some(uid(claim)) == of
                 && (!self.is_stored || claim_phase(claim) == "Bound")
                 && bound == Some(name(&*self.volume))
         });
         let is_on = |node: &str| self.attachments.iter().any(|a| a.spec.node_name == node);
-        pods.retain(|node, _| is_bound && (self.is_stored || is_on(node)));
+        pods.retain(|node, _| is_bound && ((self.is_stored && self.claim.is_some()) || is_on(node)));
         pods
     }
 }

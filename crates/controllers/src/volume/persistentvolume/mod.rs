@@ -22,7 +22,7 @@ use kinds::volume_binding::{
     self as binding, BETA_STORAGE_PROVISIONER, STORAGE_PROVISIONER, annotation, claim_class,
 };
 
-use super::{BY_CLAIM, claim_phase, claims, index_by_claim, is_over, migration};
+use super::{BY_CLAIM, claim_of, claim_phase, claims, index_by_claim, is_over, migration};
 use crate::context::{Context, name, uid};
 use crate::error::Doing;
 use crate::observed::Pod;
@@ -130,12 +130,6 @@ struct Controller {
     classes: Store<StorageClass>,
     pods: Store<Pod>,
     queue: WorkQueue<Item>,
-}
-
-/// The claim that a volume refers to.
-fn claim_of(volume: &PersistentVolume) -> Option<Key> {
-    let of = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    Some(Key::new(of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default()))
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> &str {
