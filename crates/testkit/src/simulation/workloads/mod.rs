@@ -90,7 +90,7 @@ pub fn all() -> Vec<Box<dyn Workload + Send>> {
         Box::new(leadership::Leadership::default()),
         Box::new(placement::Placement::default()),
         Box::new(namespace::Namespaces),
-        Box::new(ownership::Ownership),
+        Box::new(ownership::Ownership::default()),
         Box::new(replica_set::ReplicaSets::default()),
         Box::new(deployment::Deployments::default()),
         Box::new(stateful_set::StatefulSets::default()),

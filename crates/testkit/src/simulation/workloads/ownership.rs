@@ -1,6 +1,9 @@
 //! Owners and what they own: nothing is left without its owners, and nothing goes that still has one.
 
+use std::collections::BTreeSet;
+
 use api::core::v1::ConfigMap;
+use api::meta::v1::ObjectMeta;
 use client::Key;
 use jiff::Timestamp;
 use tree::json;
@@ -9,7 +12,15 @@ use super::{HOME, Seen, Wish, Workload, create, delete};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, uid};
 
-pub struct Ownership;
+#[derive(Default)]
+pub struct Ownership {
+    /// Uids of owners whose deletion in the foreground was made into another sort. The collector may have looked before that.
+    relented: BTreeSet<String>,
+}
+
+fn waits(meta: &ObjectMeta) -> bool {
+    meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().any(|f| f == "foregroundDeletion")
+}
 
 /// The collector's account, under which its requests are known.
 const COLLECTOR: &str = "generic-garbage-collector";
@@ -47,6 +58,9 @@ impl Workload for Ownership {
         else {
             return Ok(());
         };
+        if waits(&old.meta) && change.new.as_ref().is_some_and(|new| !waits(&new.meta)) {
+            self.relented.insert(uid(&old.meta).to_owned());
+        }
         if old.meta.deletion_timestamp.is_some() || deleted.is_some_and(Option::is_none) {
             return Ok(());
         }
@@ -55,10 +69,8 @@ impl Workload for Ownership {
         }
         // An owner that waits for what it owns lets it go.
         let keeps = |owner: &str| {
-            seen.state.everything().any(|(_, _, meta)| {
-                let waits = meta.finalizers.iter().flatten().any(|f| f == "foregroundDeletion");
-                uid(meta) == owner && !(meta.deletion_timestamp.is_some() && waits)
-            })
+            !self.relented.contains(owner)
+                && seen.state.everything().any(|(_, _, meta)| uid(meta) == owner && !waits(meta))
         };
         let owners = old.meta.owner_references.as_deref().unwrap_or_default();
         if owners.is_empty() || owners.iter().any(|owner| keeps(&owner.uid)) {
