@@ -135,7 +135,8 @@ fn name(common_name: &str, organizations: &[String]) -> DistinguishedName {
 }
 
 fn valid(params: &mut CertificateParams, now: Timestamp, seconds: i64) -> Result<()> {
-    let from = now.as_second() - BACKDATE_SECONDS;
+    // A machine without a clock starts at 0, and verifiers refuse the years before.
+    let from = (now.as_second() - BACKDATE_SECONDS).max(0);
     params.not_before = time::OffsetDateTime::from_unix_timestamp(from)?;
     params.not_after = time::OffsetDateTime::from_unix_timestamp(now.as_second() + seconds)?;
     Ok(())

@@ -167,6 +167,12 @@ mod tests {
     }
 
     #[test]
+    fn nothing_begins_before_1970() {
+        let authority = Authority::new("kubernetes", None, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(facts(&authority.pair.certificate).unwrap().not_before, 0);
+    }
+
+    #[test]
     fn other_reasons() {
         let authority = Authority::new("kubernetes", None, at(0)).unwrap();
         let mut subject = Subject::server("kube-apiserver", vec!["kubernetes".into()], vec![]);

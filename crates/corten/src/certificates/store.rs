@@ -79,6 +79,12 @@ impl Store {
         let facts = plan::facts(&pair.certificate)
             .with_context(|| format!("{} is not a certificate", self.certificate_path(name).display()))?;
         if !plan::old(&facts, now) && !plan::early(&facts, now) {
+            if now.as_second() < facts.not_before {
+                tracing::warn!(
+                    authority = name,
+                    "this machine's clock shows {now}: no certificate holds until it is set"
+                );
+            }
             return Ok(Authority { pair });
         }
         let authority = Authority::new(common_name, Some(&pair.key), now)?;
