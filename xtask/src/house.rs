@@ -22,7 +22,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("kinds", &["apimachinery", "api", "apiextensions", "cel", "tree"]),
     ("etcd", &["handshake", "linux", "outbound"]),
     ("client", &["apimachinery", "api", "handshake", "linux", "outbound", "tree"]),
-    ("cri", &["oci"]),
+    ("cri", &["linux", "oci"]),
     (
         "apiserver",
         &[

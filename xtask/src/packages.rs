@@ -24,6 +24,7 @@ pub const CLUSTER: &[Package] = &[
     package("containernetworking-plugins", "/usr/lib/cni/bridge", "connects pods to the node's bridge"),
     package("nftables", "/usr/sbin/nft", "Service addresses and masquerading"),
     package("iptables", "/usr/sbin/iptables", "host ports of pods"),
+    package("conntrack", "/usr/sbin/conntrack", "takes UDP clients off pods that have gone"),
 ];
 
 /// What the sample application is made of.
@@ -35,7 +36,6 @@ pub const SAMPLE: &[Package] = &[
 /// What the tests drive and compare with.
 pub const TESTS: &[Package] = &[
     package("iproute2", "/bin/ip", "network namespaces for the tests"),
-    package("conntrack", "/usr/sbin/conntrack", "checks of connection tracking"),
     package("etcd-server", "/usr/bin/etcd", "the API server over upstream's etcd"),
     package("etcd-client", "/usr/bin/etcdctl", "etcdctl's answers, side by side"),
 ];

@@ -70,11 +70,15 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let pid = || std::fs::read_to_string(&pid_file).expect("pid file").parse::<i32>().expect("pid");
 
     // The first life: images, a sandbox, a container.
+    nix::sys::stat::umask(nix::sys::stat::Mode::S_IRWXO);
     let (containerd, shutdown) = started(&config).await;
     let handle = containerd.handle();
     let running = tokio::spawn(containerd.run(shutdown.clone()));
     handle.ready().await.expect("ready");
     let client = handle.client();
+    assert!(
+        std::fs::read_to_string(format!("/proc/{}/status", pid())).expect("status").contains("Umask:\t0022")
+    );
     let images = Images::new(&config);
     let path = dir.path().join("image.tar");
     let long = "localhost/a-name-with-hyphens/that-is-longer-than-a-column:1";

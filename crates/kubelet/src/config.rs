@@ -62,6 +62,8 @@ pub struct Config {
     /// Whether pods get groups of their own (`cgroupsPerQOS`).
     pub cgroups_per_qos: bool,
     pub cpu_cfs_quota: bool,
+    /// Whether a container's other processes live on when the kernel kills one for want of memory. With cgroup v1 they do anyway.
+    pub single_process_oom_kill: bool,
     /// Manifests of static pods; `None` for none.
     pub static_pod_path: Option<PathBuf>,
     /// The node's addresses, the primary one first; empty to find one.
@@ -128,6 +130,7 @@ impl Config {
             cgroup_root: "/".into(),
             cgroups_per_qos: true,
             cpu_cfs_quota: true,
+            single_process_oom_kill: false,
             static_pod_path: None,
             node_ips: Vec::new(),
             register_node: true,

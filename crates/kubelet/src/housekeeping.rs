@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -16,6 +17,8 @@ use crate::pod::cgroups;
 use crate::pods::Pods;
 
 const PERIOD: Duration = Duration::from_secs(60);
+/// For containers whose pod is not known any more, as upstream.
+const GRACE: Duration = Duration::from_secs(2);
 
 /// Runs from `manifests_listed` until `shutdown`. It must not be started before the API's pods are known.
 pub async fn run(
@@ -65,6 +68,8 @@ async fn once(context: &Context, pods: &Pods) {
             uid,
             "removing a pod that is no longer wanted"
         );
+        // What fails here is killed with its sandbox.
+        join_all(pod.containers.keys().map(|id| client.stop_container(id, GRACE))).await;
         for id in pod.sandboxes.keys() {
             // Removing a sandbox removes its containers.
             let removed = match client.stop_pod_sandbox(id).await {
@@ -78,21 +83,21 @@ async fn once(context: &Context, pods: &Pods) {
         }
     }
     let orphan = |uid: &str| !claimed(uid) && !alive.contains(&uid.to_owned());
-    directories(context, orphan);
+    directories(context, orphan).await;
     if let Some(links) = &context.config.container_logs_dir {
         dangling(links, &context.config.pod_logs_dir);
     }
     groups(context, orphan);
 }
 
-fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
+async fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
     let Ok(entries) = std::fs::read_dir(context.config.root_dir.join("pods")) else { return };
     for entry in entries.flatten() {
         let uid = entry.file_name().to_string_lossy().into_owned();
         if !orphan(&uid) {
             continue;
         }
-        if let Err(error) = crate::volumes::setup::teardown(&entry.path()) {
+        if let Err(error) = linux::aside(move || crate::volumes::setup::teardown(&entry.path())).await {
             tracing::warn!(uid, "removing a pod's directory: {error}");
             continue;
         }
@@ -125,7 +130,7 @@ fn groups(context: &Context, orphan: impl Fn(&str) -> bool) {
                 let group = format!("{class}/{name}");
                 let _ = all.kill(&group);
                 if let Err(error) = all.remove(&group) {
-                    tracing::debug!(group, "removing a group: {}", crate::kubelet::text(&error));
+                    tracing::debug!(group, "removing a group: {}", error.chain());
                 }
             }
         }

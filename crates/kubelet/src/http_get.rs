@@ -1,8 +1,9 @@
 //! One HTTP GET to a container, for probes and hooks: HTTP/1.1, any certificate accepted, a new connection each
 //! time.
 
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use api::core::v1::{Container, HTTPGetAction};
 use api::intstr::IntOrString;
@@ -10,11 +11,14 @@ use bytes::Bytes;
 use client::handshake::{self, AnyServer};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use url::{Position, Url};
 
 /// More of an answer is not read.
 const MAX_BODY: usize = 10 << 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// Where to go.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,12 +82,12 @@ pub fn target(
         headers.push(("Accept".into(), "*/*".into()));
     }
     headers.retain(|(name, value)| !(name.eq_ignore_ascii_case("accept") && value.is_empty()));
-    let path = action.path.as_deref().unwrap_or("/");
+    let path = escaped(action.path.as_deref().unwrap_or("/"));
     Ok(Target {
         https: action.scheme.as_deref() == Some("HTTPS"),
         host: host.to_owned(),
         port: port(&action.port, container)?,
-        path: if path.starts_with('/') { path.to_owned() } else { format!("/{path}") },
+        path: if path.starts_with('/') { path } else { format!("/{path}") },
         headers,
     })
 }
@@ -100,33 +104,38 @@ impl Target {
     }
 
     /// The target of a redirect, if it stays at the same host.
-    pub fn redirected(&self, location: &str) -> Option<Target> {
-        let mut out = self.clone();
-        if location.starts_with('/') {
-            out.path = location.to_owned();
-            return Some(out);
-        }
-        let uri: http::Uri = location.parse().ok()?;
-        if uri.host()?.trim_matches(['[', ']']) != self.host {
-            return None;
-        }
-        out.https = uri.scheme_str() == Some("https");
-        out.port = uri.port_u16().unwrap_or(if out.https { 443 } else { 80 });
-        out.path = uri.path_and_query().map_or("/".into(), ToString::to_string);
-        Some(out)
+    fn redirected(&self, location: &str) -> Option<Target> {
+        let from = Url::parse(&self.url()).ok()?;
+        let to = from.join(location).ok().filter(|to| to.host() == from.host())?;
+        let path = escaped(&to[Position::BeforePath..Position::AfterQuery]);
+        Some(Target {
+            https: to.scheme() == "https",
+            port: to.port_or_known_default()?,
+            path,
+            ..self.clone()
+        })
     }
 }
 
-/// Sends the request. The text of an error is what a probe's event shows.
-pub async fn get(target: &Target, timeout: Duration) -> Result<Answer, String> {
-    let url = target.url();
-    match tokio::time::timeout(timeout, exchange(target)).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(format!("Get {url:?}: {error}")),
-        Err(_) => Err(format!(
-            "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
-        )),
+/// With what may not stand in a request's line in percent-encoding.
+fn escaped(path: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>`".contains(&byte);
+    path.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+/// Sends the request, and follows redirects within the host. It has no deadline. The text of an error is what a probe's event shows.
+pub async fn get(mut target: Target) -> Result<Answer, String> {
+    for _ in 0..=MAX_REDIRECTS {
+        let answer = exchange(&target).await.map_err(|error| format!("Get {:?}: {error}", target.url()))?;
+        let location = answer.location.as_deref().filter(|_| (300..400).contains(&answer.status));
+        match location.and_then(|location| target.redirected(location)) {
+            Some(next) => target = next,
+            None => return Ok(answer),
+        }
     }
+    Err(format!("Get {:?}: stopped after {MAX_REDIRECTS} redirects", target.url()))
 }
 
 async fn exchange(target: &Target) -> Result<Answer, String> {
@@ -138,9 +147,9 @@ async fn exchange(target: &Target) -> Result<Answer, String> {
         let name = rustls::pki_types::ServerName::try_from(target.host.clone()).map_err(|e| e.to_string())?;
         let stream =
             TlsConnector::from(any_certificate()).connect(name, stream).await.map_err(|e| e.to_string())?;
-        send(target, TokioIo::new(stream)).await
+        send(target, stream).await
     } else {
-        send(target, TokioIo::new(stream)).await
+        send(target, stream).await
     }
 }
 
@@ -154,12 +163,34 @@ pub fn go_error(error: &std::io::Error) -> String {
     }
 }
 
-async fn send<I>(target: &Target, io: I) -> Result<Answer, String>
-where
-    I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-{
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(io).await.map_err(|e| e.to_string())?;
+/// Has nothing at its first reading, so that hyper writes first. It refuses an answer that was there before, as that of `nc -l` is.
+struct Late<R> {
+    reader: R,
+    was_asked: bool,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Late<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        if std::mem::replace(&mut self.was_asked, true) {
+            return Pin::new(&mut self.reader).poll_read(cx, into);
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<Answer, String> {
+    let (reader, writer) = tokio::io::split(io);
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .handshake(TokioIo::new(tokio::io::join(Late { reader, was_asked: false }, writer)))
+        .await
+        .map_err(|e| e.to_string())?;
     // The connection is driven here and ends with the answer.
     let request = async {
         let mut builder = http::Request::get(&target.path);
@@ -206,4 +237,21 @@ fn any_certificate() -> Arc<rustls::ClientConfig> {
             Arc::new(config)
         })
         .clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_may_come_before_its_question() {
+        let (ours, mut theirs) = tokio::io::duplex(1000);
+        theirs.write_all(b"HTTP/1.1 200 OK\r\n\r\nok").await.expect("write");
+        theirs.shutdown().await.expect("shutdown");
+        let target =
+            Target { https: false, host: "h".into(), port: 1, path: "/".into(), headers: Vec::new() };
+        assert_eq!(send(&target, ours).await.expect("an answer").body, "ok");
+    }
 }

@@ -46,14 +46,6 @@ pub enum Error {
     Tls(#[from] server::TlsError),
 }
 
-/// An error of the kernel's side with its cause.
-pub fn text(error: &linux::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    }
-}
-
 /// A kubelet about to be run.
 pub struct Kubelet {
     context: Arc<Context>,
@@ -91,7 +83,7 @@ impl Kubelet {
         if !linux::is_root() {
             return Err(Error::NotRoot);
         }
-        let machine_error = |e: linux::Error| Error::Machine(text(&e));
+        let machine_error = |e: linux::Error| Error::Machine(e.chain());
         for path in [&config.root_dir, &config.pod_logs_dir] {
             std::fs::create_dir_all(path)
                 .map_err(|source| Error::Directory { path: path.display().to_string(), source })?;
@@ -268,10 +260,10 @@ fn ensure_tree(context: &Context) -> Result<(), String> {
         pids_limit: tasks.or(unlimited),
         ..Resources::default()
     };
-    cgroups.create(&context.tree.kubepods(), &all).map_err(|e| text(&e))?;
+    cgroups.create(&context.tree.kubepods(), &all).map_err(|e| e.chain())?;
     for class in ["Burstable", "BestEffort"] {
         let least = Resources { cpu_shares: Some(resources::shares(0)), ..Resources::default() };
-        cgroups.create(&context.tree.class(class), &least).map_err(|e| text(&e))?;
+        cgroups.create(&context.tree.class(class), &least).map_err(|e| e.chain())?;
     }
     Ok(())
 }
@@ -295,6 +287,6 @@ fn class_shares(context: &Context, pods: &Pods) {
     let shares = crate::pod::cgroups::class_shares("Burstable", active);
     let limits = Resources { cpu_shares: Some(shares), ..Resources::default() };
     if let Err(error) = cgroups.set(&context.tree.class("Burstable"), &limits) {
-        tracing::debug!("setting the share of burstable pods: {}", text(&error));
+        tracing::debug!("setting the share of burstable pods: {}", error.chain());
     }
 }

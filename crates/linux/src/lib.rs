@@ -8,6 +8,7 @@
 //! It knows no Kubernetes: no pods, no Services, no quality-of-service classes.
 
 pub mod allocator;
+mod aside;
 pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
@@ -22,6 +23,8 @@ pub mod sysctl;
 pub mod sysinfo;
 pub mod tcp;
 pub mod time;
+
+pub use aside::aside;
 
 use std::io;
 

@@ -2,6 +2,7 @@
 
 use crate::{Error, Result};
 use nix::mount::{MntFlags, MsFlags};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
@@ -130,8 +131,17 @@ pub fn list_mounts() -> Result<Vec<Mount>> {
     let read = || fs::read("/proc/thread-self/mountinfo");
     let text = if *SKIPS { twice_the_same(read) } else { read() };
     let text = text.map_err(|e| Error::new("reading /proc/thread-self/mountinfo", e))?;
-    // Paths are bytes; a lossy reading only garbles mounts whose names are not UTF-8, which we never make.
-    Ok(parse(&String::from_utf8_lossy(&text)))
+    Ok(parse(&escape_invalid(&text)))
+}
+
+/// Paths are bytes. Those that are not UTF-8 are written as the kernel writes a blank.
+fn escape_invalid(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\{byte:03o}")));
+    }
+    text
 }
 
 /// Before Linux 5.8 (commit 9f6c61f96f2d) a reader misses a mount when an earlier one goes meanwhile.
@@ -262,16 +272,19 @@ pub fn unmount_below(path: &Path) -> Result<()> {
     unmount_all(&mounts_below(path)?)
 }
 
-/// Unmounts these, in this order. One that is gone already is success.
+/// Unmounts these, in this order. One that is gone already is success. What only shows through a bind among them stays
+/// mounted at its source.
 pub fn unmount_all(targets: &[PathBuf]) -> Result<()> {
-    for target in targets {
-        match unmount(target) {
-            // Propagation may have removed it together with its peer.
-            Err(e) if e.errno() == Some(nix::libc::EINVAL) || e.kind() == io::ErrorKind::NotFound => {}
-            other => other?,
-        }
+    let unless_gone = |done: Result<()>| match done {
+        // Propagation may have removed it together with its peer.
+        Err(e) if e.errno() == Some(nix::libc::EINVAL) || e.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    };
+    let above: BTreeSet<&Path> = targets.iter().flat_map(|target| target.ancestors().skip(1)).collect();
+    for parent in targets.iter().filter(|target| above.contains(target.as_path())) {
+        unless_gone(set_propagation(parent, Propagation::Private, true))?;
     }
-    Ok(())
+    targets.iter().try_for_each(|target| unless_gone(unmount(target)))
 }
 
 /// Size and use of the file system at `path`.
@@ -388,6 +401,17 @@ nonsense
             unmount_below(dir.path()).unwrap();
             assert!(!is_mount_point(&a).unwrap());
             assert_eq!(unmount(&a).unwrap_err().errno(), Some(nix::libc::EINVAL));
+
+            tmpfs(&a, None, 0o755).unwrap();
+            set_propagation(&a, Propagation::Shared, false).unwrap();
+            bind(&a, &b, Bind::default()).unwrap();
+            let disk = a.join(unescape("disk\\377"));
+            fs::create_dir(&disk).unwrap();
+            tmpfs(&disk, None, 0o755).unwrap();
+            assert_eq!(mounts_below(&b).unwrap().len(), 2);
+            unmount_below(&b).unwrap();
+            assert_eq!(mounts_below(dir.path()).unwrap(), [disk, a], "the source keeps its own");
+            unmount_below(dir.path()).unwrap();
         })
         .join()
         .unwrap();

@@ -347,15 +347,23 @@ impl Netlink {
         Ok(found)
     }
 
+    async fn default_route(&self, ipv4: bool) -> Result<Option<Route>> {
+        let routes = self.routes().await?.into_iter();
+        Ok(routes
+            .filter(|r| r.destination.length == 0 && r.destination.is_ipv4() == ipv4)
+            .min_by_key(|r| r.metric))
+    }
+
+    /// The interface of the default route with the lowest metric.
+    pub async fn primary_link(&self, ipv4: bool) -> Result<Option<Link>> {
+        let index = self.default_route(ipv4).await?.and_then(|route| route.index);
+        Ok(self.links().await?.into_iter().find(|link| Some(link.index) == index))
+    }
+
     /// The address that packets without a bound source leave with: that of the interface of the default route
     /// with the lowest metric. `None` without a default route of that family.
     pub async fn primary_address(&self, ipv4: bool) -> Result<Option<IpAddr>> {
-        let routes = self.routes().await?;
-        let default = routes
-            .iter()
-            .filter(|r| r.destination.length == 0 && r.destination.is_ipv4() == ipv4)
-            .min_by_key(|r| r.metric);
-        let Some(route) = default else { return Ok(None) };
+        let Some(route) = self.default_route(ipv4).await? else { return Ok(None) };
         if route.source.is_some() {
             return Ok(route.source);
         }

@@ -35,6 +35,18 @@ pub fn die_with_parent(command: &mut std::process::Command, signal: Signal) {
     }
 }
 
+/// Starts the child with the umask 022, as a service manager does.
+pub fn usual_umask(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    // SAFETY: between fork and exec the closure only calls umask, which is async-signal-safe and cannot fail.
+    unsafe {
+        command.pre_exec(|| {
+            libc::umask(0o022);
+            Ok(())
+        });
+    }
+}
+
 /// Starts the child in a process group of its own, so that a Ctrl-C at the terminal does not reach it.
 pub fn own_process_group(command: &mut std::process::Command) {
     use std::os::unix::process::CommandExt;

@@ -60,6 +60,8 @@ struct File {
     cgroups_per_qos: Option<bool>,
     #[serde(rename = "cpuCFSQuota")]
     cpu_cfs_quota: Option<bool>,
+    #[serde(rename = "singleProcessOOMKill")]
+    single_process_oom_kill: Option<bool>,
     register_node: Option<bool>,
     register_with_taints: Option<Vec<Taint>>,
     #[serde(rename = "providerID")]
@@ -243,6 +245,7 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     set(&mut config.cgroup_root, file.cgroup_root.filter(|root| !root.is_empty()));
     set(&mut config.cgroups_per_qos, file.cgroups_per_qos);
     set(&mut config.cpu_cfs_quota, file.cpu_cfs_quota);
+    set(&mut config.single_process_oom_kill, file.single_process_oom_kill);
     set(&mut config.register_node, file.register_node);
     set(&mut config.register_with_taints, file.register_with_taints);
     set(&mut config.provider_id, file.provider_id);
@@ -577,6 +580,7 @@ volumeStatsAggPeriod: 0s
     #[test]
     fn images_in_the_status() {
         check("nodeStatusMaxImages: 0", Ok(|c| c.node_status_max_images == 0));
+        check("singleProcessOOMKill: true", Ok(|c| c.single_process_oom_kill));
         check("nodeStatusMaxImages: -1", Ok(|c| c.node_status_max_images == usize::MAX));
         check("nodeStatusMaxImages: -2", Err("-1 or greater"));
     }

@@ -17,7 +17,6 @@ pub const UNBUILT: &[&str] = &[
     "kubeletCgroups",
     "systemCgroups",
     "cpuManagerPolicy",
-    "singleProcessOOMKill",
     "cpuManagerPolicyOptions",
     "memoryManagerPolicy",
     "topologyManagerPolicy",

@@ -274,11 +274,19 @@ pub async fn start(
     Ok(())
 }
 
+/// systemd-resolved listens where no pod can ask. As under kubeadm, pods get the servers that it asks itself.
+const RESOLVED_STUB: &str = "nameserver 127.0.0.53";
+const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+
 fn kubelet_config(directory: &Directory, settings: &Settings, endpoint: &str) -> Result<kubelet::Config> {
     let mut config = kubelet::Config::new(&settings.node_name);
     config.root_dir = directory.kubelet();
     config.pod_logs_dir = directory.logs().join("pods");
     config.container_logs_dir = None;
+    let named = std::fs::read_to_string(&config.resolver_config).unwrap_or_default();
+    if named.lines().any(|line| line.trim() == RESOLVED_STUB) && std::path::Path::new(RESOLVED).exists() {
+        config.resolver_config = RESOLVED.into();
+    }
     config.container_runtime_endpoint = endpoint.to_owned();
     config.cluster_dns = vec![settings.ranges.dns_address()];
     config.cluster_domain = settings.cluster_domain.clone();

@@ -48,7 +48,8 @@ impl PodNetwork {
             self.sandboxes.cut_off(laid.cut_off);
             gateway.send_replace(laid.gateways.first().copied());
         };
-        let config = cni_config(&self.directory, &self.settings);
+        let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
+        let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
         cni::keep(config, &self.settings.node_name, &nodes, tell).await.context("making the bridge for pods")
     }
 

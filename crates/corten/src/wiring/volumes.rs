@@ -26,13 +26,7 @@ pub fn provision(
         hostname: settings.node_name.clone(),
         directory: directory.volumes(),
     };
-    let remove: local_path::Remove = Box::new(|directory, name| {
-        Box::pin(async move {
-            let removing = move || local_path::directory::remove(&directory, &name);
-            tokio::task::spawn_blocking(removing).await.map_err(std::io::Error::other)?
-        })
-    });
-    let provisioner = LocalPath::new(config, client, world.clock.clone(), world.entropy.clone(), remove);
+    let provisioner = LocalPath::new(config, client, world.clock.clone(), world.entropy.clone());
     parts.tracker.spawn(provisioner.run(parts.shutdown.clone()));
 }
 

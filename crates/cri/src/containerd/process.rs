@@ -204,8 +204,11 @@ impl Containerd {
             source,
         })?;
         let _ = fs::remove_file(&config.socket);
+        let mut command = tokio::process::Command::new(&self.binary);
+        // Under a stricter one only root could read a container's files.
+        linux::process::usual_umask(command.as_std_mut());
         // In a process group of its own, so that Ctrl-C in a terminal does not reach it: it is stopped in order.
-        let child = tokio::process::Command::new(&self.binary)
+        let child = command
             .arg("--config")
             .arg(config.path())
             .stdin(Stdio::null())

@@ -1,8 +1,12 @@
 //! Which credentials of pull secrets are for an image: upstream's docker keyring.
 
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 
 use api::core::v1::Secret;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cri::v1;
 use sha2::{Digest, Sha256};
 
@@ -13,24 +17,39 @@ const DOCKER_HUB: &str = "index.docker.io";
 
 /// The credentials in pull secrets that fit an image, those of the longest address first.
 pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<(v1::AuthConfig, Grant)> {
-    let image = location(image);
-    let mut found: Vec<(String, v1::AuthConfig, Grant)> = Vec::new();
-    for secret in secrets {
-        let data = secret.data.as_ref();
-        let parse = |key: &str| {
-            data.and_then(|d| d.get(key)).and_then(|b| serde_json::from_slice::<tree::Value>(&b.0).ok())
-        };
-        let auths = match (parse(".dockerconfigjson"), parse(".dockercfg")) {
-            (Some(config), _) => config.get("auths").cloned().unwrap_or_default(),
-            (None, Some(auths)) => auths,
-            (None, None) => continue,
-        };
+    let auths = |secret: &Secret| {
+        let parse =
+            |key: &str| serde_json::from_slice::<tree::Value>(&secret.data.as_ref()?.get(key)?.0).ok();
+        parse(".dockerconfigjson")
+            .map_or_else(|| parse(".dockercfg"), |config| field(&config, "auths").cloned())
+    };
+    let found = fitting(image, secrets.iter().filter_map(|secret| Some((auths(secret)?, secret))));
+    found.into_iter().map(|(auth, secret)| (decoded(auth.clone()), grant(secret, &auth))).collect()
+}
+
+/// The same from Docker's configuration in a file of the node. They are for all its pods.
+pub fn of_node(image: &str, file: &Path) -> Vec<v1::AuthConfig> {
+    let config = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice::<tree::Value>(&bytes)?));
+    if let Some(error) = config.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
+        tracing::warn!(path = %file.display(), "pulling without the node's credentials: {error}");
+    }
+    let auths = config.ok().and_then(|config| Some((field(&config, "auths")?.clone(), ())));
+    fitting(image, auths).into_iter().map(|(auth, ())| decoded(auth)).collect()
+}
+
+/// Of tables by address, each with where it is from.
+fn fitting<S: Copy>(
+    image: &str,
+    tables: impl IntoIterator<Item = (tree::Value, S)>,
+) -> Vec<(v1::AuthConfig, S)> {
+    let (image, mut found) = (location(image), Vec::new());
+    for (auths, source) in tables {
         for (address, entry) in auths.as_object().into_iter().flatten() {
             let address = normal(address);
             if !fits(&address, &image) {
                 continue;
             }
-            let text = |key: &str| entry.get(key).and_then(|v| v.as_str()).unwrap_or_default().to_owned();
+            let text = |key: &str| field(entry, key).and_then(|v| v.as_str()).unwrap_or_default().to_owned();
             // Without an address: the runtime would compare it with the registry's host, as a URL, and leave the
             // credentials away where it is none.
             let auth = v1::AuthConfig {
@@ -41,13 +60,28 @@ pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<(v1::AuthConfig,
                 identity_token: text("identitytoken"),
                 registry_token: text("registrytoken"),
             };
-            let grant = grant(secret, &auth);
-            found.push((address, auth, grant));
+            found.push((address, auth, source));
         }
     }
     // Stable: secrets keep their order among equals.
     found.sort_by(|a, b| b.0.cmp(&a.0));
-    found.into_iter().map(|(_, auth, grant)| (auth, grant)).collect()
+    found.into_iter().map(|(_, auth, source)| (auth, source)).collect()
+}
+
+/// In capitals or not, as Go reads it.
+fn field<'a>(object: &'a tree::Value, name: &str) -> Option<&'a tree::Value> {
+    object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// `auth`, which is `name:password` in base64, goes before the two fields. To a runtime it is the other way round.
+fn decoded(mut auth: v1::AuthConfig) -> v1::AuthConfig {
+    let bytes = STANDARD_NO_PAD.decode(auth.auth.replace(['=', '\r', '\n'], "")).unwrap_or_default();
+    // With a token, Docker writes no password.
+    let both = str::from_utf8(&bytes).ok().and_then(|text| text.split_once(':'));
+    if let Some((name, password)) = both.filter(|(_, password)| !password.is_empty()) {
+        (auth.username, auth.password, auth.auth) = (name.into(), password.into(), String::new());
+    }
+    auth
 }
 
 fn grant(secret: &Secret, auth: &v1::AuthConfig) -> Grant {
@@ -207,5 +241,27 @@ mod tests {
         ] {
             assert_eq!(glob(pattern, text), expect, "{pattern} {text}");
         }
+    }
+
+    #[test]
+    fn ways_to_write_a_password() {
+        for entry in [
+            tree::json!({"Username": "u", "Password": "p:"}),
+            tree::json!({"auth": "dTpwOg"}),
+            tree::json!({"username": "u", "password": "stale", "auth": "dTpw\nOg=="}),
+        ] {
+            let secrets = [secret(".dockerconfigjson", &tree::json!({"Auths": {"r.example": entry}}))];
+            let (auth, _) = credentials("r.example/a", &secrets).remove(0);
+            assert_eq!([auth.username, auth.password], ["u", "p:"]);
+        }
+    }
+
+    #[test]
+    fn the_node_may_have_its_own() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        assert!(of_node("r.example/a", file.path()).is_empty());
+        std::fs::write(&file, r#"{"auths": {"r.example": {"auth": "dTpw"}}}"#).expect("write");
+        assert_eq!(of_node("r.example/a", file.path())[0].password, "p");
+        assert!(of_node("other.example/a", file.path()).is_empty());
     }
 }

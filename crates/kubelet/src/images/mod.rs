@@ -14,7 +14,7 @@ use cri::v1;
 
 use self::access::plan::{Claim, Verdict};
 use self::access::{Access, Pulling};
-use self::credentials::credentials;
+use self::credentials::{credentials, of_node};
 use self::gc::uses::Uses;
 use self::origins::Grant;
 use crate::config::Config;
@@ -36,6 +36,8 @@ pub struct Images {
     access: Access,
     /// Only what was pulled may be collected.
     only_pulled: bool,
+    /// The node's own credentials, if it has any.
+    docker_config: std::path::PathBuf,
 }
 
 struct State {
@@ -59,6 +61,7 @@ impl Images {
             uses: Uses::default(),
             access,
             only_pulled,
+            docker_config: config.root_dir.join("config.json"),
         }
     }
 
@@ -171,13 +174,16 @@ impl Images {
         let mut credentials: Vec<(Option<v1::AuthConfig>, Option<Grant>)> =
             credentials(image, secrets).into_iter().map(|(auth, grant)| (Some(auth), Some(grant))).collect();
         let (before, pulling) = if credentials.is_empty() {
-            credentials.push((None, None));
             (if self.only_pulled { self.client.list_images().await.ok() } else { None }, None)
         } else {
             let (before, pulling) =
                 self.announce(image).await.map_err(|e| self.failed(pod, container, key.clone(), e))?;
             (Some(before), Some(pulling))
         };
+        credentials.extend(of_node(image, &self.docker_config).into_iter().map(|auth| (Some(auth), None)));
+        if credentials.is_empty() {
+            credentials.push((None, None));
+        }
         let begun = tokio::time::Instant::now();
         let mut last = None;
         for (auth, grant) in credentials {

@@ -10,7 +10,6 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,7 +18,6 @@ use api::meta::v1::DeleteOptions;
 use api::storage::v1::StorageClass;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, EventType, Informer, Key, ListParams, Recorder, Store, WorkQueue, key_of};
-use futures::future::BoxFuture;
 use kinds::volume_binding::{PROVISIONER_FINALIZER, claim_class, claim_name, requested};
 use tokio_util::sync::CancellationToken;
 
@@ -40,9 +38,6 @@ pub struct Config {
     pub directory: PathBuf,
 }
 
-/// Removes the directory of the volume of this name ([`directory::remove`]) where that may take its time.
-pub type Remove = Box<dyn Fn(PathBuf, String) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
-
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Item {
     Claim(Key),
@@ -54,7 +49,6 @@ pub struct LocalPath {
     config: Config,
     client: Client,
     clock: Arc<dyn Clock>,
-    remove: Remove,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
@@ -79,7 +73,6 @@ impl LocalPath {
         client: Client,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-        remove: Remove,
     ) -> LocalPath {
         let all = ListParams::default;
         let here = ListParams::fields(format!("spec.nodeName={}", config.node_name));
@@ -92,7 +85,6 @@ impl LocalPath {
             config,
             client,
             clock,
-            remove,
         };
         this.pods.store().add_index(BY_CLAIM, claims_of);
         let queue = this.queue.clone();
@@ -154,7 +146,6 @@ impl LocalPath {
             pods: self.pods.store().clone(),
             config: self.config,
             client: self.client,
-            remove: self.remove,
             recorder,
         });
         for _ in 0..WORKERS {
@@ -189,7 +180,6 @@ fn follow<K: client::Kind>(
 struct Worker {
     config: Config,
     client: Client,
-    remove: Remove,
     recorder: Recorder,
     claims: Store<PersistentVolumeClaim>,
     volumes: Store<PersistentVolume>,
@@ -302,7 +292,8 @@ impl Worker {
             return Ok(());
         }
         if end == plan::End::Remove {
-            if let Err(error) = (self.remove)(self.config.directory.clone(), name.clone()).await {
+            let (within, named) = (self.config.directory.clone(), name.clone());
+            if let Err(error) = linux::aside(move || directory::remove(&within, &named)).await {
                 self.recorder.event(volume, EventType::Warning, "VolumeFailedDelete", error.to_string());
                 return Err(format!("removing the directory of volume {name}: {error}"));
             }

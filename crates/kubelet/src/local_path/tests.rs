@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use client::{Body, Transport, TransportError, full_body};
+use futures::future::BoxFuture;
 use kinds::volume_binding::STORAGE_PROVISIONER;
 use tree::json;
 
@@ -51,11 +52,9 @@ fn claim() -> PersistentVolumeClaim {
 }
 
 fn worker(directory: &Path, server: Server) -> Worker {
-    let remove: Remove = Box::new(|below, name| Box::pin(async move { directory::remove(&below, &name) }));
     let worker = Worker {
         config: config(directory),
         client: Client::new(Arc::new(server), "test"),
-        remove,
         recorder: Recorder::idle(Arc::new(Still)),
         claims: Store::new(),
         volumes: Store::new(),

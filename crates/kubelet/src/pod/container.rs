@@ -22,6 +22,8 @@ pub struct Input {
     pub memory_capacity: i64,
     /// Whether CPU limits are enforced (upstream's `--cpu-cfs-quota`).
     pub cpu_quota: bool,
+    /// Whether the kernel can kill all its processes when it kills one for want of memory.
+    pub oom_group: bool,
     pub node: security::Node,
     /// The id of the container whose processes an ephemeral container joins.
     pub target: Option<String>,
@@ -43,6 +45,8 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
         list.iter().flatten().map(|word| env::expand(word, &budget, value)).collect::<Result<_, _>>()
     };
     let attempt = u32::try_from(input.restart_count).unwrap_or_default();
+    let mut resources = linux_resources(pod, container, input.cpu_quota, input.memory_capacity);
+    resources.unified.extend(input.oom_group.then(|| ("memory.oom.group".into(), "1".into())));
     Ok(v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: container.name.clone(), attempt }),
         image: Some(v1::ImageSpec {
@@ -66,10 +70,7 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
-        linux: Some(v1::LinuxContainerConfig {
-            resources: Some(linux_resources(pod, container, input.cpu_quota, input.memory_capacity)),
-            security_context: Some(context),
-        }),
+        linux: Some(v1::LinuxContainerConfig { resources: Some(resources), security_context: Some(context) }),
         stop_signal: container
             .lifecycle
             .as_ref()
@@ -116,12 +117,14 @@ mod tests {
             env: [("A".into(), "1".into())].into(),
             memory_capacity: 1 << 30,
             cpu_quota: true,
+            oom_group: true,
             ..Input::default()
         };
         let got = config(&pod, &c, &input).expect("a config");
         assert_eq!(got.command, ["echo", "1 $(B)"]);
         assert_eq!((got.log_path.as_str(), got.metadata.map(|m| m.attempt)), ("c/3.log", Some(3)));
         let r = got.linux.and_then(|l| l.resources).expect("resources");
+        assert_eq!(r.unified["memory.oom.group"], "1");
         assert_eq!(
             (r.cpu_quota, r.cpu_period, r.cpu_shares, r.memory_limit_in_bytes),
             (50_000, 100_000, 512, 64 << 20)

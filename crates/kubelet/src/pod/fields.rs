@@ -75,7 +75,10 @@ pub fn resource(
     let is_cpu = name == "cpu";
     let mut amount = stated.map(|n| if is_cpu { n.milli_value() } else { n.value() }).unwrap_or_default();
     if amount == 0 && selector.resource.starts_with("limits.") {
+        let of_pod = spec::spec(pod).resources.as_ref().and_then(|all| all.limits.as_ref());
+        let of_pod = super::resources::amount(of_pod, name);
         amount = match name {
+            _ if of_pod > 0 => of_pod,
             "cpu" => facts.allocatable[0],
             "memory" => facts.allocatable[1],
             "ephemeral-storage" => facts.allocatable[2],
@@ -133,5 +136,10 @@ mod tests {
             let got = resource(&Pod::default(), Some(&c), &selector, &facts);
             assert_eq!(got.as_deref(), Ok(expect), "{resource_name} {divisor}");
         }
+        let pod = tree::json!({"spec": {"containers": [], "resources": {"limits": {"memory": "1Ki"}}}});
+        let selector = ResourceFieldSelector { resource: "limits.memory".into(), ..Default::default() };
+        let got =
+            resource(&tree::from_value(pod).expect("a pod"), Some(&Container::default()), &selector, &facts);
+        assert_eq!(got.as_deref(), Ok("1024"), "the pod's limit before the node's");
     }
 }

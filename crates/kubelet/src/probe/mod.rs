@@ -186,7 +186,8 @@ impl Probes {
     }
 
     async fn probe(&self, task: Task, probe: Probe) {
-        let mut series = Series::new(&probe);
+        let mut series =
+            if task.kind == Kind::Readiness { Series::new(&probe) } else { Series::sparing(&probe) };
         // Others wait until the container has started up.
         if task.kind != Kind::Startup {
             loop {

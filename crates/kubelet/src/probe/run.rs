@@ -16,7 +16,6 @@ use crate::pod::env;
 
 /// More of a command's output is not shown.
 const MAX_OUTPUT: usize = 10 << 10;
-const MAX_REDIRECTS: usize = 10;
 
 /// How it went.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,8 +38,7 @@ pub async fn run(
     let timeout = Duration::from_secs(seconds);
     if let Some(action) = &probe.exec {
         // Only values that stand in the specification are known here.
-        let own: BTreeMap<&str, _> =
-            container.env.iter().flatten().rev().map(|e| (&*e.name, &e.value)).collect();
+        let own: BTreeMap<&str, _> = container.env.iter().flatten().map(|e| (&*e.name, &e.value)).collect();
         let value = |name: &str| own.get(name).map(|value| value.as_deref().unwrap_or_default().to_owned());
         let budget = Budget::of_container("the probe's command");
         let command: Vec<String> = action
@@ -87,28 +85,20 @@ async fn exec(client: &cri::Client, id: &str, command: &[String], timeout: Durat
     }
 }
 
-async fn http(mut target: http_get::Target, timeout: Duration) -> Done {
-    for _ in 0..=MAX_REDIRECTS {
-        let answer = match http_get::get(&target, timeout).await {
-            Ok(answer) => answer,
-            Err(error) => return Done::Failure(error),
-        };
-        match answer.status {
-            200..=299 => return Done::Success,
-            300..=399 => match answer.location.as_deref().map(|l| target.redirected(l)) {
-                Some(Some(next)) => target = next,
-                // Elsewhere: this server at least answers.
-                _ => {
-                    return Done::Warning(format!(
-                        "Probe terminated redirects, Response body: {}",
-                        answer.body
-                    ));
-                }
-            },
-            status => return Done::Failure(format!("HTTP probe failed with statuscode: {status}")),
-        }
+async fn http(target: http_get::Target, timeout: Duration) -> Done {
+    let url = target.url();
+    match tokio::time::timeout(timeout, http_get::get(target)).await {
+        Ok(Ok(answer)) => match answer.status {
+            200..=299 => Done::Success,
+            // Elsewhere: this server at least answers.
+            300..=399 => Done::Warning(format!("Probe terminated redirects, Response body: {}", answer.body)),
+            status => Done::Failure(format!("HTTP probe failed with statuscode: {status}")),
+        },
+        Ok(Err(error)) => Done::Failure(error),
+        Err(_) => Done::Failure(format!(
+            "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+        )),
     }
-    Done::Failure(format!("Get {:?}: stopped after 10 redirects", target.url()))
 }
 
 async fn tcp(host: &str, port: u16, timeout: Duration) -> Done {
@@ -197,6 +187,10 @@ mod tests {
                     Some("/ok") if text.contains("kube-probe/1.36") => "200 OK\r\n",
                     Some("/moved") => "302 Found\r\nLocation: /ok\r\n",
                     Some("/away") => "302 Found\r\nLocation: http://192.0.2.1/\r\n",
+                    Some("/a/near") => "302 Found\r\nLocation: ../bad\r\n",
+                    Some("/far") => "302 Found\r\nLocation: //192.0.2.1/bad\r\n",
+                    Some("/round") => "302 Found\r\nLocation: round\r\n",
+                    Some("/a%20b?x=%22") => "200 OK\r\nA : b\r\nC: d\r\n e\r\n",
                     Some("/slow") => {
                         tokio::time::sleep(Duration::from_secs(5)).await;
                         "200 OK\r\n"
@@ -218,6 +212,10 @@ mod tests {
             ("/moved", ""),
             ("/away", "warning"),
             ("/bad", "HTTP probe failed with statuscode: 500"),
+            ("/a/near", "statuscode: 500"),
+            ("/far", "warning"),
+            ("/round", "stopped after 10 redirects"),
+            ("/a b?x=\"", ""),
             ("/slow", "context deadline exceeded"),
         ] {
             let action = api::core::v1::HTTPGetAction {
@@ -227,11 +225,12 @@ mod tests {
             };
             let target =
                 http_get::target(&action, &Container::default(), "127.0.0.1", "probe").expect("a target");
-            let got = match http(target, Duration::from_millis(300)).await {
-                Done::Success => String::new(),
-                Done::Warning(_) => "warning".into(),
-                Done::Failure(text) => text,
-            };
+            let got =
+                match http(target, Duration::from_millis(if path == "/slow" { 300 } else { 60_000 })).await {
+                    Done::Success => String::new(),
+                    Done::Warning(_) => "warning".into(),
+                    Done::Failure(text) => text,
+                };
             assert!(if expect.is_empty() { got.is_empty() } else { got.contains(expect) }, "{path}: {got}");
         }
     }

@@ -21,6 +21,7 @@ pub struct Series {
     failure_threshold: u32,
     last: Option<Outcome>,
     run: u32,
+    spares_next: bool,
 }
 
 impl Series {
@@ -36,7 +37,14 @@ impl Series {
             failure_threshold: positive(probe.failure_threshold, 3),
             last: None,
             run: 0,
+            spares_next: false,
         }
+    }
+
+    /// For a probe that kills: a failure of the first does not count. Ours comes at once, upstream's mostly a period later,
+    /// and manifests rely on that time.
+    pub fn sparing(probe: &Probe) -> Series {
+        Series { spares_next: true, ..Series::new(probe) }
     }
 
     pub fn delay(&self) -> Duration {
@@ -49,7 +57,8 @@ impl Series {
 
     /// Adds an outcome; answers with the result once the series is long enough.
     pub fn push(&mut self, outcome: Outcome) -> Option<bool> {
-        if outcome == Outcome::Unknown {
+        let is_spared = std::mem::take(&mut self.spares_next) && outcome == Outcome::Failure;
+        if is_spared || outcome == Outcome::Unknown {
             return None;
         }
         self.run = if self.last == Some(outcome) { self.run.saturating_add(1) } else { 1 };
@@ -95,6 +104,15 @@ mod tests {
                 })
                 .collect();
             assert_eq!(got, expect, "{success} {failure} {outcomes}");
+        }
+    }
+
+    #[test]
+    fn the_first_probe_does_not_kill() {
+        let probe = Probe { failure_threshold: Some(1), ..Probe::default() };
+        for (first, expect) in [(Outcome::Failure, None), (Outcome::Success, Some(true))] {
+            let mut series = Series::sparing(&probe);
+            assert_eq!((series.push(first), series.push(Outcome::Failure)), (expect, Some(false)));
         }
     }
 }

@@ -46,11 +46,11 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
         if name == DATA || Path::new(&name) == fresh || visible.contains(&name) {
             continue;
         }
-        // Former files, and former directories with a time.
-        if entry.file_type()?.is_dir() {
-            fs::remove_dir_all(entry.path())?;
-        } else {
+        // Former files, and former directories with a time. On other directories containers have mounts.
+        if !entry.file_type()?.is_dir() {
             fs::remove_file(entry.path())?;
+        } else if name.starts_with("..") {
+            fs::remove_dir_all(entry.path())?;
         }
     }
     Ok(true)

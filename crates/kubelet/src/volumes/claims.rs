@@ -3,7 +3,7 @@
 //! Directories of this node (`local`, `hostPath`) are mounted from where they are, so that nothing which is removed
 //! with the pod leads into them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -12,32 +12,12 @@ use api::core::v1::{Container, Node, PersistentVolume, PersistentVolumeClaim, Po
 use client::Client;
 use kinds::volume_binding::{self as binding, CLAIM_FINALIZER};
 
+use super::used::Used;
 use super::{pod_dir, setup};
 use crate::pod::spec;
 
-/// The names of the volumes that containers use, as file systems and as devices.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Used {
-    pub mounted: BTreeSet<String>,
-    pub devices: BTreeSet<String>,
-}
-
-impl Used {
-    pub fn by(pod: &Pod) -> Used {
-        let ephemeral = spec::ephemeral_containers(pod);
-        let all = spec::spec(pod).containers.iter().chain(spec::init_containers(pod)).chain(&ephemeral);
-        let mut used = Used::default();
-        for container in all {
-            used.mounted.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
-            used.devices.extend(container.volume_devices.iter().flatten().map(|device| device.name.clone()));
-        }
-        used
-    }
-
-    pub fn has(&self, name: &str) -> bool {
-        self.mounted.contains(name) || self.devices.contains(name)
-    }
-}
+/// In a [`mark`]: the volume was a mount of its own when the pod got it.
+const WAS_MOUNTED: &str = "was-mounted";
 
 /// Finds the volume behind a claim of a pod.
 ///
@@ -137,7 +117,6 @@ pub async fn reach(client: &Client, node: &str, volume: &PersistentVolume, name:
 
 /// Makes a volume ready and answers where it lies. `read_only` leaves its owner alone.
 pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool) -> Result<PathBuf, String> {
-    let name = volume.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = &volume.spec else { return Err("the volume has no source".into()) };
     if let Some(source) = &spec.host_path {
         return setup::host_path(source).map(|()| PathBuf::from(&source.path));
@@ -154,12 +133,21 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
     if !found.is_dir() {
         return Err("only directories are mounted by this kubelet, not devices with a file system".into());
     }
-    // Where upstream mounts it. Here it says that the volume's content has been given to the pod's group.
-    let done = pod_dir(root, spec::uid(pod)).join("volumes").join("kubernetes.io~local-volume").join(name);
+    let done = mark(&pod_dir(root, spec::uid(pod)), volume);
+    let note = |word: &str| {
+        fs::create_dir_all(done.join(word)).map_err(|e| format!("making {}: {e}", done.display()))
+    };
+    // Marks outlast a reboot, and pods may not.
+    let boot = linux::sysinfo::boot_id().unwrap_or_default();
     if done.is_dir() {
-        return Ok(path);
+        return note(&boot).map(|()| path);
     }
-    if let (Some(group), false) = (setup::fs_group(pod), read_only) {
+    // As upstream, nothing is changed under another pod.
+    let is_in_use = || {
+        let mut pods = fs::read_dir(pod_dir(root, "")).into_iter().flatten().flatten();
+        pods.any(|other| mark(&other.path(), volume).join(&boot).is_dir())
+    };
+    if let Some(group) = setup::fs_group(pod).filter(|_| !read_only && !is_in_use()) {
         let context = spec::spec(pod).security_context.as_ref();
         let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
         let right = found.gid() == group && found.mode() & 0o2770 == 0o2770;
@@ -168,8 +156,34 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
                 .map_err(|e| format!("giving {} to group {group}: {e}", path.display()))?;
         }
     }
-    fs::create_dir_all(&done).map_err(|e| format!("making {}: {e}", done.display()))?;
-    Ok(path)
+    if is_mounted(&path)? {
+        note(WAS_MOUNTED)?;
+    }
+    note(&boot).map(|()| path)
+}
+
+/// Where upstream mounts a local volume. Here it says that the pod has it, and that its content has been given to the pod's group.
+fn mark(pod_dir: &Path, volume: &PersistentVolume) -> PathBuf {
+    pod_dir
+        .join("volumes/kubernetes.io~local-volume")
+        .join(volume.metadata.name.as_deref().unwrap_or_default())
+}
+
+/// Before each start of a container: without its disk it would get an empty directory.
+pub fn check_disk(pod_dir: &Path, volume: &PersistentVolume) -> Result<(), String> {
+    let Some(source) = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()) else { return Ok(()) };
+    let path = Path::new(&source.path);
+    if !path.exists() {
+        return Err(format!("path {path:?} does not exist"));
+    }
+    if mark(pod_dir, volume).join(WAS_MOUNTED).exists() && !is_mounted(path)? {
+        return Err(format!("the disk that this pod had at {} is mounted no more", source.path));
+    }
+    Ok(())
+}
+
+fn is_mounted(path: &Path) -> Result<bool, String> {
+    linux::mount::is_mount_point(path).map_err(|e| e.chain())
 }
 
 /// A container's devices. `paths` says where the pod's volumes lie.

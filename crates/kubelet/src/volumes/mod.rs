@@ -15,6 +15,7 @@ pub mod setup;
 pub mod size;
 pub mod subpath;
 pub mod tokens;
+pub mod used;
 
 use std::path::{Path, PathBuf};
 

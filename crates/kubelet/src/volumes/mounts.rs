@@ -45,12 +45,17 @@ pub fn volume_mounts(
         let path = paths.get(name).ok_or_else(|| {
             format!("cannot find volume {name:?} to mount into container {:?}", container.name)
         })?;
+        let propagation = match mount.mount_propagation.as_deref() {
+            Some("HostToContainer") => v1::MountPropagation::PropagationHostToContainer,
+            Some("Bidirectional") => v1::MountPropagation::PropagationBidirectional,
+            _ => v1::MountPropagation::PropagationPrivate,
+        };
         let host_path = if part.is_empty() {
             path.clone()
         } else {
             let target =
                 pod_dir.join("volume-subpaths").join(name).join(&container.name).join(index.to_string());
-            subpath::prepare(path, &part, &target)
+            subpath::prepare(path, &part, &target, propagation != v1::MountPropagation::PropagationPrivate)
                 .map_err(|e| format!("{e} for volumeMount {name:?} of container {:?}", container.name))?
         };
         let source = spec::spec(pod).volumes.iter().flatten().find(|v| &v.name == name);
@@ -67,11 +72,7 @@ pub fn volume_mounts(
             host_path: host_path.to_string_lossy().into_owned(),
             readonly: read_only || mount.read_only == Some(true),
             recursive_read_only,
-            propagation: match mount.mount_propagation.as_deref() {
-                Some("HostToContainer") => v1::MountPropagation::PropagationHostToContainer,
-                Some("Bidirectional") => v1::MountPropagation::PropagationBidirectional,
-                _ => v1::MountPropagation::PropagationPrivate,
-            } as i32,
+            propagation: propagation as i32,
             ..v1::Mount::default()
         });
     }

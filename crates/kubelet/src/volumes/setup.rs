@@ -1,18 +1,18 @@
 //! Making and removing volumes.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use api::core::v1::{HostPathVolumeSource, Pod, Volume};
 use apimachinery::quantity::Quantity;
 use nix::errno::Errno;
 
+use super::Sort;
 use super::held::Held;
-use super::payload::Files;
-use super::{Sort, atomic};
-use crate::pod::spec;
+use crate::pod::{resources, spec};
 
 fn io(doing: &str, path: &Path) -> impl Fn(io::Error) -> String {
     let text = format!("{doing} {}", path.display());
@@ -25,19 +25,8 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
     u32::try_from(group).ok()
 }
 
-/// Makes one volume ready at `path`; doing it again brings its files up to date and answers whether they
-/// changed. `files` for the sorts that are collections of files; `stamp` is new each time.
-pub fn setup(
-    pod: &Pod,
-    volume: &Volume,
-    sort: Sort,
-    path: &Path,
-    files: Option<&Files>,
-    stamp: &str,
-) -> Result<bool, String> {
-    if sort == Sort::HostPath {
-        return volume.host_path.as_ref().map_or(Ok(false), |h| host_path(h).map(|()| false));
-    }
+/// Makes the directory of a volume that lives and ends with its pod. `memory` is what all pods may have, in bytes.
+pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i64) -> Result<(), String> {
     let group = fs_group(pod);
     let mut is_new = !path.is_dir();
     fs::create_dir_all(path).map_err(io("making", path))?;
@@ -50,9 +39,10 @@ pub fn setup(
     };
     if in_memory {
         let limit = empty.size_limit.as_ref().and_then(|q| Quantity::parse(&q.0).ok());
-        let size = limit.map(|q| q.value()).filter(|v| *v > 0).and_then(|v| u64::try_from(v).ok());
+        let limits = [limit.map(|q| q.value()), resources::total(pod).memory_limit, Some(memory)];
+        let size = limits.into_iter().flatten().filter(|bytes| *bytes > 0).min().map(i64::cast_unsigned);
         // After a reboot the directory is there, and what was mounted on it is not.
-        is_new |= mount_tmpfs(path, size)?;
+        is_new |= mount_tmpfs(path, size).map_err(|e| e.chain())?;
     }
     // The mode of an emptyDir is its containers' to change.
     if is_new || (group.is_some() && sort != Sort::EmptyDir) {
@@ -62,33 +52,43 @@ pub fn setup(
         fs::set_permissions(path, fs::Permissions::from_mode(mode))
             .map_err(io("changing the mode of", path))?;
     }
-    if sort == Sort::EmptyDir {
-        return Ok(false);
+    Ok(())
+}
+
+/// Makes places in a volume of files for the mounts within it. Before the files: one that lay among them would go with their
+/// next change. Names that begin with two dots are [`super::atomic`]'s.
+pub fn mount_points(path: &Path, nested: &BTreeSet<PathBuf>) -> Result<(), String> {
+    for within in nested.iter().filter(|within| !within.to_string_lossy().starts_with("..")) {
+        let mut at = path.to_owned();
+        for name in within {
+            at.push(name);
+            if !at.exists() {
+                // Whatever the umask is.
+                let made = fs::create_dir(&at)
+                    .and_then(|()| fs::set_permissions(&at, fs::Permissions::from_mode(0o755)));
+                made.map_err(io("making", &at))?;
+            }
+        }
     }
-    let none = Files::new();
-    atomic::write(path, files.unwrap_or(&none), stamp, group).map_err(io("writing the volume", path))
+    Ok(())
 }
 
 /// Answers whether it was not mounted before.
-fn mount_tmpfs(path: &Path, size: Option<u64>) -> Result<bool, String> {
-    let text = |e: linux::Error| {
-        format!("{e}: {}", std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default())
-    };
-    if linux::mount::is_mount_point(path).map_err(text)? {
+fn mount_tmpfs(path: &Path, size: Option<u64>) -> linux::Result<bool> {
+    if linux::mount::is_mount_point(path)? {
         return Ok(false);
     }
-    linux::mount::tmpfs(path, size, 0o1777).map(|()| true).map_err(text)
+    linux::mount::tmpfs(path, size, 0o1777).map(|()| true)
 }
 
 /// Checks what a hostPath volume says it is, and makes it where it says so.
 pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
     let path = Path::new(&source.path);
     let shown = path.display();
-    let kind = source.type_.as_deref().unwrap_or_default();
+    let Some(kind) = source.type_.as_deref().filter(|kind| !kind.is_empty()) else { return Ok(()) };
     let found = fs::metadata(path).ok().map(|m| m.file_type());
     let fail = |what: &str| Err(format!("hostPath type check failed: {shown} is not {what}"));
     match kind {
-        "" => Ok(()),
         "DirectoryOrCreate" if found.is_none() => fs::create_dir_all(path).map_err(io("making", path)),
         "DirectoryOrCreate" | "Directory" => {
             found.filter(|f| f.is_dir()).map_or_else(|| fail("a directory"), |_| Ok(()))
@@ -110,7 +110,17 @@ pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
 
 /// Gives a volume's content to its pod's group again, recursively; for content that others have written.
 pub fn own(path: &Path, group: u32) -> io::Result<()> {
-    own_levels(path, group, 256)
+    unless_fixed(own_levels(path, group, 256))
+}
+
+/// What nobody can change keeps no pod from its volume: snapshots, immutable files, a server that does not trust root.
+fn unless_fixed(owned: io::Result<()>) -> io::Result<()> {
+    match owned {
+        Err(e) if matches!(e.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied) => {
+            Ok(())
+        }
+        owned => owned,
+    }
 }
 
 /// Another pod may be writing there. Each level takes stack and descriptors, so there is an end to them.
@@ -125,7 +135,7 @@ fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
                 levels.checked_sub(1).ok_or_else(|| io::Error::other("too many levels of directories"))?;
             match own_levels(&entry?.path(), group, left) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                owned => owned?,
+                owned => unless_fixed(owned)?,
             }
         }
     }
@@ -140,9 +150,7 @@ pub fn teardown(pod_dir: &Path) -> Result<(), String> {
     if !pod_dir.exists() {
         return Ok(());
     }
-    let text = |e: linux::Error| {
-        format!("{e}: {}", std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default())
-    };
+    let text = |e: linux::Error| e.chain();
     linux::mount::unmount_below(pod_dir).map_err(text)?;
     if !linux::mount::mounts_below(pod_dir).map_err(text)?.is_empty() {
         return Err(format!("{} still has mounts", pod_dir.display()));
@@ -201,5 +209,21 @@ mod tests {
         fs::set_permissions(&volume, fs::Permissions::from_mode(0o700)).expect("mode");
         assert_eq!(own(&volume, group).expect_err("too deep").to_string(), "too many levels of directories");
         assert_eq!(fs::metadata(&volume).expect("the volume").mode() & 0o777, 0o700, "it must not look done");
+    }
+
+    #[test]
+    fn what_cannot_be_changed_is_passed_over() {
+        if !linux::is_root() {
+            return;
+        }
+        let dir = tempfile::tempdir().expect("tempdir");
+        let snapshot = dir.path().join(".snapshot");
+        fs::create_dir(&snapshot).expect("dir");
+        let how = linux::mount::Bind { read_only: true, ..Default::default() };
+        linux::mount::bind(&snapshot, &snapshot, how).expect("bind");
+        let owned = own(dir.path(), 1234);
+        linux::mount::unmount(&snapshot).expect("unmount");
+        owned.expect("owned");
+        assert_eq!(fs::metadata(&dir).expect("the volume").gid(), 1234);
     }
 }

@@ -5,14 +5,17 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
+
+use linux::mount::{self, Bind, Propagation};
 
 use super::held::Held;
 
 /// Makes `part` of `volume` available at `target` and answers with `target`. A missing part becomes a directory
-/// with the volume's own mode. Errors do not tell what the node's file system looks like.
-pub fn prepare(volume: &Path, part: &str, target: &Path) -> Result<PathBuf, String> {
+/// with the volume's own mode. Errors do not tell what the node's file system looks like. Unless it `propagates`,
+/// nothing that is mounted or unmounted at `target` reaches the volume.
+pub fn prepare(volume: &Path, part: &str, target: &Path, propagates: bool) -> Result<PathBuf, String> {
     check(part)?;
     let hidden = |_: io::Error| "failed to prepare subPath".to_owned();
     let root = fs::canonicalize(volume).map_err(hidden)?;
@@ -21,20 +24,29 @@ pub fn prepare(volume: &Path, part: &str, target: &Path) -> Result<PathBuf, Stri
         make(&root, part).map_err(|_| "failed to create subPath directory".to_owned())?;
     }
     let held = resolve(&root, &wanted).map_err(hidden)?;
-    if linux::mount::is_mount_point(target).unwrap_or(false) {
-        return Ok(target.to_owned());
-    }
-    if let Some(above) = target.parent() {
-        fs::create_dir_all(above).map_err(hidden)?;
+    let how = Bind { propagation: (!propagates).then_some(Propagation::Slave), ..Bind::default() };
+    bind(&held, target, how).map_err(hidden)?;
+    Ok(target.to_owned())
+}
+
+/// What was bound for a former container may have been replaced since, as a config map's files are by each change.
+fn bind(held: &Held, target: &Path, how: Bind) -> io::Result<()> {
+    match fs::metadata(target) {
+        Ok(there) if (there.dev(), there.ino()) == (held.meta.dev(), held.meta.ino()) => return Ok(()),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            target.parent().map_or(Ok(()), fs::create_dir_all)?
+        }
+        _ => {
+            mount::unmount_below(target).map_err(io::Error::other)?;
+            fs::remove_file(target).or_else(|_| fs::remove_dir(target))?;
+        }
     }
     if held.meta.is_dir() {
-        fs::create_dir_all(target).map_err(hidden)?;
+        fs::create_dir(target)?;
     } else {
-        fs::OpenOptions::new().create(true).append(true).open(target).map_err(hidden)?;
+        fs::File::create_new(target)?;
     }
-    linux::mount::bind(&held.path, target, linux::mount::Bind::default())
-        .map_err(|_| "failed to prepare subPath".to_owned())?;
-    Ok(target.to_owned())
+    mount::bind(&held.path, target, how).map_err(io::Error::other)
 }
 
 /// Refuses a part that leads out by its very words.
@@ -94,7 +106,7 @@ mod tests {
         fs::create_dir(&volume).expect("dir");
         std::os::unix::fs::symlink("/etc", volume.join("out")).expect("link");
         for part in ["../x", "/etc", "out", "out/passwd", "out/new"] {
-            let error = prepare(&volume, part, &dir.path().join("target")).expect_err(part);
+            let error = prepare(&volume, part, &dir.path().join("target"), false).expect_err(part);
             assert!(!error.contains("/etc/"), "{error}");
         }
         assert!(!Path::new("/etc/new").exists());

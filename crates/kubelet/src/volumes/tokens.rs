@@ -70,10 +70,11 @@ impl Token {
         early.min(day)
     }
 
-    /// By both clocks: that of the wall may be set back, and the `age` stands still while a machine sleeps.
+    /// By both clocks: that of the wall may be set back, and the `age` stands still while a machine sleeps. If the
+    /// server has the same clock, it refuses what was issued later than now.
     fn is_fresh(&self, now: Timestamp, age: Duration) -> bool {
         let due = self.refresh_at();
-        now < due && age < due.duration_since(self.issued).unsigned_abs()
+        (self.issued..due).contains(&now) && age < due.duration_since(self.issued).unsigned_abs()
     }
 }
 
@@ -196,7 +197,7 @@ mod tests {
         let at = |s: i64| Timestamp::from_second(s).expect("in range");
         let token = Token { text: String::new(), issued: at(10_000), expires: at(13_600) };
         for (now, age, expect) in
-            [(10_060, 60, true), (60, 60, true), (2880, 2880, false), (12_880, 60, false)]
+            [(10_060, 60, true), (60, 60, false), (10_060, 2880, false), (12_880, 60, false)]
         {
             assert_eq!(token.is_fresh(at(now), Duration::from_secs(age)), expect, "{now} {age}");
         }

@@ -6,19 +6,19 @@ use kinds::volume_binding::claim_name;
 use super::Worker;
 use crate::pod::spec;
 use crate::volumes::claims;
+use crate::volumes::used::Used;
 
 impl Worker {
     /// Finds out what lies behind the pod's claims. What has been found stays so as long as the pod lives.
-    pub(super) async fn find_claims(&mut self, pod: &Pod) -> Result<(), String> {
+    pub(super) async fn find_claims(&mut self, pod: &Pod, used: &Used) -> Result<(), String> {
         let (client, node) = (&self.context.client, &self.context.config.node_name);
-        let used = claims::Used::by(pod);
         let (mut missing, mut why) = (Vec::new(), Vec::new());
         for volume in spec::spec(pod).volumes.iter().flatten() {
             let name = &volume.name;
             if claim_name(pod, volume).is_none() || !used.has(name) || self.claims.contains_key(name) {
                 continue;
             }
-            match claims::find(client, pod, volume, &used).await {
+            match claims::find(client, pod, volume, used).await {
                 Ok(found) => {
                     claims::reach(client, node, &found, name).await?;
                     self.claims.insert(name.clone(), found);

@@ -12,6 +12,7 @@ mod resize;
 mod sandbox;
 mod start;
 mod stop;
+mod volumes;
 mod write;
 
 use std::collections::BTreeMap;
@@ -121,6 +122,8 @@ pub struct Worker {
     paused_until: Option<Instant>,
     /// Held while the runtime makes something. A call that is broken off leaves a killed shim, and a container that failed for no reason.
     making: Arc<tokio::sync::Mutex<()>>,
+    /// Held by the work of [`Worker::on_disk`].
+    disk_turn: Arc<tokio::sync::Mutex<()>>,
     /// The sandboxes that this worker has stopped. Each stop runs the network plugins.
     stopped: Mutex<Vec<String>>,
     /// What the events said last about volumes, so as not to repeat it.
@@ -155,6 +158,7 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         next: None,
         paused_until: None,
         making: Arc::default(),
+        disk_turn: Arc::default(),
         stopped: Mutex::default(),
         complaint: String::new(),
         admitted: false,

@@ -78,9 +78,7 @@ impl Worker {
         let cpu_limits = context.config.cpu_cfs_quota;
         let group = context.tree.pod(pod);
         let set = |total| match &context.cgroups {
-            Some(all) => {
-                all.set(&group, &cgroups::resized(total, cpu_limits)).map_err(|e| crate::kubelet::text(&e))
-            }
+            Some(all) => all.set(&group, &cgroups::resized(total, cpu_limits)).map_err(|e| e.chain()),
             None => Ok(()),
         };
         let check = |whose: &str, group: &str, limit: Option<i64>| {

@@ -6,10 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
-use api::core::v1::{Container, Pod, Secret, Volume};
+use api::core::v1::{Container, Pod, Secret};
 use cri::v1;
 use jiff::Timestamp;
-use kinds::volume_binding::claim_name;
 
 use super::Worker;
 use crate::images::describe;
@@ -20,7 +19,7 @@ use crate::pod::observed::{Observed, State};
 use crate::pod::plan::Plan;
 use crate::pod::start_error::{Reason, StartError};
 use crate::pod::{cgroups, container, hosts, resources, sandbox, security, spec, status};
-use crate::volumes::{self, claims, mounts, payload, setup};
+use crate::volumes::{self, claims, mounts};
 
 /// What starting containers of one sandbox takes.
 struct Site {
@@ -31,7 +30,7 @@ struct Site {
 }
 
 impl Worker {
-    fn soon(&mut self, at: Timestamp) {
+    pub(super) fn soon(&mut self, at: Timestamp) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 
@@ -278,7 +277,7 @@ impl Worker {
 
     async fn container_config(
         &self,
-        pod: &Pod,
+        pod: &Arc<Pod>,
         container: &Container,
         observed: &Observed,
         site: &Site,
@@ -293,13 +292,15 @@ impl Worker {
         let asked = container.volume_mounts.iter().flatten().any(mounts::wants_recursive);
         let can_recurse = asked
             && context.runtime.has_recursive_read_only(&site.sandbox_id).await.map_err(|e| describe(&e))?;
-        let mut all = mounts::volume_mounts(pod, container, &dir, &self.volumes, &images, &env, can_recurse)?;
+        let mut all = self.volume_mounts(pod, container, images, env.clone(), can_recurse).await?;
         let own_hosts = container.volume_mounts.iter().flatten().any(|m| m.mount_path == "/etc/hosts");
         if !own_hosts && (!site.ips.is_empty() || spec::host_network(pod)) {
             let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
             let text = hosts::file(pod, &site.ips, &context.config.cluster_domain, &node_hosts);
             let path = dir.join("etc-hosts");
-            fs::write(&path, text).map_err(|e| format!("writing {}: {e}", path.display()))?;
+            fs::write(&path, text)
+                .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o644)))
+                .map_err(|e| format!("writing {}: {e}", path.display()))?;
             all.push(mounts::file(&path, "/etc/hosts"));
         }
         if let Some(path) = container.termination_message_path.as_deref().filter(|p| !p.is_empty()) {
@@ -323,6 +324,8 @@ impl Worker {
         fs::create_dir_all(context.log_dir(pod).join(&container.name))
             .map_err(|e| format!("making the log directory: {e}"))?;
         let image_user = context.runtime.image_user(&image_ref).await.map_err(|e| describe(&e))?;
+        let memory_group =
+            context.cgroups.as_ref().and_then(|all| all.directory("memory", &context.tree.pod(pod)).ok());
         container::config(
             pod,
             container,
@@ -335,6 +338,8 @@ impl Worker {
                 devices: claims::devices(pod, container, &self.volumes)?,
                 memory_capacity: context.machine.memory,
                 cpu_quota: context.config.cpu_cfs_quota,
+                oom_group: !context.config.single_process_oom_kill
+                    && memory_group.is_some_and(|group| group.join("memory.oom.group").exists()),
                 node: security::Node {
                     seccomp_root: context.config.root_dir.join("seccomp"),
                     seccomp_default: context.config.seccomp_default,
@@ -378,8 +383,7 @@ impl Worker {
                     .create(&class, &linux::cgroup::Resources::default())
                     .and_then(|()| cgroups.create(&group, &limits));
                 made.map_err(|e| {
-                    let message =
-                        format!("unable to ensure pod container exists: {}", crate::kubelet::text(&e));
+                    let message = format!("unable to ensure pod container exists: {}", e.chain());
                     context.events.pod(pod, true, "FailedCreatePodContainer", &message);
                     message
                 })?;
@@ -403,85 +407,6 @@ impl Worker {
         made.map(drop)
     }
 
-    /// Takes over the files that an earlier kubelet has written for a pod which still runs.
-    fn adopt_files(&mut self, pod: &Pod) {
-        let all = spec::spec(pod).volumes.iter().flatten();
-        for volume in all.filter(|volume| volumes::sort(volume).is_some_and(volumes::Sort::is_files)) {
-            let path = volumes::path(&self.context.config.root_dir, pod, volume);
-            if let Some(path) = path.filter(|path| volumes::atomic::is_written(path)) {
-                self.volumes.insert(volume.name.clone(), path);
-            }
-        }
-    }
-
-    /// No volume waits for another: a token is renewed though a config map has gone. Files that were written once stay as they
-    /// are if they cannot be brought up to date, and the pod goes on with them; the answer then says why.
-    async fn make_volumes(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<Option<String>, String> {
-        let context = self.context.clone();
-        let sources = context.objects.resolve(pod).await;
-        let facts = context.facts(ips);
-        self.find_claims(pod).await?;
-        let budget = payload::budget();
-        let (mut missing, mut stale) = (None, None);
-        for volume in spec::spec(pod).volumes.iter().flatten() {
-            let tokens = self.tokens(pod, volume).await;
-            let made = tokens.and_then(|tokens| {
-                let resolved =
-                    payload::Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget };
-                self.make_volume(pod, volume, &resolved)
-            });
-            let Err(error) = made else { continue };
-            let name = &volume.name;
-            let is_files = volumes::sort(volume).is_some_and(volumes::Sort::is_files);
-            let first = if is_files && self.volumes.contains_key(name) { &mut stale } else { &mut missing };
-            if first.is_none() {
-                *first = Some(format!("MountVolume.SetUp failed for volume {name:?} : {error}"));
-            }
-        }
-        missing.map_or(Ok(stale), Err)
-    }
-
-    /// The tokens that a volume wants. The pod is looked at again when the first of them is to be renewed.
-    async fn tokens(
-        &mut self,
-        pod: &Pod,
-        volume: &Volume,
-    ) -> Result<BTreeMap<payload::TokenKey, String>, String> {
-        let mut tokens = BTreeMap::new();
-        for key in payload::token_keys(volume) {
-            let (token, renew) = self.context.tokens.get(pod, &key).await?;
-            self.soon(renew);
-            tokens.insert(key, token);
-        }
-        Ok(tokens)
-    }
-
-    fn make_volume(
-        &mut self,
-        pod: &Pod,
-        volume: &Volume,
-        resolved: &payload::Resolved,
-    ) -> Result<(), String> {
-        let (root, name) = (&self.context.config.root_dir, &volume.name);
-        if let Some(found) = self.claims.get(name) {
-            let path = claims::set_up(root, pod, found, claims::is_read_only(volume))?;
-            self.volumes.insert(name.clone(), path);
-            return Ok(());
-        }
-        // Of claims only those are looked at that a container uses.
-        if claim_name(pod, volume).is_some() || volume.image.is_some() {
-            return Ok(());
-        }
-        let sort = volumes::sort(volume).ok_or("this kubelet does not know this kind of volume")?;
-        let Some(path) = volumes::path(root, pod, volume) else { return Ok(()) };
-        let files = payload::payload(pod, volume, resolved)?;
-        let now = self.context.clock.now();
-        let stamp = format!("{}.{}", now.strftime("%Y_%m_%d_%H_%M_%S"), now.subsec_nanosecond());
-        setup::setup(pod, volume, sort, &path, files.as_ref(), &stamp)?;
-        self.volumes.insert(name.clone(), path);
-        Ok(())
-    }
-
     async fn sources(&self, pod: &Pod) -> Result<Sources, String> {
         let mut sources = self.context.objects.resolve(pod).await;
         if !spec::is_static(pod) {
@@ -498,7 +423,7 @@ impl Worker {
         let dir = self.context.config.container_logs_dir.as_ref()?;
         let name = format!("{}_{}_{container}", spec::name(pod), spec::namespace(pod));
         // File systems take no longer names.
-        let name: String = name.chars().take(251 - id.len().min(200)).collect();
+        let name: String = name.chars().take(250 - id.len().min(200)).collect();
         Some(dir.join(format!("{name}-{id}.log")))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::core::v1::Pod;
 use api::meta::v1::DeleteOptions;
 use futures::future::join_all;
+use tokio::sync::watch;
 
 use super::{Desired, RETRY, Stage, Step, Worker};
 use crate::lifecycle;
@@ -30,7 +31,20 @@ impl Worker {
         message: &str,
         grace: i64,
     ) -> Result<(), cri::Error> {
+        self.kill_in_turn(pod, seen, message, grace, async {}).await
+    }
+
+    /// The signal waits for `turn`, within the grace. The hook does not: with it a sidecar begins to drain.
+    async fn kill_in_turn(
+        &self,
+        pod: &Pod,
+        seen: &Container,
+        message: &str,
+        grace: i64,
+        turn: impl Future<Output = ()>,
+    ) -> Result<(), cri::Error> {
         let context = &self.context;
+        let limit = Duration::from_secs(u64::try_from(grace).unwrap_or_default());
         context.events.container(pod, &seen.name, false, "Killing", message);
         let begun = tokio::time::Instant::now();
         let container = spec::container(pod, &seen.name);
@@ -38,13 +52,13 @@ impl Worker {
         if let (Some(container), Some(hook)) = (&container, hook.filter(|_| grace > 0)) {
             let ip = self.ip_of(pod).await;
             let running = lifecycle::run(&context.runtime.client, &seen.id, &ip, pod, container, &hook);
-            let limit = Duration::from_secs(u64::try_from(grace).unwrap_or_default());
             if let Ok(Err(error)) = tokio::time::timeout(limit, running).await {
                 tracing::warn!(pod = spec::full(pod), container = seen.name, "the preStop hook failed");
                 tracing::debug!("{error}");
                 context.events.container(pod, &seen.name, true, "FailedPreStopHook", "PreStopHook failed");
             }
         }
+        let _ = tokio::time::timeout(limit.saturating_sub(begun.elapsed()), turn).await;
         let left = (grace - begun.elapsed().as_secs() as i64).max(LEAST_GRACE);
         let left = Duration::from_secs(u64::try_from(left).unwrap_or_default());
         match context.runtime.client.stop_container(&seen.id, left).await {
@@ -79,26 +93,26 @@ impl Worker {
         observed: &Observed,
         grace: i64,
     ) -> Result<(), cri::Error> {
-        let begun = tokio::time::Instant::now();
         let sidecars: Vec<&str> = spec::init_containers(pod)
             .iter()
             .filter(|c| spec::is_sidecar(c))
             .map(|c| c.name.as_str())
             .collect();
         let alive = |c: &&Container| matches!(c.state, State::Running | State::Unknown);
-        let message = |c: &Container| format!("Stopping container {}", c.name);
-        let all = observed.containers.iter().filter(alive);
-        let (late, early): (Vec<_>, Vec<_>) = all.partition(|c| sidecars.contains(&c.name.as_str()));
-        let stops = early.iter().map(|c| async { self.kill(pod, c, &message(c), grace).await });
-        for result in join_all(stops).await {
-            result?;
-        }
-        for name in sidecars.iter().rev() {
-            for c in late.iter().filter(|c| c.name == *name) {
-                let left = (grace - begun.elapsed().as_secs() as i64).max(0);
-                self.kill(pod, c, &message(c), left).await?;
+        let rank = |c: &Container| sidecars.iter().rev().position(|name| *name == c.name);
+        let all: Vec<_> = observed.containers.iter().filter(alive).map(|c| (rank(c), c)).collect();
+        let stopped = &watch::Sender::new(0);
+        let stops = all.iter().map(|(rank, c)| {
+            let before = all.iter().filter(|(other, _)| other < rank).count();
+            async move {
+                let turn = async { drop(stopped.subscribe().wait_for(|count| *count >= before).await) };
+                let killed =
+                    self.kill_in_turn(pod, c, &format!("Stopping container {}", c.name), grace, turn).await;
+                stopped.send_modify(|count| *count += 1);
+                killed
             }
-        }
+        });
+        join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
         self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
         self.stop_sandboxes(observed, |sandbox| sandbox.ready).await?;
         if let Some(cgroups) = self.context.cgroups.as_ref().filter(|_| !observed.sandboxes.is_empty()) {
@@ -187,7 +201,7 @@ impl Worker {
             self.writer.write(self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone());
         }
         if !self.cleaned {
-            if let Err(error) = self.clean(&pod) {
+            if let Err(error) = self.clean(&pod).await {
                 tracing::warn!(pod = spec::full(&pod), "cleaning up: {error}");
                 return Step::Wait(RETRY);
             }
@@ -232,7 +246,7 @@ impl Worker {
     }
 
     /// Volumes and control groups of a pod whose containers have ended.
-    fn clean(&mut self, pod: &Pod) -> Result<(), String> {
+    async fn clean(&mut self, pod: &Pod) -> Result<(), String> {
         let uid = spec::uid(pod);
         self.volumes.clear();
         self.claims.clear();
@@ -241,12 +255,12 @@ impl Worker {
         self.context.allocations.release(uid);
         let dir = self.context.pod_dir(uid);
         for part in ["volume-subpaths", "volumes"] {
-            crate::volumes::setup::teardown(&dir.join(part))?;
+            self.teardown(dir.join(part)).await?;
         }
         if let Some(cgroups) = &self.context.cgroups {
             let group = self.context.tree.pod(pod);
             let _ = cgroups.kill(&group);
-            cgroups.remove(&group).map_err(|e| crate::kubelet::text(&e))?;
+            cgroups.remove(&group).map_err(|e| e.chain())?;
         }
         Ok(())
     }
@@ -265,7 +279,7 @@ impl Worker {
             client.remove_pod_sandbox(&sandbox.id).await.map_err(|e| e.to_string())?;
         }
         self.context.runtime.forget(uid);
-        crate::volumes::setup::teardown(&self.context.pod_dir(uid))?;
+        self.teardown(self.context.pod_dir(uid)).await?;
         match std::fs::remove_dir_all(self.context.log_dir(pod)) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(format!("removing the logs: {e}")),
             _ => Ok(()),

@@ -9,7 +9,7 @@ use crate::node::{self, Node};
 use crate::{WAIT, container, manifest, phase, ready, shell, until_event, until_ready};
 
 /// The processes of a pod whose command line has this word: each one's id, and its parent's.
-fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
+pub fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let (root, own) = (format!("/corten-test-{}/", std::process::id()), format!("/pod{uid}/"));
     let of = |entry: std::fs::DirEntry| {
@@ -22,7 +22,7 @@ fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
     std::fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
 }
 
-fn kill(pid: &str) {
+pub fn kill(pid: &str) {
     assert!(Command::new("sh").args(["-c", &format!("kill -9 {pid}")]).status().unwrap().success());
 }
 
@@ -30,7 +30,7 @@ fn is_leased(node: &Node, pod: &Value) -> bool {
     node.dir.path().join("ipam/t").join(pod["status"]["podIP"].as_str().unwrap()).exists()
 }
 
-async fn until_restarted(node: &Node) -> Value {
+pub async fn until_restarted(node: &Node) -> Value {
     let again = |pod: &Value| ready(pod) && container(pod, "c")["restartCount"] == json!(1);
     node.api.until("a restart", |api| api.pod("p").filter(again)).await
 }
@@ -184,5 +184,34 @@ async fn static_pods_outlast_a_start_without_their_directory() {
     assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
     assert_eq!(container(&after, "c")["containerID"], container(&before, "c")["containerID"]);
     assert_eq!(node.exec("s-blind", "c", &["echo", "here"]).await, "here\n");
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecars_hook_runs_at_once_and_its_signal_waits() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("drain").await;
+    let dir = node.dir.path().join("said");
+    let ends_by = |name: &str, deed: &str| {
+        let mut one = shell(&format!(
+            "trap '{deed}; echo {name} >>/d/ends; exit' TERM; touch /d/{name}; while :; do sleep 1; done"
+        ));
+        (one["name"], one["volumeMounts"]) = (json!(name), json!([{"name": "d", "mountPath": "/d"}]));
+        one
+    };
+    let mut sidecars = [ends_by("a", ":"), ends_by("b", "sleep 2")];
+    sidecars.iter_mut().for_each(|one| one["restartPolicy"] = json!("Always"));
+    sidecars[0]["lifecycle"] = json!({"preStop": {"exec": {"command": ["touch", "/d/hook"]}}});
+    let main = ends_by("c", "until test -e /d/hook; do sleep 1; done; sleep 4");
+    let volume = json!({"name": "d", "hostPath": {"path": dir, "type": "DirectoryOrCreate"}});
+    node.create("p", json!({"initContainers": sidecars, "containers": [main], "volumes": [volume]}));
+    node.api
+        .until("three traps", |_| ["a", "b", "c"].iter().all(|name| dir.join(name).exists()).then_some(()))
+        .await;
+    node.api.delete_pod("p", 40);
+    node.api.until("the end", |api| api.pod("p").is_none().then_some(())).await;
+    assert_eq!(std::fs::read_to_string(dir.join("ends")).unwrap(), "c\nb\na\n");
     node.end().await;
 }

@@ -129,9 +129,19 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
     }))
 }
 
+/// For [`Config::mtu`]: that of the machine's way out, if it is narrower than usual. Many such links drop longer packets in silence.
+pub async fn narrow_mtu(ipv4: bool) -> Result<Option<u32>, Error> {
+    Ok(Netlink::connect()?.primary_link(ipv4).await?.map(|link| link.mtu).filter(|mtu| *mtu < 1500))
+}
+
 /// Makes everything that pods need, and changes nothing that is already so. Works in the calling thread's
 /// network namespace, within a tokio runtime.
 pub async fn setup(config: &Config) -> Result<Setup, Error> {
+    if !sysctl::exists("net/bridge/bridge-nf-call-iptables") {
+        // No use of it loads it. If this fails, `repair` says what is missing.
+        let _ =
+            tokio::process::Command::new("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
+    }
     let allowed = allow_forwarding(&config.bridge).await;
     let mut done = repair(config).await?;
     if let Err(error) = allowed {

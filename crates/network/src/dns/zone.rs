@@ -367,10 +367,10 @@ fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Tar
     Answer::Records { answers, additionals }
 }
 
-/// PTR of a cluster IP or of an endpoint of a headless Service.
+/// PTR of a cluster IP or of an endpoint of a headless Service; else, as with CoreDNS, of any other.
 fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Answer {
     let key = address.to_string();
-    let mut names: BTreeSet<Name> = BTreeSet::new();
+    let (mut names, mut others) = (BTreeSet::<Name>::new(), BTreeSet::new());
     for service in zone.services.by_index(BY_CLUSTER_IP, &key) {
         let (namespace, name) = key_of(&service.metadata);
         names.extend(zone.name(&[name, namespace, "svc"]));
@@ -381,16 +381,16 @@ fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Answer {
         else {
             continue;
         };
-        let headless = zone
-            .services
-            .get(&namespace, &name)
-            .is_some_and(|s| cluster_ips(&s).is_empty() && external_name(&s).is_none());
-        if headless {
-            for endpoint in ready(&slice).filter(|e| addresses(e).contains(&address)) {
-                names.extend(zone.name(&[&host_label(endpoint, &address), &name, &namespace, "svc"]));
-            }
+        let Some(service) = zone.services.get(&namespace, &name).filter(|s| external_name(s).is_none())
+        else {
+            continue;
+        };
+        let into = if cluster_ips(&service).is_empty() { &mut names } else { &mut others };
+        for endpoint in ready(&slice).filter(|e| addresses(e).contains(&address)) {
+            into.extend(zone.name(&[&host_label(endpoint, &address), &name, &namespace, "svc"]));
         }
     }
+    let names = if names.is_empty() { others } else { names };
     if names.is_empty() {
         let ours = zone.reverse.iter().any(|r| r.contains(&address));
         return if ours { zone.no_such_name() } else { Answer::Foreign };

@@ -1,6 +1,6 @@
 //! What the machine keeps of the network, when the Node or the machine changes under it.
 
-use linux::netlink::{Netlink, Prefix};
+use linux::netlink::{Netlink, Prefix, Route};
 use linux::nftables::{self, Family};
 use network::{cni, proxy, routes};
 use std::sync::Arc;
@@ -221,4 +221,25 @@ fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
         }
     };
     world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn pods_send_no_longer_packets_than_the_machine() {
+    if !root_or_skip("a narrow link") {
+        return;
+    }
+    let run = async || {
+        let netlink = Netlink::connect().unwrap();
+        let index = Some(netlink.ensure_bridge("narrow").await.unwrap().index);
+        let destination = "0.0.0.0/0".parse().unwrap();
+        netlink
+            .ensure_route(Route { destination, gateway: None, index, source: None, metric: 0 })
+            .await
+            .unwrap();
+        for (mtu, expect) in [("9000", None), ("1400", Some(1400))] {
+            std::process::Command::new("ip").args(["link", "set", "narrow", "mtu", mtu]).status().unwrap();
+            assert_eq!(cni::narrow_mtu(true).await.unwrap(), expect);
+        }
+    };
+    World::new(0).host.run_async(run).unwrap();
 }

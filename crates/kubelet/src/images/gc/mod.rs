@@ -56,7 +56,7 @@ pub async fn reclaim(context: &Context, pods: &Pods) {
 async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
     context.images.settle().await;
     let mountpoint = context.runtime.image_fs().await?;
-    let disk = linux::mount::usage(&mountpoint).map_err(|e| crate::kubelet::text(&e))?;
+    let disk = linux::mount::usage(&mountpoint).map_err(|e| e.chain())?;
     let wanted = context.config.image_gc.wanted(disk.capacity, disk.available);
     let freed = free(context, pods, wanted).await?;
     if disk.capacity == 0 {

@@ -80,7 +80,8 @@ fn a_directory_belongs_to_the_pods_group() {
     let local = volume(json!({"local": {"path": data}}));
     // A group that a test may give files to: its own.
     let group = fs::metadata(&data).expect("data").gid();
-    let pod = pod(json!({"containers": [], "securityContext": {"fsGroup": group}}));
+    let mut pod = pod(json!({"containers": [], "securityContext": {"fsGroup": group}}));
+    pod.metadata.uid = Some("first".into());
     let mode = |path: &Path| fs::metadata(path).expect("metadata").mode() & 0o7777;
     assert_eq!(set_up(dir.path(), &pod, &local, true), Ok(data.clone()));
     assert_eq!(mode(&data.join("file")), 0o600, "left alone, since it is only read");
@@ -90,6 +91,19 @@ fn a_directory_belongs_to_the_pods_group() {
     fs::set_permissions(data.join("file"), fs::Permissions::from_mode(0o600)).expect("mode");
     set_up(dir.path(), &pod, &local, false).expect("again");
     assert_eq!(mode(&data.join("file")), 0o600, "done once for a pod");
+    pod.metadata.uid = Some("second".into());
+    set_up(dir.path(), &pod, &local, false).expect("shared");
+    assert_eq!(mode(&data.join("file")), 0o600, "not under another pod");
+    for uid in ["first", "second"] {
+        let boot = linux::sysinfo::boot_id().expect("an id");
+        fs::remove_dir(mark(&pod_dir(dir.path(), uid), &local).join(boot)).expect("a reboot");
+    }
+    pod.metadata.uid = Some("third".into());
+    set_up(dir.path(), &pod, &local, false).expect("alone");
+    assert_eq!(mode(&data.join("file")), 0o660);
+    assert_eq!(check_disk(dir.path(), &local), Ok(()));
+    fs::remove_dir_all(&data).expect("remove");
+    assert!(check_disk(dir.path(), &local).is_err(), "the runtime would make an empty one");
 }
 
 #[test]

@@ -48,6 +48,7 @@ fn zone() -> Zone {
         ports.clone(),
         json!([{"addresses": ["10.244.0.7"], "conditions": {"ready": false}}]),
     ));
+    slices.put(slice("default", "kubernetes", "IPv4", ports.clone(), json!([{"addresses": ["10.244.0.8"]}])));
     slices.put(slice("n", "dual", "IPv4", ports, endpoints));
     let reverse = ["10.244.0.0/16", "10.96.0.0/16"].map(|r| r.parse().unwrap()).to_vec();
     Zone::new("cluster.local", 5, reverse, services, slices)
@@ -184,6 +185,7 @@ fn reverse_names() {
     use RecordType::{A, PTR};
     check("1.0.96.10.in-addr.arpa", PTR, &["PTR kubernetes.default.svc.cluster.local."]);
     check("5.0.244.10.in-addr.arpa", PTR, &["PTR web-0.headless.n.svc.cluster.local."]);
+    check("8.0.244.10.in-addr.arpa", PTR, &["PTR 10-244-0-8.kubernetes.default.svc.cluster.local."]);
     check("5.0.244.10.in-addr.arpa", A, NO_DATA);
     check("7.0.244.10.in-addr.arpa", PTR, NO_SUCH_NAME);
     check("99.0.96.10.in-addr.arpa", PTR, NO_SUCH_NAME);

@@ -1,0 +1,102 @@
+//! What a pod's containers do with its volumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+use api::core::v1::{Container, Pod};
+
+use crate::pod::spec;
+
+/// Limits of the directories for a pod's nested mounts, which are looked for at each sync. Of further ones the runtime complains.
+const DEEPEST: usize = 32;
+const MOST: usize = 4096;
+
+/// The names of the volumes that containers use, as file systems and as devices. No others are set up.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Used {
+    pub mounted: BTreeSet<String>,
+    pub devices: BTreeSet<String>,
+    /// Where within each of them others are mounted. In one that is read-only the runtime cannot make those places.
+    pub nested: BTreeMap<String, BTreeSet<PathBuf>>,
+}
+
+impl Used {
+    pub fn by(pod: &Pod) -> Used {
+        let ephemeral = spec::ephemeral_containers(pod);
+        let all = spec::spec(pod).containers.iter().chain(spec::init_containers(pod)).chain(&ephemeral);
+        let mut used = Used::default();
+        for container in all {
+            used.mounted.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
+            used.devices.extend(container.volume_devices.iter().flatten().map(|device| device.name.clone()));
+            used.note_nested(container);
+        }
+        let mut directories = 0;
+        for within in used.nested.values_mut() {
+            within.retain(|path| {
+                let depth = path.iter().count();
+                directories += depth;
+                depth <= DEEPEST && directories <= MOST
+            });
+        }
+        used
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.mounted.contains(name) || self.devices.contains(name)
+    }
+
+    fn note_nested(&mut self, container: &Container) {
+        let mounts = container.volume_mounts.iter().flatten();
+        // In this order, what is below a path follows it.
+        let sorted: BTreeMap<PathBuf, &String> =
+            mounts.map(|one| (clean(&one.mount_path), &one.name)).collect();
+        let mut above: Vec<(&Path, &String)> = Vec::new();
+        for (path, name) in &sorted {
+            while let Some((outer, volume)) = above.last() {
+                if let Ok(within) = path.strip_prefix(outer) {
+                    self.nested.entry((*volume).clone()).or_default().insert(within.into());
+                    break;
+                }
+                above.pop();
+            }
+            above.push((path, name));
+        }
+    }
+}
+
+/// From the root, by names only.
+fn clean(path: &str) -> PathBuf {
+    let mut clean = PathBuf::from("/");
+    for part in Path::new(path).components() {
+        match part {
+            Component::Normal(name) => clean.push(name),
+            Component::ParentDir => _ = clean.pop(),
+            _ => {}
+        }
+    }
+    clean
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_mount_needs_a_place_in_the_next_one_above() {
+        let at = [
+            ("c", "/v/x/y"),
+            ("a", "/v/"),
+            ("b", "v/./x"),
+            ("d", "/v/x-1/z"),
+            ("e", "/v/../../etc"),
+            ("f", "/vv"),
+            ("g", &*"/v".repeat(DEEPEST + 2)),
+        ];
+        let mounts = at.map(|(name, path)| json!({"name": name, "mountPath": path}));
+        let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
+        let used = Used::by(&tree::from_value(pod).expect("a pod"));
+        assert_eq!(json!(used.nested), json!({"a": ["x", "x-1/z"], "b": ["y"]}));
+    }
+}
