@@ -52,7 +52,11 @@ pub(crate) async fn mark(
     fail: bool,
     now: Time,
 ) -> Result<()> {
-    let Some(change) = change(pod, why, fail, now) else { return Ok(()) };
+    let Some(mut change) = change(pod, why, fail, now) else { return Ok(()) };
+    if fail {
+        // It may have succeeded unseen: its Job would do the work again.
+        change["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
+    }
     let change = Patch::Strategic(change);
     match client.patch_unread::<Pod>(namespace(pod), name(pod), &change, "status").await {
         Err(error) if error.is_not_found() => Ok(()),
