@@ -64,7 +64,7 @@ where
         }
     }
     let _ = to.shutdown().await;
-    if sink.send(websocket::close()).await.is_ok() {
+    if websocket::finish(&mut sink).await.is_ok() {
         let rest = pin!(async { while let Some(Ok(_)) = source.next().await {} });
         websocket::wait_for_close(rest).await;
     }

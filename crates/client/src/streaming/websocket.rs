@@ -191,8 +191,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Sink<Message> for Socket<C> {
         self.inner.poll_flush_unpin(context)
     }
 
+    /// Ends the sending side of the connection. The last message is [`finish`]'s to send.
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.inner.poll_close_unpin(context)
+        ready!(self.inner.poll_flush_unpin(context))?;
+        Pin::new(self.inner.get_mut()).poll_shutdown(context).map_err(Error::Io)
     }
 }
 
@@ -204,6 +206,12 @@ pub fn text(bytes: Bytes) -> Option<Message> {
 /// The last message.
 pub(super) fn close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
+}
+
+/// Sends [`close`], and the end of the connection behind it: Python's client may wait for that and not answer.
+pub(super) async fn finish(sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
+    sink.send(close()).await?;
+    sink.close().await
 }
 
 /// Lets the client, who was sent [`close`], close. `rest` reads and drops what it still says.
@@ -221,9 +229,12 @@ where
     let (mut sink, mut source) = accept(connection, LONGEST_IGNORED).await.split();
     let mut reading = pin!(async { while let Some(Ok(_)) = source.next().await {} });
     let sending = async {
-        let mut messages = pin!(messages.map(Ok));
-        sink.send_all(&mut messages).await?;
-        sink.send(close()).await
+        let mut messages = pin!(messages);
+        // Each by itself: who waits with `select` sees only the first of those in one record of TLS.
+        while let Some(message) = messages.next().await {
+            sink.send(message).await?;
+        }
+        finish(&mut sink).await
     };
     let sent = tokio::select! {
         biased;
@@ -327,6 +338,21 @@ mod tests {
         // Then it goes on.
         for _ in 0..sent {
             assert!(matches!(client.next().await, Some(Ok(Message::Pong(_)))));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_ends_though_the_close_is_not_answered() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let (near, mut far) = tokio::io::duplex(4096);
+        tokio::spawn(send(near, futures::stream::iter([Message::text("a")])));
+        let mut all = Vec::new();
+        timeout(DRAIN / 2, far.read_to_end(&mut all)).await.unwrap().unwrap();
+        assert_eq!(all, b"\x81\x01a\x88\x02\x03\xe8");
+        // Pings are still read: a reset would take from a slow client what it has not got yet.
+        for _ in 0..3 {
+            far.write_all(b"\x89\x80mask").await.unwrap();
+            tokio::time::sleep(DRAIN / 10).await;
         }
     }
 }

@@ -128,7 +128,7 @@ where
     };
     let last = async {
         sink.send(Channel::Error.message(&outcome::json(&outcome))).await?;
-        sink.send(websocket::close()).await
+        websocket::finish(&mut sink).await
     };
     // Together: a client may want to be rid of its input before it reads.
     let _ = timeout(DRAIN, futures::future::join(last, reading)).await;
