@@ -512,11 +512,11 @@ impl Scope<'_> {
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
         let value = self.encode(&mut object, None).await?;
-        // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
-        self.check_definition(&name)?;
         // The namespace's deletion may be on its way to the disk. But one that is written all the time must not keep all out.
         let mut careful = 0..2;
         let written = loop {
+            // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
+            self.check_definition(&name)?;
             let unchanged = self.check_namespace(&object, options)?.filter(|_| careful.next().is_some());
             let (is_last, beside) = (unchanged.is_none(), storage::Beside { unchanged, ..beside.clone() });
             match self.store((&key, 0), &mut object, value.clone(), beside, owners).await? {
