@@ -165,6 +165,8 @@ impl Controller {
         match next {
             Next::Rest => Ok(None),
             Next::Wait(wait) => Ok(Some(wait)),
+            // The end of that job brings the key back.
+            Next::Start(at) if plan::is_held_back(cron, status, jobs, at) => Ok(None),
             Next::Start(at) => {
                 self.begin(cron, status, at).await?;
                 let since = plan::last_start(cron, status).max(at);

@@ -178,6 +178,17 @@ fn decide(
     Next::Start(due.at)
 }
 
+/// Whether `Forbid` holds the job of a time back for an earlier one whose start never got into the status. That is known by its
+/// name: one that a user has made from the CronJob has the same owner, and holds nothing back.
+pub(crate) fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp) -> bool {
+    let unrecorded = minute(last_start(cron, status)) + 1..minute(at);
+    let prefix = format!("{}-", name(cron));
+    let running = jobs.iter().filter(|job| surprises(status, job));
+    let mut minutes =
+        running.filter_map(|job| name(&**job).strip_prefix(prefix.as_str())?.parse::<i64>().ok());
+    cron.spec.concurrency_policy.as_deref() == Some("Forbid") && minutes.any(|own| unrecorded.contains(&own))
+}
+
 /// The time of the last job, else that of the CronJob itself.
 pub(crate) fn last_start(cron: &CronJob, status: &CronJobStatus) -> Timestamp {
     let time = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
@@ -186,7 +197,11 @@ pub(crate) fn last_start(cron: &CronJob, status: &CronJobStatus) -> Timestamp {
 
 /// The same for the same time, so that no job is made twice: the minutes since 1970.
 fn job_name(cron: &CronJob, at: Timestamp) -> String {
-    format!("{}-{}", name(cron), at.as_second().div_euclid(60))
+    format!("{}-{}", name(cron), minute(at))
+}
+
+fn minute(at: Timestamp) -> i64 {
+    at.as_second().div_euclid(60)
 }
 
 /// The job of a time.

@@ -308,12 +308,15 @@ async fn what_is_made_again_and_again_for_an_owner_that_goes_is_collected_slowly
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_has_succeeded_unseen_does_not_fail_with_its_node() {
     let fake = World::cluster();
-    let metadata = json!({"name": "p", "namespace": "n", "finalizers": ["example.com/held"]});
-    fake.put("pods", json!({"metadata": metadata, "spec": {"nodeName": "gone", "containers": []}}));
+    for name in ["p", "unfinished"] {
+        let metadata = json!({"name": name, "namespace": "n", "finalizers": ["example.com/held"]});
+        fake.put("pods", json!({"metadata": metadata, "spec": {"nodeName": "gone", "containers": []}}));
+    }
     let world = World::over(fake, &["podgc"]).await;
     world.fake.mute("pods");
     world.fake.edit("pods", "n", "p", |pod| pod["status"] = json!({"phase": "Succeeded"}));
     tokio::time::sleep(Duration::from_secs(90)).await;
+    assert_eq!(world.fake.get("pods", "n", "unfinished").unwrap()["status"]["phase"], "Failed");
     assert_eq!(world.fake.get("pods", "n", "p").unwrap()["status"]["phase"], "Succeeded");
     world.stop().await;
 }

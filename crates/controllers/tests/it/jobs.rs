@@ -373,6 +373,28 @@ async fn a_cron_job_that_is_gone_starts_nothing_though_its_informer_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forbid_waits_for_a_job_that_the_status_has_missed_but_not_for_one_made_by_hand() {
+    let fake = World::cluster();
+    fake.put("cronjobs", cron_job(json!({"concurrencyPolicy": "Forbid"})));
+    let world = World::over(fake, &["cronjob"]).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let first = format!("c-{}", made(&world.fake)[0]);
+    let mut by_hand = world.fake.get("jobs", "n", &first).unwrap();
+    by_hand["metadata"]["name"] = json!("c-1");
+    // As if the status had not been written until the next time.
+    world.clock.1.store(60, Ordering::Relaxed);
+    world.fake.edit("cronjobs", "n", "c", |cron| cron["status"] = json!({}));
+    world.fake.put("jobs", by_hand);
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(world.count("jobs"), 2);
+    let ended = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    world.fake.edit("jobs", "n", &first, |job| job["status"] = ended);
+    world.settle().await;
+    assert_eq!(world.count("jobs"), 3);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cron_job_follows_a_clock_that_is_set_forward() {
     let fake = World::cluster();
     fake.put("cronjobs", cron_job(json!({"schedule": "0 0 * * *"})));

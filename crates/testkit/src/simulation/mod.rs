@@ -43,6 +43,10 @@ const PATIENCE: u32 = 300;
 /// After that, and this pause, nothing may write for a while.
 const PAUSE: Duration = Duration::from_secs(15);
 const REST: Duration = Duration::from_secs(30);
+/// Whose pods were forbidden so often in a row, as while a namespace has no account, may take the longest back-off more:
+/// nothing tells it when they are allowed, nor upstream's. It outlasts the patience from 17 failures on, of whatever sort.
+const OFTEN: u32 = 14;
+const LONGEST_BACK_OFF: u32 = 1000;
 /// So many requests and changes in a minute are somebody's loop.
 const STORM: u64 = 8000;
 
@@ -213,6 +217,8 @@ impl Play {
             self.ask(wish).await?;
         }
         self.world.trace.line(format_args!("nothing goes wrong from here on"));
+        let forbidden = self.world.network.acts().take_forbidden();
+        let patience = if forbidden < OFTEN { PATIENCE } else { PATIENCE + LONGEST_BACK_OFF };
         // It must hold for a while: a state that only passes by is not a settled one.
         let (mut waited, mut held) = (0, 0);
         while held < 5 {
@@ -221,8 +227,8 @@ impl Play {
             held += 1;
             if let Some(missing) = self.checker.missing(&self.world) {
                 held = 0;
-                if waited > PATIENCE {
-                    return Err(anyhow!("after {PATIENCE} s without trouble: {missing}"));
+                if waited > patience {
+                    return Err(anyhow!("after {patience} s without trouble: {missing}"));
                 }
             }
         }

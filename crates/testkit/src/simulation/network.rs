@@ -75,6 +75,8 @@ pub struct Acts {
     unheard: BTreeSet<String>,
     /// When the last watch that stalls goes on.
     stalled: Option<Instant>,
+    /// How often in a row pods were forbidden, by their maker and their path.
+    forbidden: BTreeMap<(Arc<str>, String), u32>,
 }
 
 impl Acts {
@@ -89,6 +91,16 @@ impl Acts {
         {
             asked.remove(last);
         }
+    }
+
+    fn asked_for_a_pod(&mut self, path: &str, who: &str, code: u16) {
+        let row = self.forbidden.entry((who.into(), path.to_owned())).or_default();
+        *row = if code == 403 { *row + 1 } else { 0 };
+    }
+
+    /// The longest row of forbidden pods that has not ended. All are counted anew from here.
+    pub fn take_forbidden(&mut self) -> u32 {
+        std::mem::take(&mut self.forbidden).into_values().max().unwrap_or_default()
     }
 
     /// Who has asked for the deletion of an object, by itself or with all others.
@@ -332,6 +344,9 @@ impl Line {
         let response =
             network.server.handle(Peer::Identity(self.user.clone().into()), request.map(body)).await;
         let code = response.status().as_u16();
+        if method == Method::POST && path.ends_with("/pods") {
+            network.acts().asked_for_a_pod(&path, who, code);
+        }
         if let Some((object, who)) = deletes.filter(|_| !response.status().is_success()) {
             network.acts().keeps(object, &who);
         }

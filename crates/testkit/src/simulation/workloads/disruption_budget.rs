@@ -15,10 +15,13 @@ use crate::simulation::network::EVICTION;
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, is_ready, uid};
 
-/// Budgets by uid: the least that had to be available since everything was settled, and how many pods were lost
-/// otherwise.
 #[derive(Default)]
-pub struct Budgets(BTreeMap<String, (usize, usize)>);
+pub struct Budgets {
+    /// The least that had to be available since everything was settled, and how many pods were lost otherwise.
+    by_uid: BTreeMap<String, (usize, usize)>,
+    /// How many pods have ceased to be ready since then, with or without a budget.
+    gone: usize,
+}
 
 const NAME: &str = "budget";
 /// The app whose pods it keeps.
@@ -77,29 +80,38 @@ impl Workload for Budgets {
 
     fn settled(&mut self, state: &State) {
         let budgets = state.all::<PodDisruptionBudget>();
-        self.0 = budgets.map(|b| (uid(&b.metadata).to_owned(), (least(b), 0))).collect();
+        self.gone = 0;
+        self.by_uid = budgets.map(|b| (uid(&b.metadata).to_owned(), (least(b), 0))).collect();
     }
 
     fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
-        if let Some((_, Some(budget))) = change.of::<PodDisruptionBudget>() {
+        if let Some((old, Some(budget))) = change.of::<PodDisruptionBudget>() {
             let new = least(budget);
-            let kept = self.0.entry(uid(&budget.metadata).to_owned()).or_insert((new, 0));
+            let kept = self.by_uid.entry(uid(&budget.metadata).to_owned()).or_insert((new, 0));
             kept.0 = kept.0.min(new);
+            // Behind a late watch its first count has pods that went before it was made, as upstream's.
+            let counted = old.and_then(|old| old.status.as_ref()?.observed_generation);
+            if counted.unwrap_or_default() == 0 {
+                let told = budget.status.as_ref().and_then(|status| status.current_healthy);
+                let told = usize::try_from(told.unwrap_or_default()).unwrap_or_default();
+                kept.1 = kept.1.max(told.saturating_sub(ready(seen.state)).min(self.gone));
+            }
         }
         let Some((Some(old), new)) = change.of::<Pod>() else { return Ok(()) };
         if !is_meant(old) || !is_ready(old) || new.is_some_and(is_ready) {
             return Ok(());
         }
+        self.gone += 1;
         let (evictions, others): (Vec<&str>, Vec<&str>) =
             seen.acts.deleters(change).partition(|who| who.starts_with(EVICTION));
         if evictions.is_empty() || !others.is_empty() {
-            self.0.values_mut().for_each(|(_, lost)| *lost += 1);
+            self.by_uid.values_mut().for_each(|(_, lost)| *lost += 1);
             return Ok(());
         }
         let Some(budget) = seen.state.get::<PodDisruptionBudget>(&Key::new(HOME, NAME)) else {
             return Ok(());
         };
-        let (least, lost) = self.0.get(uid(&budget.metadata)).copied().unwrap_or_default();
+        let (least, lost) = self.by_uid.get(uid(&budget.metadata)).copied().unwrap_or_default();
         let left = ready(seen.state);
         if left + lost < least {
             return Err(format!("evicting {} leaves {left} of {least} pods, {lost} lost before", change.key));
