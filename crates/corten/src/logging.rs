@@ -24,8 +24,8 @@ pub fn level(verbosity: u8) -> &'static str {
 /// Starts logging for the whole process. `default` is a filter such as `info`.
 pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
     let filter = EnvFilter::try_from_env("CORTEN_LOG").unwrap_or_else(|_| {
-        // Libraries only speak up when something is wrong.
-        EnvFilter::new(format!("{default},hyper=warn,rustls=warn,h2=warn,tower=warn,hickory_proto=warn"))
+        // Libraries only speak up when something is wrong. An address as a server's name is not: many clients send one.
+        EnvFilter::new(format!("{default},hyper=warn,rustls=warn,rustls::msgs::handshake=error,h2=warn,tower=warn,hickory_proto=warn"))
     });
     // A line that cannot be written is lost. Else that is told by `eprintln!`, which fails likewise, and panics in whoever has logged.
     let subscriber =

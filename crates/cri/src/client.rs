@@ -505,6 +505,19 @@ impl Client {
     pub async fn image_fs_info(&self) -> Result<v1::ImageFsInfoResponse, Error> {
         self.call("ImageFsInfo", self.timeout, self.image().image_fs_info(v1::ImageFsInfoRequest {})).await
     }
+
+    /// Begins to write new images to the disk. containerd's books say at once that a layer is unpacked, and the kernel keeps its
+    /// files for half a minute: after a power cut they would be empty for good.
+    pub async fn sync_images(&self) {
+        let info = self
+            .image_fs_info()
+            .await
+            .inspect_err(|error| tracing::warn!("writing images to the disk: {error}"));
+        for place in info.into_iter().flat_map(|info| info.image_filesystems).filter_map(|usage| usage.fs_id)
+        {
+            linux::disk::begin_sync(place.mountpoint.into()).await;
+        }
+    }
 }
 
 fn spec(image: &str) -> v1::ImageSpec {

@@ -19,6 +19,7 @@ use url::{Position, Url};
 /// More of an answer is not read.
 const MAX_BODY: usize = 10 << 10;
 const MAX_REDIRECTS: usize = 10;
+const NO_TLS: &str = "the server does not speak TLS";
 
 /// Where to go.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,10 +120,18 @@ impl Target {
 
 /// With what may not stand in a request's line in percent-encoding.
 fn escaped(path: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>`".contains(&byte);
-    path.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
-        .collect()
+    apimachinery::percent::encode(path.as_bytes(), br"!#$%&'()*+,-./:;=?@[\]^_{|}~")
+}
+
+/// As [`get`], and once more without TLS and credentials if the server speaks none. Kubelets before 1.26 called every hook so.
+pub async fn get_or_plain(mut target: Target) -> Result<Answer, String> {
+    match get(target.clone()).await {
+        Err(error) if error.ends_with(NO_TLS) => {
+            target.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+            get(Target { https: false, ..target }).await.or(Err(error))
+        }
+        answer => answer,
+    }
 }
 
 /// Sends the request, and follows redirects within the host. It has no deadline. The text of an error is what a probe's event shows.
@@ -145,11 +154,17 @@ async fn exchange(target: &Target) -> Result<Answer, String> {
         .map_err(|e| format!("dial tcp {address}: connect: {}", go_error(&e)))?;
     if target.https {
         let name = rustls::pki_types::ServerName::try_from(target.host.clone()).map_err(|e| e.to_string())?;
-        let stream =
-            TlsConnector::from(any_certificate()).connect(name, stream).await.map_err(|e| e.to_string())?;
+        let stream = TlsConnector::from(any_certificate()).connect(name, stream).await.map_err(tls_error)?;
         send(target, stream).await
     } else {
         send(target, stream).await
+    }
+}
+
+fn tls_error(error: std::io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => NO_TLS.into(),
+        _ => error.to_string(),
     }
 }
 
@@ -253,5 +268,25 @@ mod tests {
         let target =
             Target { https: false, host: "h".into(), port: 1, path: "/".into(), headers: Vec::new() };
         assert_eq!(send(&target, ours).await.expect("an answer").body, "ok");
+    }
+
+    #[tokio::test]
+    async fn a_hook_does_without_tls_and_then_without_credentials() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut echo = b"HTTP/1.0 200 OK\r\n\r\n".to_vec();
+                echo.reserve(8192);
+                stream.read_buf(&mut echo).await.unwrap();
+                stream.write_all(&echo).await.unwrap();
+            }
+        });
+        let headers = vec![("Authorization".into(), "secret".into()), ("X".into(), "kept".into())];
+        let target = Target { https: true, host: "127.0.0.1".into(), port, path: "/".into(), headers };
+        assert!(get(target.clone()).await.unwrap_err().ends_with(NO_TLS));
+        let heard = get_or_plain(target).await.unwrap().body;
+        assert!(heard.contains("kept") && !heard.contains("secret"), "{heard}");
     }
 }

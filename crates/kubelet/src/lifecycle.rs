@@ -38,7 +38,7 @@ pub async fn run(
         let failed = |e: String| format!("HTTP lifecycle hook ({path}) {whose}{e}");
         let target = http_get::target(action, container, ip, "lifecycle").map_err(failed)?;
         // Any answer will do, however late: a proxy gives it when it has drained.
-        http_get::get(target).await.map(drop).map_err(failed)
+        http_get::get_or_plain(target).await.map(drop).map_err(failed)
     } else if let Some(sleep) = &handler.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or_default())).await;
         Ok(())

@@ -67,6 +67,12 @@ pub struct Plan {
 pub struct Stats {
     /// Processor time since the group was made, nanoseconds.
     pub cpu_ns: u64,
+    /// Periods of its quota in which it wanted to run, those in which it used the quota up, and nanoseconds that it waited then.
+    pub cpu_periods: u64,
+    pub cpu_throttled_periods: u64,
+    pub cpu_throttled_ns: u64,
+    /// Bytes of the page cache.
+    pub memory_cache: u64,
     /// Bytes, page cache included.
     pub memory_usage: u64,
     /// `memory_usage` without inactive file pages: what cannot be reclaimed at once.
@@ -297,8 +303,13 @@ impl Cgroups {
         };
         let mut stats = Stats { pids: single("pids", "pids.current")?, ..Stats::default() };
         let memory = file("memory", "memory.stat")?.unwrap_or_default();
+        let cpu = file("cpu", "cpu.stat")?.unwrap_or_default();
+        stats.cpu_periods = keyed(&cpu, "nr_periods");
+        stats.cpu_throttled_periods = keyed(&cpu, "nr_throttled");
         let (inactive, rss, faults, major, limit) = match self.version {
             Version::V1 => {
+                stats.cpu_throttled_ns = keyed(&cpu, "throttled_time");
+                stats.memory_cache = keyed(&memory, "total_cache");
                 stats.cpu_ns = single("cpuacct", "cpuacct.usage")?;
                 stats.memory_usage = single("memory", "memory.usage_in_bytes")?;
                 let oom = file("memory", "memory.oom_control")?.unwrap_or_default();
@@ -312,11 +323,12 @@ impl Cgroups {
                 )
             }
             Version::V2 => {
-                let cpu = file("cpu", "cpu.stat")?.unwrap_or_default();
+                stats.cpu_throttled_ns = keyed(&cpu, "throttled_usec") * 1_000;
+                stats.memory_cache = keyed(&memory, "file");
                 stats.cpu_ns = keyed(&cpu, "usage_usec") * 1_000;
                 stats.memory_usage = match single("memory", "memory.current")? {
                     // The root has no such file.
-                    0 => keyed(&memory, "anon") + keyed(&memory, "file"),
+                    0 => keyed(&memory, "anon") + stats.memory_cache,
                     bytes => bytes,
                 };
                 let events = file("memory", "memory.events")?.unwrap_or_default();

@@ -3,7 +3,7 @@
 //! A UDP "connection" has no end, so a client that keeps sending holds on to an old translation for ever;
 //! when the target is gone, its entries must be deleted. This uses the `conntrack` program.
 
-use crate::{Error, Result, nftables, sysctl};
+use crate::{Error, Result, nftables, program, sysctl};
 use std::net::IpAddr;
 use std::{fs, io};
 
@@ -47,37 +47,17 @@ pub struct Flows {
     pub translated_to: Option<IpAddr>,
 }
 
-/// Forgets the UDP flows that match, and says whether there were any.
-pub async fn forget_udp(flows: &Flows) -> Result<bool> {
-    let doing = || format!("forgetting the UDP flows {flows:?}");
-    let family = if flows.ipv6 { "ipv6" } else { "ipv4" };
-    let mut command = tokio::process::Command::new("conntrack");
-    command.args(["-D", "-f", family, "-p", "udp"]).kill_on_drop(true);
-    if let Some(address) = flows.destination {
-        command.args(["--orig-dst", &address.to_string()]);
-    }
-    if let Some(port) = flows.destination_port {
-        command.args(["--orig-port-dst", &port.to_string()]);
-    }
-    if let Some(address) = flows.translated_to {
-        command.args(["--dst-nat", &address.to_string()]);
-    }
-    let output = command.output().await.map_err(|e| match e.kind() {
-        io::ErrorKind::NotFound => Error::new(
-            doing(),
-            io::Error::new(
-                io::ErrorKind::NotFound,
-                "the program conntrack is missing (Debian package conntrack)",
-            ),
-        ),
-        _ => Error::new(doing(), e),
-    })?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    // It counts "nothing matched" as failure.
-    match (output.status.success(), said.contains(" 0 flow entries")) {
-        (_, true) => Ok(false),
-        (true, _) => Ok(true),
-        (false, _) => Err(Error::new(doing(), io::Error::other(said.trim().to_owned()))),
+/// Forgets the UDP flows that match.
+pub async fn forget_udp(flows: &Flows) -> Result<()> {
+    let mut line = format!("-D -f {} -p udp", if flows.ipv6 { "ipv6" } else { "ipv4" });
+    line.extend(flows.destination.map(|address| format!(" --orig-dst {address}")));
+    line.extend(flows.destination_port.map(|port| format!(" --orig-port-dst {port}")));
+    line.extend(flows.translated_to.map(|address| format!(" --dst-nat {address}")));
+    let doing = format!("forgetting the UDP flows {flows:?}");
+    match program::output(("conntrack", "conntrack"), &Vec::from_iter(line.split(' ')), "", &doing).await {
+        // It counts "nothing matched" as failure.
+        Err(error) if error.chain().contains(" 0 flow entries") => Ok(()),
+        deleted => deleted.map(drop),
     }
 }
 

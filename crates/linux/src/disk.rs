@@ -1,7 +1,8 @@
-//! Setting room aside in files.
+//! Setting room aside in files, and writing file systems out.
 
 use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
@@ -16,6 +17,19 @@ pub fn allocate(file: &File, size: u64) -> io::Result<()> {
         Err(nix::Error::EOPNOTSUPP) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Begins to write out all of the file system that has `path`. That is others' data too, so only the end of the tokio runtime waits for it.
+pub async fn begin_sync(path: PathBuf) {
+    let (begun, seen) = tokio::sync::oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        let _ = begun.send(());
+        if let Err(error) = File::open(&path).and_then(|dir| Ok(nix::unistd::syncfs(dir)?)) {
+            tracing::warn!("writing {} to its disk: {error}", path.display());
+        }
+    });
+    // A runtime that ends drops what has not begun.
+    let _ = seen.await;
 }
 
 /// Whether a file could not be opened because this process, or the machine, has too many open.

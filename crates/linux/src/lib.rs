@@ -1,7 +1,7 @@
 //! The kernel's interfaces, one module each, and the real clock and entropy. The only crate with `unsafe`.
 //!
-//! Start with the module whose name says what you want: [`cgroup`], [`conntrack`], [`inotify`], [`mount`], [`netlink`], [`netns`],
-//! [`nftables`], [`process`], [`resolver`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`]. Each is thin: it turns one intention into
+//! Start with the module whose name says what you want: [`cgroup`], [`conntrack`], [`inotify`], [`iptables`], [`mount`], [`netlink`], [`netns`],
+//! [`nftables`], [`process`], [`program`], [`resolver`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is thin: it turns one intention into
 //! kernel calls and says in its error what it was doing. What can be decided without the kernel (which files
 //! a limit touches, what a mount table says) is a pure function beside it.
 //!
@@ -13,16 +13,19 @@ pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
 pub mod inotify;
+pub mod iptables;
 pub mod mount;
 pub mod netlink;
 pub mod netns;
 pub mod nftables;
 pub mod process;
+pub mod program;
 pub mod resolver;
 pub mod sysctl;
 pub mod sysinfo;
 pub mod tcp;
 pub mod time;
+pub mod traffic;
 
 pub use aside::aside;
 

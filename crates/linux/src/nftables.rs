@@ -15,12 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv6Addr;
 use std::os::fd::AsRawFd;
-use std::process::Stdio;
-use std::time::Duration;
-use tokio::io::AsyncWriteExt;
-
-/// An `nft` that takes longer hangs, and is killed.
-const WITHIN: Duration = Duration::from_secs(300);
 
 /// Address family of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,57 +125,7 @@ fn missing(error: &Error) -> bool {
 }
 
 async fn nft(args: &[&str], input: &str, doing: &str) -> Result<String> {
-    let fail = |e: io::Error| {
-        let e = match e.kind() {
-            io::ErrorKind::NotFound => io::Error::new(
-                io::ErrorKind::NotFound,
-                "the program nft is missing (Debian package nftables)",
-            ),
-            _ => e,
-        };
-        Error::new(doing, e)
-    };
-    let mut child = tokio::process::Command::new("nft")
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(fail)?;
-    // Written beside reading the output: either pipe may fill up.
-    let stdin = child.stdin.take();
-    let write = async {
-        if let Some(mut stdin) = stdin {
-            stdin.write_all(input.as_bytes()).await?;
-        }
-        Ok::<(), io::Error>(())
-    };
-    let ended = tokio::time::timeout(WITHIN, async { tokio::join!(write, child.wait_with_output()) }).await;
-    let (written, output) = ended.map_err(|late| fail(late.into()))?;
-    let output = output.map_err(fail)?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let why = if said.trim().is_empty() {
-            format!("nft ended with {}", output.status)
-        } else {
-            shorten(said.trim())
-        };
-        return Err(Error::new(doing, io::Error::other(why)));
-    }
-    written.map_err(fail)?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// nft repeats whole lines, which may hold thousands of elements.
-fn shorten(said: &str) -> String {
-    let mut out = String::new();
-    for line in said.lines().take(12) {
-        let end = line.char_indices().nth(300).map_or(line.len(), |(i, _)| i);
-        out.push_str(line.get(..end).unwrap_or(line));
-        out.push('\n');
-    }
-    out.trim_end().to_owned()
+    crate::program::output(("nft", "nftables"), args, input, doing).await
 }
 
 fn objects(text: &str, doing: &str) -> Result<Vec<serde_json::Value>> {

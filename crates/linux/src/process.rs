@@ -1,4 +1,4 @@
-//! Child processes that do not outlive us, handles that cannot hit the wrong process, limits.
+//! Child processes, handles that cannot hit the wrong process, limits.
 
 use crate::{Error, Result};
 use nix::libc;
@@ -11,30 +11,6 @@ use tokio::io::unix::AsyncFd;
 
 pub use nix::sys::signal::Signal as UnixSignal;
 
-/// Has the kernel send `signal` to the child when the thread that starts it ends, so also when we are killed.
-///
-/// It is the *thread* that counts (prctl(2), PR_SET_PDEATHSIG): start the child from one that lives as long as
-/// the process, such as the main thread or a worker of the main runtime. A change of credentials in the child
-/// clears it.
-pub fn die_with_parent(command: &mut std::process::Command, signal: Signal) {
-    use std::os::unix::process::CommandExt;
-    let parent = std::process::id();
-    // SAFETY: between fork and exec the closure only makes the system calls prctl and getppid, which are
-    // async-signal-safe; it takes no lock and allocates nothing.
-    unsafe {
-        command.pre_exec(move || {
-            if libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong) != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            // The parent may have died before prctl: then nobody would tell us.
-            if u32::try_from(libc::getppid()) != Ok(parent) {
-                return Err(io::Error::from_raw_os_error(libc::ESRCH));
-            }
-            Ok(())
-        });
-    }
-}
-
 /// Starts the child with the umask 022, as a service manager does.
 pub fn usual_umask(command: &mut std::process::Command) {
     use std::os::unix::process::CommandExt;
@@ -45,12 +21,6 @@ pub fn usual_umask(command: &mut std::process::Command) {
             Ok(())
         });
     }
-}
-
-/// Starts the child in a process group of its own, so that a Ctrl-C at the terminal does not reach it.
-pub fn own_process_group(command: &mut std::process::Command) {
-    use std::os::unix::process::CommandExt;
-    command.process_group(0);
 }
 
 /// Kills the group that a child leads. The child must not have been waited for yet: then the number may be another's.
@@ -119,12 +89,6 @@ impl Pidfd {
     }
 }
 
-/// Makes orphaned descendants ours to reap instead of init's (PR_SET_CHILD_SUBREAPER).
-pub fn become_subreaper() -> Result<()> {
-    nix::sys::prctl::set_child_subreaper(true)
-        .map_err(|e| Error::new("becoming the reaper of descendants", e))
-}
-
 /// Raises the soft limit of open files to the hard one, or to about a million, and returns it. The hard one is not touched.
 pub fn raise_open_files() -> Result<u64> {
     // Children inherit it, and some programs go through every descriptor that they could have.
@@ -151,7 +115,7 @@ pub fn set_oom_score_adj(pid: Option<u32>, score: i32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::{Command, Stdio};
+    use std::process::Command;
 
     #[tokio::test]
     async fn pidfd_signals_and_sees_the_end() {
@@ -161,29 +125,6 @@ mod tests {
         process.ended().await.unwrap();
         child.wait().unwrap();
         assert!(!process.signal(Signal::SIGTERM).unwrap());
-    }
-
-    #[tokio::test]
-    async fn child_dies_with_the_thread_that_started_it() {
-        let (mut child, process) = std::thread::scope(|scope| {
-            let runtime = tokio::runtime::Handle::current();
-            scope
-                .spawn(move || {
-                    let _runtime = runtime.enter();
-                    let mut command = Command::new("sleep");
-                    command.arg("60").stdin(Stdio::null());
-                    die_with_parent(&mut command, Signal::SIGKILL);
-                    own_process_group(&mut command);
-                    let child = command.spawn().unwrap();
-                    let process = Pidfd::open(child.id() as i32).unwrap();
-                    (child, process)
-                })
-                .join()
-                .unwrap()
-        });
-        process.ended().await.unwrap();
-        use std::os::unix::process::ExitStatusExt;
-        assert_eq!(child.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
     }
 
     #[test]

@@ -2,13 +2,15 @@
 //!
 //! Start with [`proxy::plan`]: what nftables must hold for a set of Services, as a pure function; around it,
 //! [`proxy::Proxy`] follows the API and hands the difference to the kernel as one transaction. [`dns::answer`]
-//! is the same for names. [`cni::setup`] lays what a pod needs before it starts, [`routes`] the way to pods elsewhere.
+//! is the same for names. [`cni::setup`] lays what a pod needs before it starts, [`routes`] the way to pods elsewhere,
+//! [`firewall`] the way through iptables.
 //!
 //! What is not here: NetworkPolicy, Ingress, tunnels between nodes.
 
 pub mod cni;
 pub mod dns;
 mod file;
+pub mod firewall;
 pub mod proxy;
 pub mod routes;
 

@@ -10,7 +10,7 @@ const BROUGHT: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// The rest. A `.new` is what a crash leaves of a file that was being written.
-const MADE: [&str; 18] = [
+const MADE: [&str; 19] = [
     "admin.conf",
     "admin.conf.new",
     "cluster.json",
@@ -18,6 +18,7 @@ const MADE: [&str; 18] = [
     "cni",
     "containerd",
     "corten.pid",
+    "corten.reserve",
     "dns.json",
     "dns.json.new",
     "etcd.sock",

@@ -210,6 +210,11 @@ impl Directory {
         serde_json::from_slice(&std::fs::read(self.invited_nodes().join(node)).ok()?).ok()
     }
 
+    /// Whether any node was told where this cluster is.
+    pub fn has_invited(&self) -> bool {
+        self.invited_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
+    }
+
     fn invited_nodes(&self) -> PathBuf {
         self.root.join("nodes")
     }
@@ -264,6 +269,9 @@ impl Directory {
     }
     pub fn log_file(&self) -> PathBuf {
         self.logs().join("corten.log")
+    }
+    pub fn reserve(&self) -> PathBuf {
+        self.root.join("corten.reserve")
     }
     pub fn pid_file(&self) -> PathBuf {
         self.root.join("corten.pid")

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kinds::certificates::pem;
 
 use crate::certificates::Pair;
 
@@ -16,6 +17,27 @@ pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &P
          users:\n- name: {user}\n  user:\n    client-certificate-data: {certificate}\n    client-key-data: {key}\n",
         authority = STANDARD.encode(authority),
         certificate = STANDARD.encode(&pair.certificate),
-        key = STANDARD.encode(&pair.key),
+        key = STANDARD.encode(sec1(&pair.key).as_ref().unwrap_or(&pair.key)),
     )
+}
+
+/// A key on P-256 in the form that Go's programs write. fabric8's client takes any in PKCS #8 for RSA.
+fn sec1(key: &str) -> Option<String> {
+    let key = p256::SecretKey::from_der(&pem::blocks(key.as_bytes()).first()?.content).ok()?;
+    Some(pem::encode("EC PRIVATE KEY", &key.to_sec1_der().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_is_the_same_in_the_form_of_sec1() {
+        let (key, _) = crate::certificates::issue::service_account_key().unwrap();
+        let text = render("c", "s", "", "u", &Pair { certificate: String::new(), key: key.clone() });
+        let written = STANDARD.decode(text.rsplit_once(' ').unwrap().1.trim()).unwrap();
+        assert!(written.starts_with(b"-----BEGIN EC PRIVATE KEY-----"));
+        let public = |pem| kinds::private_key::PrivateKey::from_pem(pem).unwrap().public().to_vec();
+        assert_eq!(public(&written), public(key.as_bytes()));
+    }
 }

@@ -1,11 +1,13 @@
 //! What a cluster on this machine consists of: its directory, its ranges, what it needs, its kubeconfig.
 
+pub mod address;
 pub mod contents;
 pub mod directory;
 pub mod invitation;
 pub mod kubeconfig;
 pub mod preflight;
 pub mod ranges;
+pub mod reserve;
 pub mod routing;
 pub mod settings;
 

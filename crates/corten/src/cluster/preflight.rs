@@ -1,8 +1,9 @@
 //! What must be on the machine before a cluster can start, and how to get what is missing.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use linux::program::find;
 
 /// Something that must be there, and the Debian package that brings it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,23 +33,6 @@ pub const CONTAINERD: &[Requirement] = &[
 /// The CNI plugins, looked for in [`CNI_DIRECTORIES`].
 pub const CNI_PLUGINS: &[&str] = &["bridge", "host-local", "loopback", "portmap"];
 pub const CNI_DIRECTORIES: &[&str] = &["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
-
-/// Where programs are looked for, whatever the caller's PATH lacks.
-fn search_path() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut directories: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    for extra in ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"] {
-        if !directories.iter().any(|directory| directory == Path::new(extra)) {
-            directories.push(extra.into());
-        }
-    }
-    directories
-}
-
-/// The whole path of a program.
-pub fn find(program: &str) -> Option<PathBuf> {
-    search_path().into_iter().map(|directory| directory.join(program)).find(|path| path.is_file())
-}
 
 /// The directory that holds all CNI plugins.
 pub fn cni_directory() -> Option<PathBuf> {

@@ -11,6 +11,15 @@ pub struct Route {
 
 /// The kernel's IPv4 routes, the default one left out.
 pub fn table() -> Vec<Route> {
+    all().into_iter().filter(|route| route.range.prefix != 0).collect()
+}
+
+/// The interface of the default route. Of several the kernel lists the best first.
+pub fn way_out() -> Option<String> {
+    all().into_iter().find(|route| route.range.prefix == 0).map(|route| route.interface)
+}
+
+fn all() -> Vec<Route> {
     parse(&std::fs::read_to_string("/proc/net/route").unwrap_or_default())
 }
 
@@ -23,7 +32,7 @@ fn parse(table: &str) -> Vec<Route> {
             let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
             let (interface, address, mask) = (fields.first()?.to_string(), number(1)?, number(7)?);
             let range = Range { address: address.into(), prefix: mask.count_ones() as u8 };
-            (mask != 0).then_some(Route { range, interface })
+            Some(Route { range, interface })
         })
         .collect()
 }
@@ -54,7 +63,7 @@ mod tests {
                      cni0\t0000F40A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
                      junk\n";
         let got: Vec<String> = parse(table).iter().map(|r| format!("{} {}", r.interface, r.range)).collect();
-        assert_eq!(got, ["cni0 10.244.0.0/16"]);
+        assert_eq!(got, ["eth0 0.0.0.0/0", "cni0 10.244.0.0/16"]);
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Deciding what stays the same for the life of a cluster: at the first start from the flags and the machine,
 //! later from what was kept.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
 use super::directory::{Directory, FORMAT, Settings, default_domain};
-use super::{ranges, routing};
-use crate::commands::up::Flags;
+use super::{address, ranges, routing};
+use crate::commands::up::{Flags, has_moved};
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 
@@ -46,7 +46,7 @@ pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings)
 /// What the flags make of the settings that were kept. Saves nothing.
 pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let settings = match kept {
-        Some(kept) => again(kept, flags)?,
+        Some(kept) => again(directory, kept, flags)?,
         None => first(directory, flags)?,
     };
     // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
@@ -74,7 +74,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         node_name,
         secure_port: flags.secure_port.unwrap_or(SECURE_PORT),
         kubelet_port: free_port_from(KUBELET_PORT)?,
-        advertise_address: flags.node_ip.or_else(address).unwrap_or_else(|| ranges.pods.nth(1).into()),
+        advertise_address: flags.node_ip.unwrap_or_else(|| address::first(ranges)),
         address_given: flags.node_ip.is_some(),
         ranges,
         server: None,
@@ -168,7 +168,7 @@ fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
     Ok(given)
 }
 
-fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
+fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
     let fixed = |flag: &str, wanted: Option<String>, kept: String| match wanted {
         Some(wanted) if wanted != kept => {
             bail!(
@@ -190,12 +190,10 @@ fn again(kept: &Settings, flags: &Flags) -> Result<Settings> {
     // for it, and reads it off the node.
     settings.kubelet_port = free_port_from(kept.kubelet_port)?;
     settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
-    // A laptop changes its address; the cluster moves with it. One of IPv6 can only have been given.
-    let stays = kept.address_given || kept.advertise_address.is_ipv6();
     if let Some(address) = flags.node_ip {
         (settings.advertise_address, settings.address_given) = (address, true);
-    } else if !stays && !addresses().contains(&kept.advertise_address) {
-        settings.advertise_address = address().unwrap_or_else(|| kept.ranges.pods.nth(1).into());
+    } else if let Some(address) = address::next(directory, kept, has_moved()) {
+        settings.advertise_address = address;
     }
     settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());
     settings.anonymous_auth = flags.anonymous_auth.unwrap_or(kept.anonymous_auth);
@@ -231,26 +229,6 @@ fn free_port_from(start: u16) -> Result<u16> {
     (start..start.saturating_add(1000))
         .find(|port| TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port))).is_ok())
         .with_context(|| format!("no port from {start} on is free for the kubelet"))
-}
-
-/// All addresses of this machine.
-fn addresses() -> Vec<IpAddr> {
-    let Ok(all) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
-    all.filter_map(|interface| Some(IpAddr::V4(interface.address?.as_sockaddr_in()?.ip()))).collect()
-}
-
-/// The first address that others could reach: not loopback, not a bridge for containers.
-fn address() -> Option<IpAddr> {
-    nix::ifaddrs::getifaddrs().ok()?.find_map(|interface| {
-        let address = interface.address?.as_sockaddr_in()?.ip();
-        let usable = !address.is_loopback() && !address.is_link_local();
-        (usable && !is_inner(&interface.interface_name)).then_some(IpAddr::V4(address))
-    })
-}
-
-fn is_inner(interface: &str) -> bool {
-    let inner = ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
-    inner.iter().any(|prefix| interface.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -323,11 +301,6 @@ mod tests {
     }
 
     #[test]
-    fn a_clusters_bridge_is_not_the_way_to_the_node() {
-        assert!(is_inner(&network::cni::names(Path::new("/d")).bridge) && !is_inner("eth0"));
-    }
-
-    #[test]
     fn an_address_that_was_given_stays_though_no_interface_has_it() {
         let temporary = tempfile::tempdir().unwrap();
         for address in ["203.0.113.77", "2001:db8::77"] {
@@ -371,5 +344,21 @@ mod tests {
         }
         up(root, &["--registry-mirror", ""]);
         assert!(!own.exists() && edited.join("hosts.toml").exists());
+    }
+
+    #[test]
+    fn an_address_that_has_gone_stays_only_for_other_nodes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, gone) = (temporary.path(), [203, 0, 113, 77].into());
+        let stays = || {
+            Directory::new(root)
+                .unwrap()
+                .save(&Settings { advertise_address: gone, ..up(root, &[]) })
+                .unwrap();
+            up(root, &[]).advertise_address == gone
+        };
+        assert!(!stays());
+        std::fs::create_dir_all(root.join("nodes/second")).unwrap();
+        assert!(stays());
     }
 }

@@ -36,6 +36,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         bail!("stopping containers needs root; run it with sudo");
     }
     stop(&directory)?;
+    crate::cluster::reserve::spend_if_needed(&directory);
     let _claim = match process::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),

@@ -95,6 +95,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     // Before anything is written: an invitation that is refused must not take the place of the node's own.
     let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
     settings.server = Some(invited.server);
+    crate::cluster::reserve::spend_if_needed(&directory);
     directory.create()?;
     settings::keep(&directory, kept.as_ref(), &settings)?;
     std::fs::create_dir_all(directory.pki()).context("making the certificate directory")?;

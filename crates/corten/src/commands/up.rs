@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Which, process};
 use crate::cluster::ranges::Range;
-use crate::cluster::{Directory, preflight, routing, settings};
+use crate::cluster::{Directory, address, preflight, reserve, routing, settings};
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 use crate::{logging, wiring};
@@ -28,6 +29,13 @@ const DETACHED: &str = "CORTEN_DETACHED";
 
 pub fn is_detached() -> bool {
     std::env::var_os(DETACHED).is_some()
+}
+
+/// Marks a start that the process has made itself, for another address.
+const MOVED: &str = "CORTEN_MOVED";
+
+pub fn has_moved() -> bool {
+    std::env::var_os(MOVED).is_some()
 }
 
 #[derive(Args, Clone, Debug)]
@@ -49,7 +57,7 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// The node's address [default: the first one of this machine that is not loopback; kept once given]
+    /// The node's address [default: that of the default route, and another when it goes; kept once given]
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<IpAddr>,
     /// The range of pod addresses [default: a free one, 10.244.0.0/16 first]
@@ -123,12 +131,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if let Some(pid) = process::running(&directory.pid_file())? {
         bail!("the cluster in {} runs already, as process {pid}", directory.root.display());
     }
+    reserve::spend_if_needed(&directory);
     if flags.detach { detach(&directory) } else { serve(&flags, &directory) }
 }
 
 /// Starts the same command in a process of its own, passes on what it says until the node is Ready, and leaves.
 fn detach(directory: &Directory) -> Result<ExitCode> {
-    use std::os::unix::process::CommandExt;
     let program = std::env::current_exe().context("finding this program")?;
     directory.create()?;
     let errors = std::fs::OpenOptions::new()
@@ -262,16 +270,17 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
         progress.say(&clash);
     }
     let address = settings.advertise_address;
-    if settings.address_given && linux::tcp::is_foreign(address) {
+    if address::is_missing(&settings) {
         progress.say(&format!(
-            "the node goes by {address}, which no interface has: others reach it only if that leads here"
+            "the node goes by {address}, which no interface has: others reach it only if that leads here (--node-ip gives it another)"
         ));
     }
 
     let runtime = wiring::runtime()?;
     let ended = runtime.block_on(async {
-        let shutdown = CancellationToken::new();
-        tokio::spawn(cancel_on_signal(shutdown.clone()));
+        let told = CancellationToken::new();
+        tokio::spawn(cancel_on_signal(told.clone()));
+        let shutdown = told.child_token();
         let cluster = wiring::cluster::start(directory, &settings, &progress, &shutdown).await?;
         drop(turn);
         let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
@@ -283,7 +292,19 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
             };
             let _ = writeln!(std::io::stdout(), "{READY} after {after:.2} s; {what}");
         }
-        cluster.run(&shutdown).await
+        let moving = shutdown.run_until_cancelled(async {
+            let _stop = shutdown.drop_guard_ref();
+            let new = address::moved(directory, &settings).await;
+            tracing::warn!(
+                "the node moves from {address} to {new}: starting again; containers go on, and keep the old one in their variables"
+            );
+        });
+        match tokio::join!(cluster.run(&shutdown), moving) {
+            (Ok(()), Some(())) if !told.is_cancelled() => {
+                Err(start_again()).context("starting again at another address")
+            }
+            (ended, _) => ended,
+        }
     });
     runtime.shutdown_timeout(Duration::from_secs(2));
     let _ = writeln!(
@@ -292,6 +313,19 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
         directory.root.display()
     );
     ended.map(|()| ExitCode::SUCCESS)
+}
+
+/// Runs this command anew in this process: certificates, endpoints and the Node all have the address. Returns only if that fails.
+fn start_again() -> std::io::Error {
+    // The process is named after the path. The other one holds also if the file was replaced.
+    let program =
+        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
+    let mut args = std::env::args_os();
+    std::process::Command::new(program)
+        .arg0(args.next().unwrap_or_default())
+        .args(args)
+        .env(MOVED, "1")
+        .exec()
 }
 
 /// The first SIGINT or SIGTERM asks for an orderly end.

@@ -9,6 +9,7 @@ use crate::certificates::rotate::Bundle;
 use crate::certificates::store::write_file;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, kubeconfig};
+use crate::commands::up::has_moved;
 
 pub struct Kubeconfigs {
     paths: Vec<PathBuf>,
@@ -37,6 +38,9 @@ impl Kubeconfigs {
 
     fn write_text(&mut self, text: String) -> Result<()> {
         for path in self.paths.iter().filter(|_| text != self.written) {
+            if has_moved() && has_credentials(path, &text) {
+                continue;
+            }
             let before = std::fs::symlink_metadata(path)
                 .ok()
                 .filter(|before| before.is_file() && is_meant(path, before.uid()));
@@ -49,6 +53,12 @@ impl Kubeconfigs {
         self.written = text;
         Ok(())
     }
+}
+
+/// Whether a file has all certificates and keys of the kubeconfig `text`.
+fn has_credentials(file: &Path, text: &str) -> bool {
+    let mut all = text.lines().filter_map(|line| line.split_once("-data: "));
+    std::fs::read_to_string(file).is_ok_and(|has| all.all(|(_, data)| has.contains(data)))
 }
 
 /// Whether a file is meant for its owner: the directory is theirs, or only its own owner can have put it there. In `/tmp`

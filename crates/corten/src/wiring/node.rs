@@ -11,7 +11,7 @@ use kubelet::Kubelet;
 use kubelet::config::{Signal, Threshold};
 use linux::cgroup::Cgroups;
 use linux::netlink::Prefix;
-use network::{cni, proxy, routes};
+use network::{cni, firewall, proxy, routes};
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +21,7 @@ use super::{World, volumes};
 use crate::certificates::requested::{Purpose, Requested};
 use crate::certificates::trusted;
 use crate::cluster::directory::Settings;
-use crate::cluster::{Directory, invitation, preflight};
+use crate::cluster::{Directory, invitation, preflight, reserve};
 use crate::commands::up::Progress;
 use crate::components::{kube_proxy_checks, kube_proxy_pages};
 
@@ -109,6 +109,7 @@ pub fn forget_mirrors(directory: &Directory, given: &[String]) -> Result<()> {
 
 /// Starts containerd, unless another runtime is given.
 pub fn start_runtime(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
+    cni::sweep(&cni_config(directory, settings));
     if let Some(endpoint) = &settings.container_runtime_endpoint {
         return Ok(Runtime::Given(endpoint.clone()));
     }
@@ -260,6 +261,10 @@ pub async fn start(
     kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
+    let passage = firewall::keep(firewall_config(directory, settings));
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
+    let reserve = reserve::make(directory.clone());
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
     let network = PodNetwork {
         directory: directory.clone(),
         settings: settings.clone(),
@@ -334,6 +339,15 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
         bridge: Some(names.bridge),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)
+    }
+}
+
+fn firewall_config(directory: &Directory, settings: &Settings) -> firewall::Config {
+    let ranges = &settings.ranges;
+    firewall::Config {
+        bridge: cni::names(&directory.root).bridge,
+        cluster_cidrs: prefix(ranges.pods).into_iter().collect(),
+        own_services: vec![ranges.api_server_address(), ranges.dns_address()],
     }
 }
 

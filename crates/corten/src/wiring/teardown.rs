@@ -12,6 +12,8 @@ use crate::cluster::directory::Settings;
 
 /// Ends everything of the cluster that still runs; its data stays.
 pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
+    let pod_network = node::cni_config(directory, settings);
+    network::cni::sweep(&pod_network);
     if settings.container_runtime_endpoint.is_none() && directory.containerd().join("root").exists() {
         let config = node::containerd_config(directory, &[]);
         let removed = cri::containerd::remove_all(&config).await;
@@ -27,9 +29,8 @@ pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
     network::proxy::cleanup(&node::proxy_config(directory, settings))
         .await
         .context("removing the cluster's network rules")?;
-    network::cni::cleanup(&node::cni_config(directory, settings))
-        .await
-        .context("removing the pod network")?;
+    network::cni::cleanup(&pod_network).await.context("removing the pod network")?;
+    network::firewall::cleanup(&pod_network.bridge).await.context("closing the way through the firewall")?;
     network::routes::cleanup(&node::routes_config(settings))
         .await
         .context("removing the routes to other nodes")?;

@@ -158,6 +158,19 @@ pub fn run(command: &mut Command, input: &str) -> Said {
     Said { command: name, code: status.and_then(|status| status.code()).unwrap_or(-1), out: text(&out), err }
 }
 
+#[track_caller]
+pub fn ip(words: &str) {
+    run(Command::new("ip").args(words.split_whitespace()), "").ok();
+}
+
+/// Ends the process of a data directory, and leaves its pods.
+pub fn stop(dir: &Path) {
+    let pid = std::fs::read_to_string(dir.join("corten.pid")).unwrap().trim().parse().unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGTERM).unwrap();
+    let runs = || Path::new(&format!("/proc/{pid}/exe")).exists();
+    eventually("the process has ended", || if runs() { Err("it runs") } else { Ok(()) });
+}
+
 /// A program that goes on until this is dropped.
 pub struct Background {
     child: Mutex<Child>,

@@ -9,7 +9,7 @@ use linux::time::SystemClock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cluster::{CORTEN, Cluster, IMAGE, Said, busybox_archive, eventually, run, step};
+use super::cluster::{CORTEN, Cluster, IMAGE, Said, busybox_archive, eventually, ip, run, step, stop};
 
 /// A pod on each node, with a volume of its own, where it notes that the Service has answered it by name.
 const PODS: &str = r#"
@@ -53,11 +53,6 @@ metadata: {name: second, labels: {kubernetes.io/hostname: second}}
 spec: {podCIDR: RANGE}
 "#;
 
-#[track_caller]
-fn ip(words: &str) {
-    run(Command::new("ip").args(words.split_whitespace()), "").ok();
-}
-
 struct Machine {
     name: String,
     address: String,
@@ -96,10 +91,7 @@ impl Machine {
 
     /// Ends its process, and leaves its pods.
     fn stop(&self) {
-        let pid = std::fs::read_to_string(self.dir.join("corten.pid")).unwrap().trim().parse().unwrap();
-        kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
-        let runs = || Path::new(&format!("/proc/{pid}/exe")).exists();
-        eventually("the process has ended", || if runs() { Err("it runs") } else { Ok(()) });
+        stop(&self.dir);
     }
 
     /// Becomes the node `second`.

@@ -10,6 +10,7 @@ mod cluster;
 mod crash;
 mod eviction;
 mod healing;
+mod host;
 mod images;
 mod joined;
 mod lifecycle;

@@ -33,7 +33,7 @@ impl Images {
     }
 
     /// Imports a `docker save` or OCI archive (plain or gzipped tar) and answers with the names of its images,
-    /// once the CRI knows them.
+    /// once the CRI knows them. They are then on their way to the disk: see [`Client::sync_images`].
     pub async fn import(&self, path: &Path) -> Result<Vec<String>, Error> {
         let fail = |message: String| Error::Import { path: path.to_owned(), message };
         // The client program would wait for ever on a socket on which nobody listens.
@@ -54,6 +54,7 @@ impl Images {
         if names.is_empty() {
             return Err(fail("it holds no image with a name".to_owned()));
         }
+        client.sync_images().await;
         for name in &names {
             self.await_known(&client, name).await.map_err(|e| fail(e.to_string()))?;
         }
@@ -61,7 +62,7 @@ impl Images {
     }
 
     async fn run(&self, path: &Path, flags: &[&str]) -> Result<Output, Error> {
-        tokio::process::Command::new(&self.ctr)
+        linux::program::command(&self.ctr)
             .args(["--namespace", NAMESPACE, "--address"])
             .arg(&self.socket)
             .args(["images", "import", "--snapshotter", &self.snapshotter])

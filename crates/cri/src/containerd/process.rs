@@ -1,11 +1,11 @@
 //! The process: start or take over, wait until it answers, watch, start again, stop.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use linux::program::{self, find};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
@@ -204,7 +204,7 @@ impl Containerd {
             source,
         })?;
         let _ = fs::remove_file(&config.socket);
-        let mut command = tokio::process::Command::new(&self.binary);
+        let mut command = program::command(&self.binary);
         // Under a stricter one only root could read a container's files.
         linux::process::usual_umask(command.as_std_mut());
         // In a process group of its own, so that Ctrl-C in a terminal does not reach it: it is stopped in order.
@@ -280,18 +280,6 @@ pub async fn remove_all(config: &Config) -> Result<(), Error> {
     });
     ran?;
     worked
-}
-
-/// A program by path or in the search path; system directories are searched too, since a user's path may lack
-/// them.
-fn find(program: &Path) -> Option<PathBuf> {
-    let runs = |p: &Path| fs::metadata(p).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0);
-    if program.components().count() > 1 {
-        return runs(program).then(|| program.to_owned());
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let system = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"].map(PathBuf::from);
-    std::env::split_paths(&path).chain(system).map(|d| d.join(program)).find(|p| runs(p))
 }
 
 /// Writes the configuration; answers whether containerd's own file differs from what was there.
@@ -378,6 +366,7 @@ async fn stop(process: &mut Process) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[tokio::test]
     async fn a_process_that_cannot_be_written_down_is_ended() {

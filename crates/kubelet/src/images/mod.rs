@@ -184,6 +184,7 @@ impl Images {
         if credentials.is_empty() {
             credentials.push((None, None));
         }
+        let had = self.client.image_status(image).await.ok().flatten().map(|had| had.id);
         let begun = tokio::time::Instant::now();
         let mut last = None;
         for (auth, grant) in credentials {
@@ -198,6 +199,9 @@ impl Images {
                         }
                     }
                     drop(turn);
+                    if found.as_ref().map(|found| &found.id) != had.as_ref() {
+                        self.client.sync_images().await;
+                    }
                     let size = found.map(|i| i.size);
                     let message = format!(
                         "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {} bytes.",

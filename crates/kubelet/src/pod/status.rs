@@ -241,10 +241,9 @@ pub fn count_of_forgotten(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
 
 /// The pod's addresses. One that has ended still shows those that it had, and so does one whose containers outlive their sandbox.
 fn addresses(input: &Input, phase: &str) -> Vec<String> {
-    let mut before: Vec<String> = input.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
+    let before: Vec<String> = input.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
     if spec::host_network(input.pod) {
-        before.extend_from_slice(input.host_ips);
-        return sorted_ips(&before, &before);
+        return sorted_ips(input.host_ips, input.host_ips);
     }
     let now = sorted_ips(input.observed.ips(), input.host_ips);
     let outlive = input.observed.has_running() && input.observed.ready_sandbox().is_none();

@@ -269,13 +269,13 @@ fn a_pod_that_has_ended_keeps_its_address() {
 }
 
 #[test]
-fn a_pod_on_the_hosts_network_has_both_families() {
+fn a_pod_on_the_hosts_network_follows_its_node() {
     let mut pod = pod("Always", &[], &["a"]);
     pod.spec.get_or_insert_default().host_network = Some(true);
-    let old = PodStatus { pod_ips: Some(vec![PodIP { ip: "fd01::1".into() }]), ..PodStatus::default() };
+    let old = PodStatus { pod_ips: Some(vec![PodIP { ip: "192.0.2.9".into() }]), ..PodStatus::default() };
     let got = make(&pod, &old, &observed(&["a"]), &Reasons::new(), false);
     let ips: Vec<&str> = got.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).collect();
-    assert_eq!(ips, ["fd01::1", "192.0.2.1"]);
+    assert_eq!(ips, ["192.0.2.1"]);
 }
 
 #[test]

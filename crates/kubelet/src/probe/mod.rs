@@ -3,6 +3,7 @@
 //! [`state`] decides what a series of outcomes means (pure), [`run`] carries out one probe, and [`Probes`] has a
 //! task per probe and holds the results.
 
+mod counts;
 pub mod run;
 pub mod state;
 
@@ -66,6 +67,7 @@ pub struct Probes {
     clock: Arc<dyn Clock>,
     events: Events,
     containers: Mutex<BTreeMap<String, Entry>>,
+    pub counts: counts::Counts,
 }
 
 struct Entry {
@@ -102,7 +104,7 @@ fn on_this_machine(node_ip: &str) -> &str {
 
 impl Probes {
     pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events) -> Probes {
-        Probes { client, clock, events, containers: Mutex::default() }
+        Probes { client, clock, events, containers: Mutex::default(), counts: Default::default() }
     }
 
     /// Starts probing what runs, and stops probing what no longer does. What was `shown` outlasts a restart of the kubelet:
@@ -159,6 +161,7 @@ impl Probes {
             if kind == Kind::Startup && lock(&results).startup == Some(true) {
                 continue;
             }
+            self.counts.add_pod(spec::uid(pod));
             let task = Task {
                 kind,
                 pod: pod.clone(),
@@ -207,6 +210,7 @@ impl Probes {
         loop {
             ticks.tick().await;
             let outcome = self.once(&task, &probe).await;
+            self.counts.count(&task, outcome);
             let Some(result) = series.push(outcome) else { continue };
             let changed = {
                 let mut results = lock(&task.results);
@@ -290,6 +294,7 @@ impl Probes {
     /// Stops all probes of a pod.
     pub fn remove(&self, uid: &str) {
         lock(&self.containers).retain(|_, e| e.uid != uid);
+        self.counts.remove_pod(uid);
     }
 
     /// Liveness and startup must not end a container that is ending already.

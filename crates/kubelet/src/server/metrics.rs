@@ -1,4 +1,4 @@
-//! `/metrics`, `/metrics/resource` and `/stats/summary`.
+//! `/metrics`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::usage::{self, Snapshot, Usage};
 use super::{Body, Shared, full, json_of};
 use crate::pod::{labels, spec};
 
-const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn answer(shared: &Shared) -> Response<Body> {
     let mut out = String::new();
@@ -30,6 +30,10 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
         .sample(&[("node", &shared.context.config.node_name)], 1);
     shared.context.terminations.write(&mut out);
     full(StatusCode::OK, TEXT, out)
+}
+
+pub fn probes(shared: &Shared) -> Response<Body> {
+    full(StatusCode::OK, TEXT, shared.context.probes.counts.page())
 }
 
 /// What metrics-server reads.

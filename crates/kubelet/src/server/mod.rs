@@ -4,6 +4,7 @@
 //! upstream's.
 
 mod auth;
+mod cadvisor;
 mod logs;
 mod metrics;
 mod stream;
@@ -197,6 +198,8 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
             stream::port_forward(request, shared, namespace, pod, Some(uid)).await
         }
         ("metrics", []) if get => metrics::answer(shared).await,
+        ("metrics", ["cadvisor"]) if get => full(StatusCode::OK, metrics::TEXT, cadvisor::page(shared)),
+        ("metrics", ["probes"]) if get => metrics::probes(shared),
         ("metrics", ["resource"]) if get => metrics::resource(shared),
         ("stats", ["summary"]) if get => {
             let brief = query(request.uri())

@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
     /// Where it is counted.
-    group: String,
+    pub group: String,
     pub stats: Stats,
     /// Billionths of a processor, lately; `None`: not known yet.
     pub rate: Option<u64>,
@@ -31,6 +31,9 @@ pub struct Usage {
 
 pub struct ContainerUsage {
     pub name: String,
+    /// The runtime's.
+    pub id: String,
+    pub image: String,
     pub started: Option<Timestamp>,
     pub usage: Usage,
 }
@@ -86,6 +89,8 @@ pub fn read(shared: &Shared) -> Snapshot {
                 let running = container.state.as_ref()?.running.as_ref()?;
                 Some(ContainerUsage {
                     name: container.name.clone(),
+                    id: id.to_owned(),
+                    image: container.image.clone(),
                     started: running.started_at.as_ref().map(|at| at.0),
                     usage: usage(format!("{parent}/{id}")),
                 })

@@ -198,7 +198,14 @@ impl Worker {
         let name = &container.name;
         self.back_off(pod, container, observed)?;
 
-        let secrets = pull_secrets(pod, &site.sources);
+        let (secrets, missing) = pull_secrets(pod, &site.sources);
+        if !missing.is_empty() {
+            let message = format!(
+                "images are pulled without these secrets, which cannot be read: {}",
+                missing.join(", ")
+            );
+            context.events.pod(pod, true, "FailedToRetrieveImagePullSecret", &message);
+        }
         let failed = |reason: Reason, error: String| {
             context.events.container(pod, name, true, "Failed", &format!("Error: {error}"));
             StartError::new(reason, error)
@@ -440,13 +447,17 @@ fn plain(error: &cri::Error) -> String {
     }
 }
 
-fn pull_secrets(pod: &Pod, sources: &Sources) -> Vec<Arc<Secret>> {
-    let names = spec::spec(pod).image_pull_secrets.iter().flatten().map(|r| &r.name);
-    let found = names.filter_map(|n| match sources.secrets.get(n) {
-        Some(Found::Yes(secret)) => Some(secret.clone()),
-        _ => None,
-    });
-    found.collect()
+/// Those that were found, and the names of the others.
+fn pull_secrets<'a>(pod: &'a Pod, sources: &Sources) -> (Vec<Arc<Secret>>, Vec<&'a str>) {
+    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let names = spec::spec(pod).image_pull_secrets.iter().flatten().map(|r| r.name.as_str());
+    for name in names.filter(|name| !name.is_empty()) {
+        match sources.secrets.get(name) {
+            Some(Found::Yes(secret)) => found.push(secret.clone()),
+            _ => missing.push(name),
+        }
+    }
+    (found, missing)
 }
 
 /// When the runtime has forgotten a container's former lives, its logs still tell how many there were.

@@ -64,11 +64,13 @@ async fn a_pod_runs_and_goes() {
     );
     node.create("web", json!({
         "serviceAccountName": "sa", "terminationGracePeriodSeconds": 5, "hostname": "web", "subdomain": "sub",
+        "imagePullSecrets": [{"name": "absent"}],
         "containers": [{
             "name": "c", "command": ["sh", "-c", format!("trap 'exit 0' TERM; echo started $VAR; sleep 0.1; echo oops >&2; {WAIT}")],
             "env": [{"name": "VAR", "valueFrom": {"configMapKeyRef": {"name": "m", "key": "k"}}},
                     {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}],
             "resources": {"limits": {"memory": "64Mi", "cpu": "500m"}},
+            "livenessProbe": {"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 30},
             "volumeMounts": [{"name": "m", "mountPath": "/m"}, {"name": "e", "mountPath": "/e", "subPath": "part"}, {"name": "p", "mountPath": "/p"}]}],
         "volumes": [{"name": "m", "configMap": {"name": "m"}}, {"name": "e", "emptyDir": {}},
             {"name": "p", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}]}));
@@ -182,6 +184,24 @@ async fn a_pod_runs_and_goes() {
     ] {
         assert!(figures.contains(line), "{line}: {figures}");
     }
+    let figures = get("/metrics/cadvisor", "good").await.1;
+    for (start, end) in [
+        ("container_spec_memory_limit_bytes{container=\"c\"", " 67108864"),
+        ("container_cpu_cfs_periods_total{container=\"c\"", ""),
+        ("container_network_receive_errors_total{container=\"\"", "interface=\"eth0\"} 0"),
+    ] {
+        let fits =
+            |line: &str| line.starts_with(start) && line.contains("pod=\"web\"") && line.ends_with(end);
+        assert!(figures.lines().any(fits), "{start}: {figures}");
+    }
+    let probed = format!("pod=\"web\",pod_uid=\"{uid}\",probe_type=\"Liveness\",result=\"successful\"}} ");
+    let counted = async {
+        while !get("/metrics/probes", "good").await.1.contains(&probed) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), counted).await.expect(&probed);
+    until_event(&node, "web", "FailedToRetrieveImagePullSecret", "absent").await;
     let summary = get("/stats/summary?only_cpu_and_memory=true", "good").await.1;
     let summary: Value = serde_json::from_str(&summary).expect("JSON");
     let container = &summary["pods"][0]["containers"][0];

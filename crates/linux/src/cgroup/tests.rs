@@ -96,7 +96,7 @@ fn version_2_on_plain_files() {
     put("cgroup.subtree_control", "cpu\n");
     fs::create_dir(dir.path().join("k")).unwrap();
     for (name, text) in [
-        ("cpu.stat", "usage_usec 5\nuser_usec 3\n"),
+        ("cpu.stat", "usage_usec 5\nuser_usec 3\nnr_periods 9\nnr_throttled 4\nthrottled_usec 2\n"),
         ("memory.current", "1000\n"),
         ("memory.stat", "anon 600\ninactive_file 300\n"),
         ("memory.events", "oom 2\noom_kill 1\n"),
@@ -113,6 +113,9 @@ fn version_2_on_plain_files() {
         cgroups.stats("k").unwrap(),
         Stats {
             cpu_ns: 5_000,
+            cpu_periods: 9,
+            cpu_throttled_periods: 4,
+            cpu_throttled_ns: 2_000,
             memory_usage: 1000,
             memory_working_set: 700,
             memory_rss: 600,

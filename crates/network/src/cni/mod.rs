@@ -14,12 +14,13 @@
 
 mod keep;
 mod leases;
+mod sweep;
 
 pub use keep::{Laid, keep};
 pub use leases::Leases;
+pub use sweep::sweep;
 
 use linux::netlink::{Netlink, Prefix, Route};
-use linux::nftables::{self, Family};
 use linux::sysctl;
 use std::fs;
 use std::io;
@@ -139,19 +140,12 @@ pub async fn narrow_mtu(ipv4: bool) -> Result<Option<u32>, Error> {
 pub async fn setup(config: &Config) -> Result<Setup, Error> {
     if !sysctl::exists("net/bridge/bridge-nf-call-iptables") {
         // No use of it loads it. If this fails, `repair` says what is missing.
-        let _ =
-            tokio::process::Command::new("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
+        let _ = linux::program::command("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
     }
-    let allowed = allow_forwarding(&config.bridge).await;
-    let mut done = repair(config).await?;
-    if let Err(error) = allowed {
-        done.warnings
-            .push(format!("{error}: if the firewall forbids forwarding, pods reach nothing outside"));
-    }
-    Ok(done)
+    repair(config).await
 }
 
-/// [`setup`] but for the firewall, which the proxy watches. It starts no program, so it can be done often.
+/// [`setup`] but for the kernel's module. It starts no program, so it can be done often.
 pub async fn repair(config: &Config) -> Result<Setup, Error> {
     let text = conflist(config)?;
     let mut done = Setup::default();
@@ -239,37 +233,6 @@ fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {
     Ok(())
 }
 
-/// Lets the bridge's traffic through a firewall that forbids forwarding in iptables' own chain, as docker's
-/// does: accepting in a chain of ours would not help, because every chain has to accept. Changes nothing when
-/// that chain is missing, allows forwarding, or has our rules already.
-///
-/// The proxy calls this again when somebody changed the firewall. What iptables-legacy forbids cannot be seen
-/// through nftables, and is not helped.
-pub async fn allow_forwarding(bridge: &str) -> Result<(), linux::Error> {
-    let Some(chain) = nftables::list_chain(Family::Ip, "filter", "FORWARD").await? else { return Ok(()) };
-    let ours = forward_comment(bridge);
-    if chain.policy != "drop" || chain.rules.iter().any(|(_, comment)| *comment == ours) {
-        return Ok(());
-    }
-    let rule = |direction: &str| {
-        format!("insert rule ip filter FORWARD {direction}ifname \"{bridge}\" accept comment \"{ours}\"\n")
-    };
-    nftables::apply(&(rule("i") + &rule("o"))).await
-}
-
-async fn forbid_forwarding(bridge: &str) -> Result<(), linux::Error> {
-    let Some(chain) = nftables::list_chain(Family::Ip, "filter", "FORWARD").await? else { return Ok(()) };
-    let ours = forward_comment(bridge);
-    let rules = chain.rules.iter().filter(|(_, comment)| *comment == ours);
-    let text: String =
-        rules.map(|(handle, _)| format!("delete rule ip filter FORWARD handle {handle}\n")).collect();
-    if text.is_empty() { Ok(()) } else { nftables::apply(&text).await }
-}
-
-fn forward_comment(bridge: &str) -> String {
-    format!("corten {bridge}")
-}
-
 fn conflist_path(config: &Config) -> PathBuf {
     config.conf_dir.join("10-corten.conflist")
 }
@@ -282,12 +245,10 @@ fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
         .map_err(|source| Error::Write { path, source })
 }
 
-/// Takes away the bridge (with its addresses and routes), its rules in the firewall, the configuration and the
-/// list of used addresses.
+/// Takes away the bridge (with its addresses and routes), the configuration and the list of used addresses.
 /// To be called when no pod is left. IP forwarding stays on: others may rely on it by now.
 pub async fn cleanup(config: &Config) -> Result<(), Error> {
     Netlink::connect()?.delete_link(&config.bridge).await?;
-    forbid_forwarding(&config.bridge).await?;
     let gone = |path: PathBuf, result: io::Result<()>| match result {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::Write { path, source: e }),
         _ => Ok(()),

@@ -4,6 +4,7 @@ use linux::nftables::{Family, Listing};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 /// A table's family and name.
 pub type TableName = (Family, String);
@@ -76,6 +77,18 @@ pub fn replace(new: &Ruleset) -> Transaction {
     }
     text.push_str(&diff(&Ruleset::default(), new).text);
     Transaction { text, retired: BTreeSet::new() }
+}
+
+/// Gives the dynamic sets of a table that is replaced the addresses that were `found` in them. Their time begins anew.
+pub fn refill(name: &TableName, table: &Table, found: &Listing) -> String {
+    let mut text = String::new();
+    // Anything else is somebody's tampering, and would fail the whole transaction.
+    let fits = |key: &&String| key.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (name.0 == Family::Ip));
+    for (set, _) in table.sets.iter().filter(|(_, set)| set.dynamic) {
+        let keys = found.sets.get(set).into_iter().flatten().filter(fits);
+        elements(&mut text, "add", &words(name), set, keys.map(|key| (key.as_str(), "")));
+    }
+    text
 }
 
 /// Deletes retired chains.

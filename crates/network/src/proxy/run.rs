@@ -234,12 +234,10 @@ impl Proxy {
     /// Looks at what others did to the machine's tables. `true` when ours have to be restored.
     async fn check(&self, tables: &mut Tables) -> bool {
         match tables.check().await {
-            Ok(Check::Unchanged) => self.open_loopback(),
-            Ok(Check::Intact) => self.pass_firewall().await,
+            Ok(Check::Unchanged | Check::Intact) => self.open_loopback(),
             Ok(Check::Damaged) => {
                 self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
-                self.pass_firewall().await;
                 return true;
             }
             Err(error) => warn("the rules could not be checked", &error),
@@ -301,15 +299,6 @@ impl Proxy {
             ports,
         ));
         Ok(())
-    }
-
-    /// Somebody else changed the machine's firewall: our pods' traffic must still pass.
-    async fn pass_firewall(&self) {
-        if let Some(bridge) = &self.config.bridge
-            && let Err(error) = crate::cni::allow_forwarding(bridge).await
-        {
-            warn("the firewall could not be asked to let the pods' traffic pass", &error);
-        }
     }
 
     /// Packets from 127.0.0.1 may leave by our bridge only with this setting on it; the rules' guard chain

@@ -30,6 +30,18 @@ pub enum Check {
     Damaged,
 }
 
+/// Replaces everything, but clients keep their affinity.
+async fn replacement(wanted: &Ruleset) -> ruleset::Transaction {
+    let mut all = ruleset::replace(wanted);
+    for (name, table) in wanted.tables.iter().filter(|(_, table)| table.sets.values().any(|set| set.dynamic))
+    {
+        if let Ok(Some(found)) = nftables::list_table(name.0, &name.1).await {
+            all.text += &ruleset::refill(name, table, &found);
+        }
+    }
+    all
+}
+
 impl Tables {
     pub fn new() -> Self {
         Self::default()
@@ -42,7 +54,7 @@ impl Tables {
     pub async fn sync(&mut self, wanted: Ruleset) -> linux::Result<bool> {
         let change = match &self.applied {
             Some(applied) => ruleset::diff(applied, &wanted),
-            None => ruleset::replace(&wanted),
+            None => replacement(&wanted).await,
         };
         if change.text.is_empty() {
             return Ok(false);
@@ -62,7 +74,7 @@ impl Tables {
             Err(error) if self.applied.is_some() => {
                 tracing::warn!(error = %error.chain(), "the rules could not be changed; replacing all of them");
                 self.applied = None;
-                nftables::apply(&ruleset::replace(&wanted).text).await?;
+                nftables::apply(&replacement(&wanted).await.text).await?;
                 BTreeMap::new()
             }
             Err(error) => return Err(error),

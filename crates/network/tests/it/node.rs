@@ -1,14 +1,14 @@
 //! What the machine keeps of the network, when the Node or the machine changes under it.
 
 use linux::netlink::{Netlink, Prefix, Route};
-use linux::nftables::{self, Family};
-use network::{cni, proxy, routes};
+use linux::{iptables, nftables};
+use network::{cni, firewall, proxy, routes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
-use crate::world::{Api, World, root_or_skip, service, slice};
+use crate::world::{Answers, Api, World, ask, root_or_skip, service, slice};
 
 #[test]
 fn another_range_takes_the_place_of_the_old_one() {
@@ -97,22 +97,44 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
     if !root_or_skip("a firewall that is loaded anew") {
         return;
     }
-    let world = World::new(0);
+    let world = World::new(2);
+    Answers::serve(&world.host, "0.0.0.0:8080", "host");
+    let config = firewall::Config {
+        bridge: world.network.bridge.clone(),
+        cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+        own_services: vec!["10.96.0.1".parse().unwrap()],
+    };
+    let pod = format!("{}:8080", world.pods[1].address);
+    let reached =
+        || [&pod, "10.96.0.1:80", "10.244.3.1:8080"].map(|to| ask(&world.pods[0].namespace, to).is_ok());
     let run = async || {
-        let config = proxy::Config {
-            bridge: Some(world.network.bridge.clone()),
-            sync_period: Duration::from_millis(100),
-            ..proxy::Config::new("here")
-        };
-        start_proxy(&Api::default(), config).await;
-        let reload = "flush ruleset\nadd table ip filter\n\
-            add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }\n";
-        nftables::apply(reload).await.unwrap();
-        let open = async || {
-            let chain = nftables::list_chain(Family::Ip, "filter", "FORWARD").await.unwrap();
-            chain.unwrap().rules.len() == 2
-        };
-        until("rules for the bridge", open).await;
+        let api = Api::default();
+        let spec = json!({"clusterIP": "10.96.0.1", "ports": [{"name": "http", "port": 80}]});
+        api.set("services", &*service("n", "own", spec));
+        api.set("endpointslices", &*slice("n", "own", &["10.244.3.1".to_owned()]));
+        start_proxy(&api, proxy::Config::new("here")).await;
+        assert!(!firewall::open(&config).await.unwrap());
+        assert_eq!(reached(), [true; 3]);
+        for (rules, passes) in [
+            ("-A INPUT -j REJECT\n-A FORWARD -j REJECT\n", true),
+            ("-P INPUT DROP\n-P FORWARD DROP\n", true),
+            ("-A FORWARD -p tcp --dport 8080 -j DROP\n", false),
+        ] {
+            iptables::apply(&format!("-F INPUT\n-F FORWARD\n{rules}")).await.unwrap();
+            let before = iptables::list().await.unwrap();
+            assert!(firewall::open(&config).await.unwrap() && !firewall::open(&config).await.unwrap());
+            assert_eq!(reached(), [passes, true, false], "{rules}");
+            firewall::cleanup(&config.bridge).await.unwrap();
+            assert_eq!(iptables::list().await.unwrap(), before);
+        }
+        let native =
+            "flush chain ip filter FORWARD\nadd rule ip filter FORWARD ct state established accept\n";
+        nftables::apply(native).await.unwrap();
+        // Whether it says that it has done less depends on the version of iptables.
+        let _ = firewall::open(&config).await;
+        assert!(ask(&world.pods[0].namespace, &pod).is_ok());
+        firewall::cleanup(&config.bridge).await.unwrap();
+        assert!(ask(&world.pods[0].namespace, &pod).is_err());
     };
     world.host.run_async(run).unwrap();
 }

@@ -150,6 +150,11 @@ fn clients_come_back() {
     assert_eq!(from(3), first);
     sync(&[0, 1, 2], 60);
     assert_eq!(from(3), first);
+    // Nor does a proxy that starts again.
+    for _ in 0..8 {
+        world.host.run_async(async || Tables::new().sync(wanted(&[0, 1, 2], 60)).await.unwrap()).unwrap();
+        assert_eq!(from(3), first);
+    }
     // Until it goes itself, with its clients.
     sync(&[other], 60);
     assert_eq!(from(3), other);
@@ -365,19 +370,11 @@ fn setup_twice_and_cleanup() {
     world
         .host
         .run_async(async || {
-            // A firewall that forbids forwarding, as docker leaves it.
-            nftables::apply(
-                "add table ip filter\nadd chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }\n",
-            )
-            .await
-            .unwrap();
             for _ in 0..2 {
                 let done = network::cni::setup(&world.network).await.unwrap();
                 assert_eq!(done.warnings, Vec::<String>::new());
                 assert_eq!(done.gateways, ["10.244.3.1".parse::<std::net::IpAddr>().unwrap()]);
             }
-            let filter = nftables::list_table(Family::Ip, "filter").await.unwrap().unwrap();
-            assert_eq!(filter.chains["FORWARD"], 2);
             let bridge = Netlink::connect().unwrap().expect_link(&world.network.bridge).await.unwrap();
             assert_eq!(bridge.mac, [0x0a, 0x58, 10, 244, 3, 1]);
             // The plugin has seen to it that no pod becomes the node's router.
@@ -386,8 +383,6 @@ fn setup_twice_and_cleanup() {
             network::cni::cleanup(&world.network).await.unwrap();
             network::cni::cleanup(&world.network).await.unwrap();
             assert_eq!(Netlink::connect().unwrap().link(&world.network.bridge).await.unwrap(), None);
-            let filter = nftables::list_table(Family::Ip, "filter").await.unwrap().unwrap();
-            assert_eq!(filter.chains["FORWARD"], 0);
         })
         .unwrap();
     assert!(!world.network.conf_dir.join("10-corten.conflist").exists());

@@ -1,0 +1,118 @@
+//! The address that a node goes by, unless it was given one. A laptop changes its address, and a box may start before it has one:
+//! the cluster moves with them.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use linux::netlink::RouteWatch;
+use nix::net::if_::InterfaceFlags;
+
+use super::directory::Settings;
+use super::ranges::Ranges;
+use super::{Directory, routing};
+
+/// An address may be away for so long, as while a lease is renewed.
+const SETTLING: Duration = Duration::from_secs(5);
+
+/// How the names of interfaces begin that lead to containers and virtual machines.
+const INNER: [&str; 8] = ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
+
+struct Own {
+    interface: String,
+    address: Ipv4Addr,
+    is_up: bool,
+}
+
+fn all() -> Option<Vec<Own>> {
+    let own = |it: nix::ifaddrs::InterfaceAddress| {
+        let (address, is_up) =
+            (it.address?.as_sockaddr_in()?.ip(), it.flags.contains(InterfaceFlags::IFF_UP));
+        Some(Own { interface: it.interface_name, address, is_up })
+    };
+    Some(nix::ifaddrs::getifaddrs().ok()?.filter_map(own).collect())
+}
+
+/// The one that was `kept`, while the machine has it; else that of the default route, or the first that others could reach.
+fn plan(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<IpAddr> {
+    let usable =
+        || all.iter().filter(|own| own.is_up && !own.address.is_loopback() && !own.address.is_link_local());
+    let chosen = (all.iter().find(|own| Some(own.address.into()) == kept))
+        .or_else(|| usable().find(|own| Some(own.interface.as_str()) == way_out))
+        .or_else(|| usable().find(|own| !INNER.iter().any(|start| own.interface.starts_with(start))));
+    chosen.map(|own| own.address.into())
+}
+
+/// That of the pods' bridge does for a machine without a network.
+fn makeshift(ranges: Ranges) -> IpAddr {
+    ranges.pods.nth(1).into()
+}
+
+/// For a new cluster.
+pub fn first(ranges: Ranges) -> IpAddr {
+    plan(None, &all().unwrap_or_default(), routing::way_out().as_deref()).unwrap_or(makeshift(ranges))
+}
+
+/// Where a cluster has to move, if it has to. `unasked`: nobody has started it. Then only the default route counts, or a pause of the
+/// Wi-Fi would leave it with the address of some tunnel for good.
+pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpAddr> {
+    let (old, makeshift) = (kept.advertise_address, makeshift(kept.ranges));
+    // Other nodes know no other address. One of IPv6 can only have been given.
+    if kept.address_given || old.is_ipv6() || (old != makeshift && directory.has_invited()) {
+        return None;
+    }
+    let (mut all, way_out) = (all()?, routing::way_out());
+    all.retain(|own| !unasked || own.address == old || Some(&own.interface) == way_out.as_ref());
+    let new = plan((old != makeshift).then_some(old), &all, way_out.as_deref());
+    Some(new.unwrap_or(makeshift)).filter(|new| *new != old)
+}
+
+/// Whether a cluster goes by an address that the machine neither has nor gets with its bridge.
+pub fn is_missing(settings: &Settings) -> bool {
+    settings.advertise_address != makeshift(settings.ranges)
+        && linux::tcp::is_foreign(settings.advertise_address)
+}
+
+/// Waits until a cluster that runs has to move.
+pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
+    // These could not start again while the network is away.
+    if settings.server.is_some() || settings.etcd.is_some() {
+        return std::future::pending().await;
+    }
+    let next = || next(directory, settings, true);
+    loop {
+        // Each address has a route.
+        if let Ok(watch) = RouteWatch::open(false)
+            && next().is_none()
+        {
+            watch.changed().await;
+            continue;
+        }
+        tokio::time::sleep(SETTLING).await;
+        if let Some(new) = next() {
+            return new;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn which_address() {
+        let bridge = network::cni::names(std::path::Path::new("/d")).bridge;
+        let own = |(name, n): (&str, u8)| Own {
+            interface: name.into(),
+            address: [10, 0, 0, n].into(),
+            is_up: name != "down",
+        };
+        let all = [(&*bridge, 1), ("down", 2), ("eth0", 3), ("br-lan", 4)].map(own);
+        let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
+        for (kept, way_out, expect) in
+            [(None, None, 3), (None, Some("br-lan"), 4), (Some(2), Some("eth0"), 2), (Some(9), None, 3)]
+        {
+            assert_eq!(plan(kept.map(ip), &all, way_out), Some(ip(expect)), "{kept:?} {way_out:?}");
+        }
+        assert_eq!(plan(Some(ip(9)), &all[..2], None), None);
+    }
+}

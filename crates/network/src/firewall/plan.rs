@@ -1,0 +1,148 @@
+//! Where our rules belong: behind what the firewall's owner refuses in particular, and before what refuses all the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Config, comment};
+
+/// The lines for `iptables-restore` that make a `listing` of `iptables -S` as it should be; none if it is.
+pub fn plan(config: &Config, listing: &str) -> String {
+    let (table, bridge) = (Table::read(listing), &config.bridge);
+    // In the words in which they are listed.
+    const TRANSLATED: &str = "-m conntrack --ctstate DNAT";
+    let input = config.own_services.iter().map(|ip| format!("-i {bridge} {TRANSLATED} --ctorigdst {ip}"));
+    let mut forward = vec![format!("-i {bridge}"), format!("-o {bridge}")];
+    for pods in &config.cluster_cidrs {
+        forward.extend(["-d", "-s"].map(|side| format!("{side} {pods} {TRANSLATED}")));
+    }
+    table.change("INPUT", bridge, &Vec::from_iter(input)) + &table.change("FORWARD", bridge, &forward)
+}
+
+/// The lines that delete all rules of a bridge.
+pub fn removal(bridge: &str, listing: &str) -> String {
+    let table = Table::read(listing);
+    table.change("INPUT", bridge, &[]) + &table.change("FORWARD", bridge, &[])
+}
+
+#[derive(Default)]
+struct Table<'a> {
+    /// The chains whose policy is `DROP`.
+    dropping: BTreeSet<&'a str>,
+    chains: BTreeMap<&'a str, Vec<&'a str>>,
+}
+
+/// How much of what comes to it a rule refuses.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Refuses {
+    Nothing,
+    Part,
+    All,
+}
+
+impl<'a> Table<'a> {
+    fn read(listing: &'a str) -> Self {
+        let mut table = Table::default();
+        for line in listing.lines() {
+            let mut words = line.splitn(3, ' ');
+            match (words.next(), words.next(), words.next().unwrap_or_default()) {
+                (Some("-P"), Some(chain), "DROP") => table.dropping.extend([chain]),
+                (Some("-A"), Some(chain), rule) => table.chains.entry(chain).or_default().push(rule),
+                _ => {}
+            }
+        }
+        table
+    }
+
+    fn rules(&self, chain: &str) -> &[&'a str] {
+        self.chains.get(chain).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn change(&self, chain: &str, bridge: &str, matches: &[String]) -> String {
+        let mark = format!("-m comment --comment \"{}\" -j ACCEPT", comment(bridge));
+        let is_ours = |rule: &&str| rule.ends_with(&mark);
+        let (ours, theirs): (Vec<&str>, Vec<&str>) = self.rules(chain).iter().copied().partition(is_ours);
+        let refusals: Vec<Refuses> = theirs.iter().map(|rule| self.refuses(rule)).collect();
+        let last = refusals.iter().position(|it| *it == Refuses::All);
+        let last = last.or(self.dropping.contains(chain).then_some(theirs.len()));
+        let before = refusals.iter().take(last.unwrap_or_default());
+        let first = before.copied().rposition(|it| it == Refuses::Part).map_or(0, |at| at + 1);
+        let wanted =
+            Vec::from_iter(matches.iter().filter(|_| last.is_some()).map(|it| format!("{it} {mark}")));
+        // Anywhere between the two will do, or two clusters would take the place from each other.
+        let places = self.rules(chain).iter().enumerate().filter(|(_, rule)| is_ours(rule));
+        let mut behind = places.enumerate().map(|(own, (all, _))| all - own);
+        if ours == wanted && behind.all(|count| first <= count && Some(count) <= last) {
+            return String::new();
+        }
+        let inserted = wanted.iter().zip(first + 1..).map(|(rule, at)| format!("-I {chain} {at} {rule}\n"));
+        ours.iter().map(|rule| format!("-D {chain} {rule}\n")).chain(inserted).collect()
+    }
+
+    /// The kernel allows no loop of chains.
+    fn refuses(&self, rule: &str) -> Refuses {
+        let (is_for_all, name) = target(rule);
+        let mut most = if is_for_all { Refuses::All } else { Refuses::Part };
+        if matches!(name, "DROP" | "REJECT") {
+            return most;
+        }
+        let mut within = self.rules(name).iter().map(|rule| {
+            // What is spared there is still to be judged, so that chain is no default.
+            if target(rule).1 == "RETURN" {
+                most = Refuses::Part;
+            }
+            self.refuses(rule).min(most)
+        });
+        // Nor is one that begins with particulars: they must not be passed by.
+        within.find(|it| *it != Refuses::Nothing).unwrap_or(Refuses::Nothing)
+    }
+}
+
+/// Whether a rule is for all packets, and where it sends them.
+fn target(rule: &str) -> (bool, &str) {
+    let (mut words, mut is_for_all) = (words(rule), true);
+    while let Some(word) = words.next() {
+        match word {
+            "-j" | "-g" => return (is_for_all, words.next().unwrap_or_default()),
+            "--comment" => _ = words.next(),
+            "-m" | "comment" => {}
+            _ => is_for_all = false,
+        }
+    }
+    (false, "")
+}
+
+/// What is in quotes is one word.
+fn words(rule: &str) -> impl Iterator<Item = &str> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    rule.split(move |c| {
+        is_quoted ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        c == ' ' && !is_quoted
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn behind_what_is_particular_and_before_the_default() {
+        let ours = r#"-i b -m comment --comment "corten b" -j ACCEPT"#;
+        for (listing, expect) in [
+            ("-P C ACCEPT;-A C -s x -j DROP", ""),
+            ("-A C -j all;-A all -s x -j DROP;-A all -j REJECT", ""),
+            ("-P C DROP", "-I C 1 OURS;"),
+            ("-P C DROP;-A C -s x -j DROP;-A C -j LOG", "-I C 2 OURS;"),
+            ("-A C -s x -j DROP;-A C -j REJECT --reject-with y;-A C -s x -j DROP", "-I C 2 OURS;"),
+            (r#"-A C -m comment --comment "a \" -j C b" -j DROP"#, "-I C 1 OURS;"),
+            ("-A C -j user;-A C -j rest;-A user -s x -j DROP;-A rest -j REJECT", "-I C 2 OURS;"),
+            ("-P C DROP;-A C -j only;-A only -s x -j RETURN;-A only -j DROP", "-I C 2 OURS;"),
+            ("-P C DROP;-A C -i other -j ACCEPT;-A C OURS", ""),
+            ("-P C DROP;-A C OURS;-A C -s x -j DROP", "-D C OURS;-I C 2 OURS;"),
+            ("-A C -j DROP;-A C OURS", "-D C OURS;-I C 1 OURS;"),
+            ("-P C ACCEPT;-A C OURS", "-D C OURS;"),
+        ] {
+            let [text, expect] = [listing, expect].map(|it| it.replace(';', "\n").replace("OURS", ours));
+            assert_eq!(Table::read(&text).change("C", "b", &["-i b".into()]), expect, "{listing}");
+        }
+    }
+}
