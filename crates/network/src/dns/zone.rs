@@ -247,6 +247,10 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
         let alias = zone.record(&question.name, RData::CNAME(CNAME(target.clone())));
         return match question.kind {
             RecordType::CNAME | RecordType::ANY => zone.records(vec![alias]),
+            // As CoreDNS: it has no port to tell.
+            RecordType::SRV => {
+                zone.records(vec![zone.record(&question.name, RData::SRV(SRV::new(0, 100, 0, target)))])
+            }
             _ => Answer::Alias { record: Box::new(alias), target },
         };
     }
@@ -277,19 +281,21 @@ fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, 
         return zone.no_such_name();
     }
     let slices = zone.endpoints(namespace, name);
-    let named = slices
-        .iter()
-        .flat_map(|s| ready(s))
-        .flat_map(|e| addresses(e).into_iter().filter(|a| host_label(e, a) == label).collect::<Vec<_>>());
-    let found: Vec<IpAddr> = named.collect();
+    let named = slices.iter().flat_map(|s| hosts(s)).filter(|(own, _)| own == label);
+    let found: Vec<IpAddr> = named.map(|(_, address)| address).collect();
     if found.is_empty() {
         return zone.no_such_name();
+    }
+    if question.kind == RecordType::SRV {
+        let targets = endpoint_targets(zone, &service, Some(label), |_, _| true);
+        return srv_records(zone, question, &service, targets);
     }
     zone.records(zone.address_records(&question.name, found, question.kind))
 }
 
 /// `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc`: SRV records to the Service itself, or of a headless one to each of
-/// its endpoints; the targets' addresses come along.
+/// its endpoints; the targets' addresses come along. As with CoreDNS, the underscores may be missing, and the name has
+/// those addresses too.
 fn port_name(
     zone: &Zone,
     question: &Question,
@@ -298,16 +304,18 @@ fn port_name(
     protocol: &str,
     port: &str,
 ) -> Answer {
-    let (Some(protocol), Some(port)) = (protocol.strip_prefix('_'), port.strip_prefix('_')) else {
-        return zone.no_such_name();
-    };
+    let [protocol, port] = [protocol, port].map(|label| label.strip_prefix('_').unwrap_or(label));
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
     let targets = targets(zone, &service, |n, p| n == Some(port) && protocol_of(p) == protocol);
     if targets.is_empty() {
         return zone.no_such_name();
     }
     if !matches!(question.kind, RecordType::SRV | RecordType::ANY) {
-        return zone.no_data();
+        return zone.records(zone.address_records(
+            &question.name,
+            targets.into_values().flatten(),
+            question.kind,
+        ));
     }
     srv_records(zone, question, &service, targets)
 }
@@ -317,31 +325,43 @@ type Targets = BTreeMap<(String, u16), BTreeSet<IpAddr>>;
 
 /// Where the ports lead whose name and protocol are `wanted`.
 fn targets(zone: &Zone, service: &Service, wanted: impl Fn(Option<&str>, Option<&str>) -> bool) -> Targets {
-    let mut targets = Targets::new();
-    let ips = cluster_ips(service);
-    if !ips.is_empty() {
-        let ports = service_ports(service).filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
-        for number in ports.filter_map(|p| u16::try_from(p.port).ok()).take(MAX_TARGETS) {
-            targets.insert((String::new(), number), ips.iter().copied().collect());
-        }
-    } else if external_name(service).is_none() {
-        let (namespace, name) = key_of(&service.metadata);
-        let mut left = MAX_TARGETS;
-        for slice in zone.endpoints(namespace, name) {
-            let ports =
-                slice.ports.iter().flatten().filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
-            let numbers: Vec<u16> = ports.filter_map(|p| u16::try_from(p.port?).ok()).collect();
-            for endpoint in ready(&slice) {
-                for address in addresses(endpoint) {
-                    for number in numbers.iter().take(left) {
-                        targets.entry((host_label(endpoint, &address), *number)).or_default().insert(address);
-                    }
-                    left = left.saturating_sub(numbers.len());
-                }
+    if external_name(service).is_some() {
+        return Targets::new();
+    }
+    let ips = BTreeSet::from_iter(cluster_ips(service));
+    if ips.is_empty() {
+        return endpoint_targets(zone, service, None, wanted);
+    }
+    let ports = service_ports(service).filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
+    let numbers = ports.filter_map(|p| u16::try_from(p.port).ok()).take(MAX_TARGETS);
+    numbers.map(|number| ((String::new(), number), ips.clone())).collect()
+}
+
+/// The same of all ready endpoints, or of those with one label.
+fn endpoint_targets(
+    zone: &Zone,
+    service: &Service,
+    only: Option<&str>,
+    wanted: impl Fn(Option<&str>, Option<&str>) -> bool,
+) -> Targets {
+    let (namespace, name) = key_of(&service.metadata);
+    let (mut targets, mut left) = (Targets::new(), MAX_TARGETS);
+    for slice in zone.endpoints(namespace, name) {
+        let ports = slice.ports.iter().flatten().filter(|p| wanted(p.name.as_deref(), p.protocol.as_deref()));
+        let numbers: Vec<u16> = ports.filter_map(|p| u16::try_from(p.port?).ok()).collect();
+        for (label, address) in hosts(&slice).filter(|(label, _)| only.is_none_or(|only| only == label)) {
+            for number in numbers.iter().take(left) {
+                targets.entry((label.clone(), *number)).or_default().insert(address);
             }
+            left = left.saturating_sub(numbers.len());
         }
     }
     targets
+}
+
+/// Each ready address, with its label.
+fn hosts(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
+    ready(slice).flat_map(|e| addresses(e).into_iter().map(move |address| (host_label(e, &address), address)))
 }
 
 fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Targets) -> Answer {

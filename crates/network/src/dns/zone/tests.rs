@@ -140,12 +140,18 @@ fn ports() {
             "+ web-0.headless.n.svc.cluster.local. A 10.244.0.5",
         ],
     );
-    check("_http._tcp.dual.n.svc.cluster.local", A, NO_DATA);
+    check("_http._tcp.dual.n.svc.cluster.local", A, &["A 10.96.0.7"]);
+    check("_http._tcp.dual.n.svc.cluster.local", RecordType::MX, NO_DATA);
+    check("http.tcp.headless.n.svc.cluster.local", A, &["A 10.244.0.5", "A 10.244.0.6"]);
+    check("alias.n.svc.cluster.local", SRV, &["SRV 0 100 0 www.example.org."]);
+    for name in ["web-0.headless.n.svc.cluster.local.", "web-0.dual.n.svc.cluster.local."] {
+        check(name, SRV, &[&format!("SRV 0 100 8080 {name}"), "+ A 10.244.0.5"]);
+    }
     check("_tcp.dual.n.svc.cluster.local", SRV, NO_DATA);
     for missing in [
         "_http._udp.dual",
         "_gone._tcp.dual",
-        "http._tcp.dual",
+        "__http._tcp.dual",
         "_sctp.dual",
         "_http._tcp.alias",
         "_http._tcp.nobody",
