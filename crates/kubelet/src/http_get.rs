@@ -19,7 +19,6 @@ use url::{Position, Url};
 /// More of an answer is not read.
 const MAX_BODY: usize = 10 << 10;
 const MAX_REDIRECTS: usize = 10;
-const NO_TLS: &str = "the server does not speak TLS";
 
 /// Where to go.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,48 +122,68 @@ fn escaped(path: &str) -> String {
     apimachinery::percent::encode(path.as_bytes(), br"!#$%&'()*+,-./:;=?@[\]^_{|}~")
 }
 
-/// As [`get`], and once more without TLS and credentials if the server speaks none. Kubelets before 1.26 called every hook so.
-pub async fn get_or_plain(mut target: Target) -> Result<Answer, String> {
+/// Why there is no answer. Its text is what a probe's event shows.
+#[derive(Debug, thiserror::Error)]
+#[error("Get {url:?}: {cause}")]
+pub struct Error {
+    url: String,
+    cause: Cause,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Cause {
+    #[error("the server does not speak TLS")]
+    NoTls,
+    #[error("stopped after {MAX_REDIRECTS} redirects")]
+    Redirects,
+    #[error("{0}")]
+    Other(String),
+}
+
+/// As [`get`], and once more without TLS and credentials if the server speaks none; `fell_back` is told if that has helped. Kubelets
+/// before 1.26 called every hook so.
+pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Result<Answer, Error> {
     match get(target.clone()).await {
-        Err(error) if error.ends_with(NO_TLS) => {
+        Err(error) if error.cause == Cause::NoTls => {
             target.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
-            get(Target { https: false, ..target }).await.or(Err(error))
+            get(Target { https: false, ..target }).await.inspect(|_| fell_back()).or(Err(error))
         }
         answer => answer,
     }
 }
 
-/// Sends the request, and follows redirects within the host. It has no deadline. The text of an error is what a probe's event shows.
-pub async fn get(mut target: Target) -> Result<Answer, String> {
+/// Sends the request, and follows redirects within the host. It has no deadline.
+pub async fn get(mut target: Target) -> Result<Answer, Error> {
     for _ in 0..=MAX_REDIRECTS {
-        let answer = exchange(&target).await.map_err(|error| format!("Get {:?}: {error}", target.url()))?;
+        let answer = exchange(&target).await.map_err(|cause| Error { url: target.url(), cause })?;
         let location = answer.location.as_deref().filter(|_| (300..400).contains(&answer.status));
         match location.and_then(|location| target.redirected(location)) {
             Some(next) => target = next,
             None => return Ok(answer),
         }
     }
-    Err(format!("Get {:?}: stopped after {MAX_REDIRECTS} redirects", target.url()))
+    Err(Error { url: target.url(), cause: Cause::Redirects })
 }
 
-async fn exchange(target: &Target) -> Result<Answer, String> {
+async fn exchange(target: &Target) -> Result<Answer, Cause> {
     let address = target.authority();
     let stream = TcpStream::connect((target.host.as_str(), target.port))
         .await
-        .map_err(|e| format!("dial tcp {address}: connect: {}", go_error(&e)))?;
+        .map_err(|e| Cause::Other(format!("dial tcp {address}: connect: {}", go_error(&e))))?;
     if target.https {
-        let name = rustls::pki_types::ServerName::try_from(target.host.clone()).map_err(|e| e.to_string())?;
+        let name = rustls::pki_types::ServerName::try_from(target.host.clone())
+            .map_err(|e| Cause::Other(e.to_string()))?;
         let stream = TlsConnector::from(any_certificate()).connect(name, stream).await.map_err(tls_error)?;
-        send(target, stream).await
+        send(target, stream).await.map_err(Cause::Other)
     } else {
-        send(target, stream).await
+        send(target, stream).await.map_err(Cause::Other)
     }
 }
 
-fn tls_error(error: std::io::Error) -> String {
+fn tls_error(error: std::io::Error) -> Cause {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => NO_TLS.into(),
-        _ => error.to_string(),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => Cause::NoTls,
+        _ => Cause::Other(error.to_string()),
     }
 }
 
@@ -285,8 +304,9 @@ mod tests {
         });
         let headers = vec![("Authorization".into(), "secret".into()), ("X".into(), "kept".into())];
         let target = Target { https: true, host: "127.0.0.1".into(), port, path: "/".into(), headers };
-        assert!(get(target.clone()).await.unwrap_err().ends_with(NO_TLS));
-        let heard = get_or_plain(target).await.unwrap().body;
-        assert!(heard.contains("kept") && !heard.contains("secret"), "{heard}");
+        assert_eq!(get(target.clone()).await.unwrap_err().cause, Cause::NoTls);
+        let mut is_told = false;
+        let heard = get_or_plain(target, || is_told = true).await.unwrap().body;
+        assert!(is_told && heard.contains("kept") && !heard.contains("secret"), "{heard}");
     }
 }

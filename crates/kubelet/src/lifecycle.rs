@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use api::core::v1::{Container, LifecycleHandler, Pod};
 
+use crate::context::Context;
 use crate::http_get;
 use crate::images::describe;
 use crate::pod::spec;
 
 /// Runs a hook to its end. The error is for the container's status, never for events: it may hold secrets.
 pub async fn run(
-    client: &cri::Client,
+    context: &Context,
     id: &str,
     ip: &str,
     pod: &Pod,
@@ -21,7 +22,7 @@ pub async fn run(
     if let Some(exec) = &handler.exec {
         let command = exec.command.clone().unwrap_or_default();
         let shown = command.join(" ");
-        let answer = client.exec_sync(id, &command, Duration::ZERO).await;
+        let answer = context.runtime.client.exec_sync(id, &command, Duration::ZERO).await;
         let answer = answer
             .map_err(|e| format!("Exec lifecycle hook ([{shown}]) {whose}{}, message: \"\"", describe(&e)))?;
         if answer.exit_code != 0 {
@@ -37,8 +38,12 @@ pub async fn run(
         let path = action.path.as_deref().unwrap_or_default();
         let failed = |e: String| format!("HTTP lifecycle hook ({path}) {whose}{e}");
         let target = http_get::target(action, container, ip, "lifecycle").map_err(failed)?;
+        let fell_back = || {
+            let message = "the hook asks for HTTPS, but the server speaks only HTTP; it was called by that";
+            context.events.container(pod, &container.name, true, "LifecycleHTTPFallback", message);
+        };
         // Any answer will do, however late: a proxy gives it when it has drained.
-        http_get::get_or_plain(target).await.map(drop).map_err(failed)
+        http_get::get_or_plain(target, fell_back).await.map(drop).map_err(|e| failed(e.to_string()))
     } else if let Some(sleep) = &handler.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or_default())).await;
         Ok(())

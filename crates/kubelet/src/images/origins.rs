@@ -28,7 +28,7 @@ fn lines(path: &Path) -> io::Result<BTreeSet<String>> {
     }
 }
 
-/// Adds the lines that a file has not yet. In one write at its end, since another process may do the same.
+/// Adds the lines that a file has not yet, and syncs it. In one write at its end, since another process may do the same.
 fn add(path: &Path, new: &[String]) -> io::Result<()> {
     let old = lines(path)?;
     let mut text = String::new();
@@ -37,8 +37,12 @@ fn add(path: &Path, new: &[String]) -> io::Result<()> {
         text.push('\n');
         text.push_str(line);
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::File::options().create(true).append(true).open(path)?.write_all(text.as_bytes())
+    let Some(directory) = path.parent().filter(|_| !text.is_empty()) else { return Ok(()) };
+    fs::create_dir_all(directory)?;
+    let mut file = fs::File::options().create(true).append(true).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::File::open(directory)?.sync_all()
 }
 
 /// Tells the kubelet of `root_dir` that these names came from an archive: an image that bears one stays, even if it was

@@ -37,6 +37,17 @@ fn observed(containers: &[&str]) -> Observed {
 }
 
 fn make(pod: &Pod, old: &PodStatus, observed: &Observed, reasons: &Reasons, terminal: bool) -> PodStatus {
+    make_on(&["192.0.2.1".into()], pod, old, observed, reasons, terminal)
+}
+
+fn make_on(
+    host_ips: &[String],
+    pod: &Pod,
+    old: &PodStatus,
+    observed: &Observed,
+    reasons: &Reasons,
+    terminal: bool,
+) -> PodStatus {
     let ids: BTreeSet<String> = observed.running().map(|c| c.id.clone()).collect();
     status(&Input {
         pod,
@@ -44,7 +55,7 @@ fn make(pod: &Pod, old: &PodStatus, observed: &Observed, reasons: &Reasons, term
         observed,
         reasons,
         probed: &Probed { started: ids.clone(), ready: ids },
-        host_ips: &["192.0.2.1".into()],
+        host_ips,
         runtime: "containerd",
         terminal,
         verdict: None,
@@ -276,6 +287,9 @@ fn a_pod_on_the_hosts_network_follows_its_node() {
     let got = make(&pod, &old, &observed(&["a"]), &Reasons::new(), false);
     let ips: Vec<&str> = got.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).collect();
     assert_eq!(ips, ["192.0.2.1"]);
+    let both = ["fd01::1", "192.0.2.1"].map(String::from);
+    let got = make_on(&both, &pod, &old, &observed(&["a"]), &Reasons::new(), false);
+    assert_eq!(got.pod_ips.unwrap_or_default(), both.map(|ip| PodIP { ip }));
 }
 
 #[test]

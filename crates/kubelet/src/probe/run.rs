@@ -94,7 +94,7 @@ async fn http(target: http_get::Target, timeout: Duration) -> Done {
             300..=399 => Done::Warning(format!("Probe terminated redirects, Response body: {}", answer.body)),
             status => Done::Failure(format!("HTTP probe failed with statuscode: {status}")),
         },
-        Ok(Err(error)) => Done::Failure(error),
+        Ok(Err(error)) => Done::Failure(error.to_string()),
         Err(_) => Done::Failure(format!(
             "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         )),

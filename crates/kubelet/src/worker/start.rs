@@ -19,7 +19,7 @@ use crate::pod::observed::{Observed, State};
 use crate::pod::plan::Plan;
 use crate::pod::start_error::{Reason, StartError};
 use crate::pod::{cgroups, container, hosts, resources, sandbox, security, spec, status};
-use crate::volumes::{self, claims, mounts};
+use crate::volumes::{claims, mounts};
 
 /// What starting containers of one sandbox takes.
 struct Site {
@@ -245,7 +245,7 @@ impl Worker {
 
         if let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) {
             let ip = site.ips.first().cloned().unwrap_or_default();
-            if let Err(error) = lifecycle::run(client, &id, &ip, pod, container, hook).await {
+            if let Err(error) = lifecycle::run(&context, &id, &ip, pod, container, hook).await {
                 // Not the text itself: it may hold secrets.
                 context.events.container(pod, name, true, "FailedPostStartHook", "PostStartHook failed");
                 let now = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
@@ -294,7 +294,7 @@ impl Worker {
         let context = &self.context;
         let dir = context.pod_dir(spec::uid(pod));
         let facts = context.facts(site.ips.clone());
-        let files = volumes::env_files::read(container, &self.volumes)?;
+        let files = self.env_files(container).await?;
         let env = env::environment(pod, container, &site.sources, &files, &facts)?;
         let asked = container.volume_mounts.iter().flatten().any(mounts::wants_recursive);
         let can_recurse = asked

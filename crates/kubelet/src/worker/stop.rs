@@ -51,7 +51,7 @@ impl Worker {
         let hook = container.as_ref().and_then(|c| c.lifecycle.as_ref()?.pre_stop.clone());
         if let (Some(container), Some(hook)) = (&container, hook.filter(|_| grace > 0)) {
             let ip = self.ip_of(pod).await;
-            let running = lifecycle::run(&context.runtime.client, &seen.id, &ip, pod, container, &hook);
+            let running = lifecycle::run(context, &seen.id, &ip, pod, container, &hook);
             if let Ok(Err(error)) = tokio::time::timeout(limit, running).await {
                 tracing::warn!(pod = spec::full(pod), container = seen.name, "the preStop hook failed");
                 tracing::debug!("{error}");

@@ -9,6 +9,7 @@ use cri::v1;
 use kinds::volume_binding::claim_name;
 
 use super::Worker;
+use crate::pod::env_file::EnvFiles;
 use crate::pod::spec;
 use crate::volumes::used::Used;
 use crate::volumes::{self, atomic, claims, mounts, payload, setup};
@@ -19,6 +20,11 @@ impl Worker {
     async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = self.disk_turn.clone().lock_owned().await;
         linux::aside(move || (work(), turn).0).await
+    }
+
+    pub(super) async fn env_files(&self, container: &Container) -> Result<EnvFiles, String> {
+        let (container, all) = (container.clone(), self.volumes.clone());
+        self.on_disk(move || volumes::env_files::read(&container, &all)).await
     }
 
     /// Takes over the files that an earlier kubelet has written for a pod which still runs.
