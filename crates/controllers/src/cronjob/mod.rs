@@ -158,15 +158,13 @@ impl Controller {
         }
         let now = self.context.clock.now();
         let zone = &self.context.config.time_zone;
-        let (next, said) = plan::next(cron, status, zone, now);
+        let (next, said) = plan::next(cron, status, jobs, zone, now);
         for (event_type, reason, message) in said {
             self.recorder.event(cron, event_type, reason, message);
         }
         match next {
             Next::Rest => Ok(None),
             Next::Wait(wait) => Ok(Some(wait)),
-            // The end of that job brings the key back.
-            Next::Start(at) if plan::is_held_back(cron, status, jobs, at) => Ok(None),
             Next::Start(at) => {
                 self.begin(cron, status, at).await?;
                 let since = plan::last_start(cron, status).max(at);

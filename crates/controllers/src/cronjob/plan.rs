@@ -102,17 +102,19 @@ pub(crate) enum Next {
 pub(crate) fn next(
     cron: &CronJob,
     status: &CronJobStatus,
+    jobs: &[Arc<Job>],
     local: &TimeZone,
     now: Timestamp,
 ) -> (Next, Vec<Said>) {
     let mut said = Vec::new();
-    let decision = decide(cron, status, local, now, &mut said);
+    let decision = decide(cron, status, jobs, local, now, &mut said);
     (decision, said)
 }
 
 fn decide(
     cron: &CronJob,
     status: &CronJobStatus,
+    jobs: &[Arc<Job>],
     local: &TimeZone,
     now: Timestamp,
     said: &mut Vec<Said>,
@@ -175,12 +177,13 @@ fn decide(
         said.push((EventType::Normal, "JobAlreadyActive", message.into()));
         return wait();
     }
-    Next::Start(due.at)
+    // The end of that job brings the key back.
+    if is_held_back(cron, status, jobs, due.at) { Next::Rest } else { Next::Start(due.at) }
 }
 
 /// Whether `Forbid` holds the job of a time back for an earlier one whose start never got into the status. That is known by its
 /// name: one that a user has made from the CronJob has the same owner, and holds nothing back.
-pub(crate) fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp) -> bool {
+fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp) -> bool {
     let unrecorded = minute(last_start(cron, status)) + 1..minute(at);
     let prefix = format!("{}-", name(cron));
     let running = jobs.iter().filter(|job| surprises(status, job));

@@ -40,7 +40,7 @@ fn starts() {
     let check = |spec: Value, status: Value, now: &str, expect: Next, reasons: &[&str]| {
         let cron = cron(spec, status);
         let status = cron.status.clone().unwrap_or_default();
-        let (got, said) = next(&cron, &status, &TimeZone::UTC, at(now));
+        let (got, said) = next(&cron, &status, &[], &TimeZone::UTC, at(now));
         assert_eq!(got, expect, "{:?} {now}", cron.spec);
         assert_eq!(said.iter().map(|said| said.1).collect::<Vec<_>>(), reasons, "{:?} {now}", cron.spec);
     };
@@ -91,7 +91,7 @@ fn starts() {
 fn a_cron_job_without_a_zone_follows_the_local_one() {
     let cron = cron(json!({"schedule": "0 9 * * *"}), json!({}));
     let tokyo = cron::time_zone("Asia/Tokyo").unwrap();
-    let (got, _) = next(&cron, &CronJobStatus::default(), &tokyo, at("02T23:00:00"));
+    let (got, _) = next(&cron, &CronJobStatus::default(), &[], &tokyo, at("02T23:00:00"));
     assert_eq!(got, minutes(60));
 }
 
@@ -99,14 +99,14 @@ fn a_cron_job_without_a_zone_follows_the_local_one() {
 fn one_that_is_being_deleted_starts_nothing() {
     let mut cron = cron(json!({}), json!({}));
     cron.metadata.deletion_timestamp = Some(api::meta::v1::Time(at("02T09:59:00")));
-    let (got, _) = next(&cron, &CronJobStatus::default(), &TimeZone::UTC, at("02T10:00:00"));
+    let (got, _) = next(&cron, &CronJobStatus::default(), &[], &TimeZone::UTC, at("02T10:00:00"));
     assert_eq!(got, Next::Rest);
 }
 
 #[test]
 fn messages() {
     let check = |spec: Value, now: &str, expect: &str| {
-        let (_, said) = next(&cron(spec, json!({})), &CronJobStatus::default(), &TimeZone::UTC, at(now));
+        let (_, said) = next(&cron(spec, json!({})), &CronJobStatus::default(), &[], &TimeZone::UTC, at(now));
         assert_eq!(said.first().map(|said| said.2.as_str()), Some(expect));
     };
     check(
