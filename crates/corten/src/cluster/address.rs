@@ -33,7 +33,7 @@ fn all() -> Option<Vec<Own>> {
 }
 
 /// The one that was `kept`, while the machine has it; else that of the default route, or the first that others could reach.
-fn plan(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<IpAddr> {
+fn choose(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<IpAddr> {
     let usable =
         || all.iter().filter(|own| own.is_up && !own.address.is_loopback() && !own.address.is_link_local());
     let chosen = (all.iter().find(|own| Some(own.address.into()) == kept))
@@ -49,21 +49,41 @@ fn makeshift(ranges: Ranges) -> IpAddr {
 
 /// For a new cluster.
 pub fn first(ranges: Ranges) -> IpAddr {
-    plan(None, &all().unwrap_or_default(), routing::way_out().as_deref()).unwrap_or(makeshift(ranges))
+    choose(None, &all().unwrap_or_default(), routing::table().way_out.as_deref()).unwrap_or(makeshift(ranges))
 }
 
-/// Where a cluster has to move, if it has to. `unasked`: nobody has started it. Then only the default route counts, or a pause of the
-/// Wi-Fi would leave it with the address of some tunnel for good.
-pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpAddr> {
-    let (old, makeshift) = (kept.advertise_address, makeshift(kept.ranges));
+#[derive(Clone, Copy)]
+struct Standing {
+    address: IpAddr,
+    makeshift: IpAddr,
+    is_given: bool,
+    has_invited: bool,
+    /// Nobody has started the cluster. Then only the default route counts, or a pause of the Wi-Fi would leave it with the address of
+    /// some tunnel for good.
+    unasked: bool,
+}
+
+fn plan(standing: Standing, mut all: Vec<Own>, way_out: Option<&str>) -> Option<IpAddr> {
+    let Standing { address: old, makeshift, is_given, has_invited, unasked } = standing;
     // Other nodes know no other address. One of IPv6 can only have been given.
-    if kept.address_given || old.is_ipv6() || (old != makeshift && directory.has_invited()) {
+    if is_given || old.is_ipv6() || (old != makeshift && has_invited) {
         return None;
     }
-    let (mut all, way_out) = (all()?, routing::way_out());
-    all.retain(|own| !unasked || own.address == old || Some(&own.interface) == way_out.as_ref());
-    let new = plan((old != makeshift).then_some(old), &all, way_out.as_deref());
+    all.retain(|own| !unasked || own.address == old || Some(own.interface.as_str()) == way_out);
+    let new = choose((old != makeshift).then_some(old), &all, way_out);
     Some(new.unwrap_or(makeshift)).filter(|new| *new != old)
+}
+
+/// Where a cluster has to move, if it has to. `unasked`: nobody has started it.
+pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpAddr> {
+    let standing = Standing {
+        address: kept.advertise_address,
+        makeshift: makeshift(kept.ranges),
+        is_given: kept.address_given,
+        has_invited: directory.has_invited(),
+        unasked,
+    };
+    plan(standing, all()?, routing::table().way_out.as_deref())
 }
 
 /// Whether a cluster goes by an address that the machine neither has nor gets with its bridge.
@@ -111,8 +131,31 @@ mod tests {
         for (kept, way_out, expect) in
             [(None, None, 3), (None, Some("br-lan"), 4), (Some(2), Some("eth0"), 2), (Some(9), None, 3)]
         {
-            assert_eq!(plan(kept.map(ip), &all, way_out), Some(ip(expect)), "{kept:?} {way_out:?}");
+            assert_eq!(choose(kept.map(ip), &all, way_out), Some(ip(expect)), "{kept:?} {way_out:?}");
         }
-        assert_eq!(plan(Some(ip(9)), &all[..2], None), None);
+        assert_eq!(choose(Some(ip(9)), &all[..2], None), None);
+    }
+
+    #[test]
+    fn when_a_cluster_moves() {
+        let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
+        let gone = Standing {
+            address: ip(9),
+            makeshift: ip(1),
+            is_given: false,
+            has_invited: false,
+            unasked: false,
+        };
+        let check = |standing, way_out, expect: Option<u8>| {
+            let all = vec![Own { interface: "tun0".into(), address: [10, 0, 0, 2].into(), is_up: true }];
+            assert_eq!(plan(standing, all, way_out), expect.map(ip));
+        };
+        check(gone, None, Some(2));
+        check(Standing { unasked: true, ..gone }, None, Some(1));
+        check(Standing { unasked: true, ..gone }, Some("tun0"), Some(2));
+        check(Standing { unasked: true, address: ip(2), ..gone }, None, None);
+        check(Standing { is_given: true, ..gone }, None, None);
+        check(Standing { has_invited: true, ..gone }, None, None);
+        check(Standing { has_invited: true, address: ip(1), ..gone }, None, Some(2));
     }
 }

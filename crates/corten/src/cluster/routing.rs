@@ -9,22 +9,20 @@ pub struct Route {
     interface: String,
 }
 
-/// The kernel's IPv4 routes, the default one left out.
-pub fn table() -> Vec<Route> {
-    all().into_iter().filter(|route| route.range.prefix != 0).collect()
+/// The kernel's IPv4 routes.
+pub struct Table {
+    /// All but the default ones.
+    pub routes: Vec<Route>,
+    /// The interface of the default route.
+    pub way_out: Option<String>,
 }
 
-/// The interface of the default route. Of several the kernel lists the best first.
-pub fn way_out() -> Option<String> {
-    all().into_iter().find(|route| route.range.prefix == 0).map(|route| route.interface)
-}
-
-fn all() -> Vec<Route> {
+pub fn table() -> Table {
     parse(&std::fs::read_to_string("/proc/net/route").unwrap_or_default())
 }
 
-fn parse(table: &str) -> Vec<Route> {
-    table
+fn parse(table: &str) -> Table {
+    let (defaults, routes): (Vec<Route>, _) = table
         .lines()
         .skip(1)
         .filter_map(|line| {
@@ -34,7 +32,9 @@ fn parse(table: &str) -> Vec<Route> {
             let range = Range { address: address.into(), prefix: mask.count_ones() as u8 };
             Some(Route { range, interface })
         })
-        .collect()
+        .partition(|route| route.range.prefix == 0);
+    // Of several the kernel lists the best first.
+    Table { routes, way_out: defaults.into_iter().next().map(|route| route.interface) }
 }
 
 /// What to tell the user if another cluster has a part of these ranges. One that is made while this one is down cannot
@@ -62,8 +62,10 @@ mod tests {
                      eth0\t00000000\t0102A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
                      cni0\t0000F40A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
                      junk\n";
-        let got: Vec<String> = parse(table).iter().map(|r| format!("{} {}", r.interface, r.range)).collect();
-        assert_eq!(got, ["eth0 0.0.0.0/0", "cni0 10.244.0.0/16"]);
+        let got: Vec<String> =
+            parse(table).routes.iter().map(|r| format!("{} {}", r.interface, r.range)).collect();
+        assert_eq!(got, ["cni0 10.244.0.0/16"]);
+        assert_eq!(parse(table).way_out.as_deref(), Some("eth0"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 
 use super::directory::{Directory, FORMAT, Settings, default_domain};
 use super::{address, ranges, routing};
-use crate::commands::up::{Flags, has_moved};
+use crate::commands::up::Flags;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 
@@ -55,7 +55,7 @@ pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> 
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
-    let taken: Vec<_> = routing::table().iter().map(|route| route.range).collect();
+    let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
     let ranges = ranges::plan(flags.cluster_cidr, flags.service_cluster_ip_range, &taken)?;
     let node_name = match &flags.node_name {
         Some(name) => name.clone(),
@@ -192,7 +192,7 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
     if let Some(address) = flags.node_ip {
         (settings.advertise_address, settings.address_given) = (address, true);
-    } else if let Some(address) = address::next(directory, kept, has_moved()) {
+    } else if let Some(address) = address::next(directory, kept, flags.moved) {
         settings.advertise_address = address;
     }
     settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());

@@ -91,6 +91,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         snapshot_dir: None,
         encryption_provider_config: None,
         etcd: Default::default(),
+        moved: false,
     };
     // Before anything is written: an invitation that is refused must not take the place of the node's own.
     let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;

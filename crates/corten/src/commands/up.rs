@@ -34,10 +34,6 @@ pub fn is_detached() -> bool {
 /// Marks a start that the process has made itself, for another address.
 const MOVED: &str = "CORTEN_MOVED";
 
-pub fn has_moved() -> bool {
-    std::env::var_os(MOVED).is_some()
-}
-
 #[derive(Args, Clone, Debug)]
 pub struct Flags {
     #[command(flatten)]
@@ -105,6 +101,9 @@ pub struct Flags {
     pub v: u8,
     #[command(flatten, next_help_heading = "Eviction, kept once given")]
     pub eviction: EvictionFlags,
+    /// Nobody has asked for this start: the node's address has gone.
+    #[arg(skip = std::env::var_os(MOVED).is_some())]
+    pub moved: bool,
 }
 
 /// From what a renewal takes on a busy machine up to the life of the authority that signs.
@@ -265,7 +264,7 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
     let settings = settings::decide(directory, flags)?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::answers)?;
     if let Some(clash) =
-        routing::clash(settings.ranges, &network::cni::names(&directory.root), &routing::table())
+        routing::clash(settings.ranges, &network::cni::names(&directory.root), &routing::table().routes)
     {
         progress.say(&clash);
     }
@@ -281,7 +280,7 @@ fn serve(flags: &Flags, directory: &Directory) -> Result<ExitCode> {
         let told = CancellationToken::new();
         tokio::spawn(cancel_on_signal(told.clone()));
         let shutdown = told.child_token();
-        let cluster = wiring::cluster::start(directory, &settings, &progress, &shutdown).await?;
+        let cluster = wiring::cluster::start(directory, &settings, flags.moved, &progress, &shutdown).await?;
         drop(turn);
         let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
         if !shutdown.is_cancelled() {

@@ -33,16 +33,17 @@ pub struct Cluster {
 }
 
 /// Starts all parts and waits until the node is Ready, or until `shutdown`. When one does not start, those that
-/// did are stopped.
+/// did are stopped. `moved`: it starts again by itself, for another address.
 pub async fn start(
     directory: &Directory,
     settings: &Settings,
+    moved: bool,
     progress: &Progress,
     shutdown: &CancellationToken,
 ) -> Result<Cluster> {
     let parts = TaskTracker::new();
     let started = match &settings.server {
-        None => begin(directory, settings, progress, &parts, shutdown).await,
+        None => begin(directory, settings, moved, progress, &parts, shutdown).await,
         Some(server) => join(directory, settings, server, progress, &parts, shutdown).await,
     };
     if started.is_err() {
@@ -56,6 +57,7 @@ pub async fn start(
 async fn begin(
     directory: &Directory,
     settings: &Settings,
+    moved: bool,
     progress: &Progress,
     parts: &TaskTracker,
     shutdown: &CancellationToken,
@@ -75,7 +77,7 @@ async fn begin(
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
     let of_kubelets = certificates::tls::Authorities::new(&bundle.authority.certificate)?;
-    let mut kubeconfigs = Kubeconfigs::new(directory, settings);
+    let mut kubeconfigs = Kubeconfigs::new(directory, settings, moved);
     kubeconfigs.write(&bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 

@@ -9,18 +9,25 @@ use crate::certificates::rotate::Bundle;
 use crate::certificates::store::write_file;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, kubeconfig};
-use crate::commands::up::has_moved;
 
+#[derive(Default)]
 pub struct Kubeconfigs {
     paths: Vec<PathBuf>,
     server: String,
     written: String,
+    /// Changes outlast this start too, since nobody has asked for it.
+    moved: bool,
 }
 
 impl Kubeconfigs {
-    pub fn new(directory: &Directory, settings: &Settings) -> Self {
+    pub fn new(directory: &Directory, settings: &Settings, moved: bool) -> Self {
         let paths = std::iter::once(directory.admin_conf()).chain(settings.kubeconfig.clone()).collect();
-        Self { paths, server: format!("https://127.0.0.1:{}", settings.secure_port), written: String::new() }
+        Self {
+            paths,
+            server: format!("https://127.0.0.1:{}", settings.secure_port),
+            written: String::new(),
+            moved,
+        }
     }
 
     /// Writes them if a certificate is another than last time: until then, what somebody has changed in them stays. A file that
@@ -38,7 +45,7 @@ impl Kubeconfigs {
 
     fn write_text(&mut self, text: String) -> Result<()> {
         for path in self.paths.iter().filter(|_| text != self.written) {
-            if has_moved() && has_credentials(path, &text) {
+            if self.moved && has_credentials(path, &text) {
                 continue;
             }
             let before = std::fs::symlink_metadata(path)
@@ -77,8 +84,7 @@ mod tests {
         let (path, theirs) = (directory.path().join("config"), directory.path().join("theirs"));
         std::fs::write(&theirs, "").unwrap();
         std::fs::hard_link(&theirs, directory.path().join("config.new")).unwrap();
-        let mut files =
-            Kubeconfigs { paths: vec![path.clone()], server: String::new(), written: String::new() };
+        let mut files = Kubeconfigs { paths: vec![path.clone()], ..Kubeconfigs::default() };
         files.write_text("key".to_owned()).unwrap();
         assert_eq!(std::fs::read_to_string(&theirs).unwrap(), "");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "key");
@@ -88,8 +94,7 @@ mod tests {
     fn changes_stay_until_a_renewal() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config");
-        let mut files =
-            Kubeconfigs { paths: vec![path.clone()], server: String::new(), written: String::new() };
+        let mut files = Kubeconfigs { paths: vec![path.clone()], ..Kubeconfigs::default() };
         let mut after = |text: &str| {
             files.write_text(text.to_owned()).unwrap();
             std::fs::read_to_string(&path).unwrap()
@@ -99,5 +104,19 @@ mod tests {
         assert_eq!(after("first"), "edited");
         assert_eq!(after("renewed"), "renewed");
         assert!(is_meant(&path, 4711) && !is_meant(Path::new("/tmp/config"), 4711));
+    }
+
+    #[test]
+    fn changes_outlast_a_move_but_no_other_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config");
+        for (moved, text, stays) in
+            [(true, "key-data: AA", true), (true, "key-data: BB", false), (false, "key-data: AA", false)]
+        {
+            std::fs::write(&path, "key-data: AA\nedited").unwrap();
+            let mut files = Kubeconfigs { paths: vec![path.clone()], moved, ..Kubeconfigs::default() };
+            files.write_text(text.to_owned()).unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap() != text, stays, "{moved} {text}");
+        }
     }
 }
