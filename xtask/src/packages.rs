@@ -24,7 +24,6 @@ pub const CLUSTER: &[Package] = &[
     package("containernetworking-plugins", "/usr/lib/cni/bridge", "connects pods to the node's bridge"),
     package("nftables", "/usr/sbin/nft", "Service addresses and masquerading"),
     package("iptables", "/usr/sbin/iptables", "host ports of pods"),
-    package("conntrack", "/usr/sbin/conntrack", "takes UDP clients off pods that have gone"),
 ];
 
 /// What the sample application is made of.

@@ -1,10 +1,13 @@
 //! The kernel's table of connections: its settings, and forgetting flows whose translation is out of date.
 //!
 //! A UDP "connection" has no end, so a client that keeps sending holds on to an old translation for ever;
-//! when the target is gone, its entries must be deleted. This uses the `conntrack` program.
+//! when the target is gone, its entries must be deleted.
 
-use crate::{Error, Result, nftables, program, sysctl};
-use std::net::IpAddr;
+mod flows;
+
+pub use flows::{Flow, forget_udp};
+
+use crate::{Error, Result, nftables, sysctl};
 use std::{fs, io};
 
 const BUCKETS: &str = "/sys/module/nf_conntrack/parameters/hashsize";
@@ -33,32 +36,6 @@ pub fn grow_table(buckets: u64) -> Result<()> {
         if has < buckets { fs::write(BUCKETS, buckets.to_string()) } else { Ok(()) }
     };
     grow().map_err(|e| Error::new(format!("raising {BUCKETS} to {buckets}"), e))
-}
-
-/// Flows to forget; each field that is given must match.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Flows {
-    /// Flows of IPv6, not those of IPv4.
-    pub ipv6: bool,
-    /// Where the client sent its packets.
-    pub destination: Option<IpAddr>,
-    pub destination_port: Option<u16>,
-    /// Where they were translated to.
-    pub translated_to: Option<IpAddr>,
-}
-
-/// Forgets the UDP flows that match.
-pub async fn forget_udp(flows: &Flows) -> Result<()> {
-    let mut line = format!("-D -f {} -p udp", if flows.ipv6 { "ipv6" } else { "ipv4" });
-    line.extend(flows.destination.map(|address| format!(" --orig-dst {address}")));
-    line.extend(flows.destination_port.map(|port| format!(" --orig-port-dst {port}")));
-    line.extend(flows.translated_to.map(|address| format!(" --dst-nat {address}")));
-    let doing = format!("forgetting the UDP flows {flows:?}");
-    match program::output(("conntrack", "conntrack"), &Vec::from_iter(line.split(' ')), "", &doing).await {
-        // It counts "nothing matched" as failure.
-        Err(error) if error.chain().contains(" 0 flow entries") => Ok(()),
-        deleted => deleted.map(drop),
-    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub use config::{Config, NodePortAddresses};
 pub use conntrack::Conntrack;
 pub use health::Health;
 pub use health_checks::{HealthCheck, HealthChecks};
-pub use plan::{Node, plan, stale_flows};
+pub use plan::{Node, plan};
 pub use run::{Handle, Proxy, cleanup};
 pub use services::{Endpoint, Policy, Protocol, ServicePort, observe};
 pub use tables::{Check, Tables};

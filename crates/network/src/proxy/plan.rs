@@ -18,10 +18,9 @@
 use super::ruleset::{Chain, Ruleset, Set, Table};
 use super::services::{Endpoint, Policy, Protocol, ServicePort};
 use super::{Config, NodePortAddresses};
-use linux::conntrack::Flows;
 use linux::netlink::Prefix;
 use linux::nftables::Family;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// What the rules depend on beside Services: facts of our own Node.
@@ -358,69 +357,6 @@ fn element(table: &mut Table, set: &str, key: String, verdict: String) {
     if let Some(set) = table.sets.get_mut(set) {
         set.elements.entry(key).or_insert(verdict);
     }
-}
-
-/// UDP flows that must be forgotten after going from `old` to `new`: those to endpoints that may no longer be
-/// used, and those to addresses and ports that led nowhere until now. Hints do not count: an endpoint that is
-/// no longer preferred still answers.
-pub fn stale_flows(old: &[ServicePort], new: &[ServicePort]) -> BTreeSet<Flows> {
-    let (old, new) = (udp_ports(old), udp_ports(new));
-    // One that drains serves the policy Local for longer than the policy Cluster.
-    let policies: [fn(&ServicePort) -> Policy; 3] = [|_| Policy::Cluster, |p| p.internal, |p| p.external];
-    policies.into_iter().flat_map(|policy| stale_under(policy, &old, &new)).collect()
-}
-
-/// By cluster IP, port, namespace and name.
-type UdpPorts<'a> = BTreeMap<(IpAddr, u16, &'a str, &'a str), &'a ServicePort>;
-
-fn udp_ports(ports: &[ServicePort]) -> UdpPorts<'_> {
-    let udp = ports.iter().filter(|p| p.protocol == Protocol::Udp);
-    udp.map(|p| ((p.cluster_ip, p.port, p.namespace.as_str(), p.service.as_str()), p)).collect()
-}
-
-fn stale_under<'a>(
-    policy: fn(&ServicePort) -> Policy,
-    old: &UdpPorts<'a>,
-    new: &UdpPorts<'a>,
-) -> BTreeSet<Flows> {
-    let addresses = |port: &ServicePort| -> BTreeSet<(IpAddr, u16)> {
-        port.usable(policy(port)).iter().map(|e| (e.address, e.port)).collect()
-    };
-    let mut flows = BTreeSet::new();
-    for (key, port) in old {
-        let now = new.get(key).map(|p| addresses(p)).unwrap_or_default();
-        for (address, _) in addresses(port).difference(&now) {
-            for number in [port.port, port.node_port].into_iter().filter(|n| *n != 0) {
-                flows.insert(Flows {
-                    ipv6: address.is_ipv6(),
-                    destination: None,
-                    destination_port: Some(number),
-                    translated_to: Some(*address),
-                });
-            }
-        }
-    }
-    let open =
-        |port: &ServicePort| if addresses(port).is_empty() { BTreeSet::new() } else { entrances(port) };
-    for (key, port) in new.iter().filter(|(key, port)| old.get(*key) != Some(*port)) {
-        let before = old.get(key).map(|p| open(p)).unwrap_or_default();
-        flows.extend(open(port).difference(&before).cloned());
-    }
-    flows
-}
-
-/// The flows to each address of a port, and to its node port.
-fn entrances(port: &ServicePort) -> BTreeSet<Flows> {
-    let to = |destination: Option<IpAddr>, number: u16| Flows {
-        ipv6: port.cluster_ip.is_ipv6(),
-        destination,
-        destination_port: Some(number),
-        translated_to: None,
-    };
-    let addresses =
-        std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
-    let node_port = (port.node_port != 0).then(|| to(None, port.node_port));
-    addresses.map(|address| to(Some(*address), port.port)).chain(node_port).collect()
 }
 
 mod affinity;

@@ -5,7 +5,7 @@ use super::health_checks::{self, HealthChecks};
 use super::services::{ServicePort, observe};
 use super::stale::Stale;
 use super::tables::{Check, Tables};
-use super::{Config, Node, NodePortAddresses, plan, stale_flows};
+use super::{Config, Node, NodePortAddresses, plan};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
@@ -13,7 +13,7 @@ use client::exposition::Samples;
 use client::{Event, Informer, ListParams, SharedInformers};
 use linux::netlink::Netlink;
 use linux::nftables::{self, Family};
-use linux::sysctl;
+use linux::{conntrack, sysctl};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,8 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Stale flows that a round forgets. Others wait until there is nothing else to do.
-const FLOWS_PER_ROUND: usize = 64;
 const NEVER: Duration = Duration::from_secs(86_400 * 365);
 
 /// A proxy that is ready to run.
@@ -184,12 +182,11 @@ impl Proxy {
 
     async fn follow(&self, shutdown: &CancellationToken) {
         let mut tables = Tables::new();
-        let mut known: Vec<ServicePort> = Vec::new();
-        let mut stale = Stale::default();
+        let mut flows = UdpFlows::default();
         let mut check_at = Instant::now() + self.config.sync_period;
         let mut sweep_at = Instant::now() + NEVER;
         loop {
-            let synced = self.sync(&mut tables, &mut known, &mut stale).await;
+            let synced = self.sync(&mut tables, &mut flows).await;
             let now = Instant::now();
             let retry_at = if synced { now + NEVER } else { now + RETRY_AFTER };
             if tables.has_retired() {
@@ -225,7 +222,6 @@ impl Proxy {
                     // After the timers, or changes that never pause would keep those from their turn.
                     () = self.handle.state.changed.notified() => break,
                     () = sleep_until(retry_at) => break,
-                    () = std::future::ready(()), if !stale.is_empty() => stale.forget(1).await,
                 }
             }
         }
@@ -246,7 +242,7 @@ impl Proxy {
     }
 
     /// One round: read, plan, apply. `false` when it has to be tried again.
-    async fn sync(&self, tables: &mut Tables, known: &mut Vec<ServicePort>, stale: &mut Stale) -> bool {
+    async fn sync(&self, tables: &mut Tables, flows: &mut UdpFlows) -> bool {
         let state = &self.handle.state;
         state.progress().begin(Instant::now());
         let slices = self.handle.with_own(self.slices.store().list());
@@ -261,16 +257,9 @@ impl Proxy {
                 state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
                 let endpoints: usize = ports.iter().map(|p| p.endpoints.len()).sum();
                 state.endpoints.store(endpoints as u64, Ordering::Relaxed);
-                let mut flows = stale_flows(known, &ports);
-                if tables.take_replaced() {
-                    // A flow that began without rules leads nowhere, and each of its packets keeps it alive.
-                    flows.extend(stale_flows(&[], &ports));
-                }
-                stale.add(flows);
-                stale.forget(FLOWS_PER_ROUND).await;
                 state.progress().applied(Instant::now());
-                *known = ports;
-                let told = self.tell_health_checks(&node, known).await;
+                let told = self.tell_health_checks(&node, &ports).await;
+                flows.follow(ports, tables.take_replaced()).await;
                 told.inspect_err(|error| {
                     warn("the addresses for health checks could not be read; trying again", error)
                 })
@@ -289,8 +278,7 @@ impl Proxy {
         if matches!(self.config.node_ports, NodePortAddresses::Within(_))
             && ports.iter().any(|port| port.health_check_port != 0)
         {
-            let netlink = Netlink::connect()?;
-            machine = netlink.addresses().await?.iter().map(|own| own.prefix.address).collect();
+            machine = own_addresses().await?;
         }
         self.handle.state.health_checks.send_replace(health_checks::plan(
             &self.config,
@@ -314,6 +302,35 @@ impl Proxy {
             warn("node ports will not answer on 127.0.0.1", &error);
         }
     }
+}
+
+/// What the kernel's UDP flows were last held against.
+#[derive(Default)]
+struct UdpFlows {
+    ports: Vec<ServicePort>,
+    /// Then the next round looks at those of every Service. None is begun for it: the kernel may lack `nf_conntrack_netlink`.
+    has_failed: bool,
+}
+
+impl UdpFlows {
+    async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool) {
+        let old = std::mem::replace(&mut self.ports, ports);
+        let Some(stale) = Stale::plan(&old, &self.ports, replaced || self.has_failed) else { return };
+        let forgotten = match own_addresses().await {
+            Ok(machine) => conntrack::forget_udp(move |flow| stale.contains(flow, &machine)).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &forgotten
+            && !self.has_failed
+        {
+            warn("UDP clients may stay with endpoints that have gone", error);
+        }
+        self.has_failed = forgotten.is_err();
+    }
+}
+
+async fn own_addresses() -> linux::Result<Vec<IpAddr>> {
+    Ok(Netlink::connect()?.addresses().await?.iter().map(|own| own.prefix.address).collect())
 }
 
 fn facts(node: &ApiNode) -> Node {

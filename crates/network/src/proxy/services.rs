@@ -144,7 +144,7 @@ pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &
     ports
 }
 
-fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
+pub(super) fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
     (&p.namespace, &p.service, p.cluster_ip.is_ipv6(), p.protocol, p.port)
 }
 

@@ -1,36 +1,75 @@
-//! UDP flows that are yet to be forgotten. Each takes a run of `conntrack`, and one Service can ask for a hundred
-//! thousand: the rules of the others must not wait for that.
+//! Which UDP flows are forgotten after a change: those to a Service that lead to no endpoint which serves. As upstream, and as with
+//! TCP, a client stays with one that only a policy, a hint or its termination keeps new clients from.
 
-use linux::conntrack::{self, Flows};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
-/// Beyond so many the oldest are given up.
-const MOST: usize = 100_000;
+use linux::conntrack::Flow;
 
-/// The newest come first, so that a small change does not wait behind a large one.
+use super::services::{Protocol, ServicePort, key};
+
+/// By address and port; a node port has the unspecified address of its family.
+pub(super) struct Stale(BTreeMap<SocketAddr, Entrance>);
+
 #[derive(Default)]
-pub(super) struct Stale(VecDeque<Flows>);
+struct Entrance {
+    has_changed: bool,
+    /// Of each Service that has it and has endpoints: several may name one external address.
+    serving: Vec<Arc<BTreeSet<SocketAddr>>>,
+}
 
 impl Stale {
-    pub(super) fn add(&mut self, flows: BTreeSet<Flows>) {
-        for one in flows.into_iter().rev() {
-            self.0.push_front(one);
+    /// After going from `old` to `new`; `None` if no flow can be. If the rules were `replaced`, anything may have been there before:
+    /// a flow that began without rules leads nowhere, and each of its packets keeps it alive.
+    pub(super) fn plan(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> Option<Stale> {
+        let [old, new] = [old, new].map(|ports| {
+            BTreeMap::from_iter(ports.iter().filter(|p| p.protocol == Protocol::Udp).map(|p| (key(p), p)))
+        });
+        let mut all = BTreeMap::<SocketAddr, Entrance>::new();
+        for (_, port) in old.iter().chain(&new).filter(|(key, _)| replaced || old.get(key) != new.get(key)) {
+            entrances(port).for_each(|at| all.entry(at).or_default().has_changed = true);
         }
-        self.0.truncate(MOST);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Forgets up to `count`. After a failure all are given up: the program may be missing.
-    pub(super) async fn forget(&mut self, count: usize) {
-        for _ in 0..count {
-            let Some(flows) = self.0.pop_front() else { return };
-            if let Err(error) = conntrack::forget_udp(&flows).await {
-                tracing::warn!(error = %error.chain(), "old UDP flows could not be forgotten");
-                self.0.clear();
+        if all.is_empty() {
+            return None;
+        }
+        for port in new.values() {
+            let serving = port.endpoints.iter().filter(|e| e.ready || e.draining);
+            let serving = Arc::new(BTreeSet::from_iter(serving.map(|e| SocketAddr::new(e.address, e.port))));
+            if !serving.is_empty() {
+                entrances(port).for_each(|at| all.entry(at).or_default().serving.push(serving.clone()));
             }
         }
+        Some(Stale(all))
+    }
+
+    /// `machine`: its addresses. What goes untranslated to any other has nothing to do with our node port of that number.
+    pub(super) fn contains(&self, Flow { destination, target }: Flow, machine: &[IpAddr]) -> bool {
+        let address = destination.ip();
+        let is_here = || target != destination || address.is_loopback() || machine.contains(&address);
+        let of_node = self.0.get(&node_port(address, destination.port())).filter(|_| is_here());
+        // As in the rules: the first that has endpoints.
+        let entrance =
+            self.0.get(&destination).into_iter().chain(of_node).min_by_key(|it| it.serving.is_empty());
+        entrance.filter(|it| it.has_changed).is_some_and(|it| match it.serving.as_slice() {
+            // What was never translated may be somebody else's, and has nowhere better to go.
+            [] => target != destination,
+            serving => !serving.iter().any(|endpoints| endpoints.contains(&target)),
+        })
+    }
+}
+
+fn entrances(port: &ServicePort) -> impl Iterator<Item = SocketAddr> {
+    let addresses =
+        std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
+    let of_node = (port.node_port != 0).then(|| node_port(port.cluster_ip, port.node_port));
+    addresses.map(|address| SocketAddr::new(*address, port.port)).chain(of_node)
+}
+
+fn node_port(family_of: IpAddr, port: u16) -> SocketAddr {
+    if family_of.is_ipv4() {
+        (Ipv4Addr::UNSPECIFIED, port).into()
+    } else {
+        (Ipv6Addr::UNSPECIFIED, port).into()
     }
 }

@@ -246,6 +246,33 @@ fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
 }
 
 #[test]
+fn a_udp_client_follows_the_endpoints() {
+    if !root_or_skip("UDP across a change of endpoints") {
+        return;
+    }
+    let world = World::new(2);
+    let run = async || {
+        let api = Api::default();
+        let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}]);
+        api.set("services", &*service("n", "dns", json!({"clusterIP": "10.96.0.9", "ports": ports})));
+        start_proxy(&api, proxy::Config::new("here")).await;
+        let socket = tokio::net::UdpSocket::bind("10.244.3.1:0").await.unwrap();
+        for (pod, name) in world.pods.iter().zip(["pod0", "pod1"]) {
+            api.set("endpointslices", &*slice("n", "dns", &[pod.address.to_string()]));
+            let answered = async || {
+                let mut answer = [0; 64];
+                // Refused until there is an endpoint.
+                let _ = socket.send_to(b"who", "10.96.0.9:53").await;
+                let _ = tokio::time::timeout(Duration::from_millis(200), socket.recv(&mut answer)).await;
+                answer.starts_with(name.as_bytes())
+            };
+            until(name, answered).await;
+        }
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
 fn pods_send_no_longer_packets_than_the_machine() {
     if !root_or_skip("a narrow link") {
         return;

@@ -1,7 +1,9 @@
 use super::*;
 use crate::proxy::observe;
 use crate::proxy::ruleset::{self, diff, replace};
+use crate::proxy::stale::Stale;
 use crate::testing::{service, slice};
+use linux::conntrack::Flow;
 use tree::{Value, json};
 
 fn config() -> Config {
@@ -168,7 +170,7 @@ fn hints_leave_the_local_policy_and_udp_flows_alone() {
     let rules = particulars(&plan(&config(), &node(), &hinted(local.clone(), &endpoints)));
     check(local, &[x], &rules);
     let udp = with(cluster_ip(), json!({"ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]}));
-    assert!(stale_flows(&ports(udp.clone(), &[x, y]), &hinted(udp, &endpoints)).is_empty());
+    assert_eq!(forgotten(&ports(udp.clone(), &[x, y]), &hinted(udp, &endpoints), false), "lost");
 }
 
 #[test]
@@ -469,6 +471,30 @@ flush chain ip corten-0 cluster/n/web/tcp/80
     );
 }
 
+/// Those of some flows that are stale after a change.
+fn forgotten(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> String {
+    let Some(stale) = Stale::plan(old, new, replaced) else { return "no look".into() };
+    let flows = [
+        ("a", "10.96.0.9:53", "10.244.3.5:53"),
+        ("lost", "10.96.0.9:53", "10.96.0.9:53"),
+        ("node-a", "192.0.2.2:30053", "10.244.3.5:53"),
+        ("node-lost", "192.0.2.2:30053", "192.0.2.2:30053"),
+        ("outer-a", "203.0.113.7:53", "10.244.3.5:53"),
+        ("outer-lost", "203.0.113.7:53", "203.0.113.7:53"),
+        ("six", "[2001:db8::2]:30053", "[2001:db8::2]:30053"),
+        ("next-lost", "127.0.0.1:30054", "127.0.0.1:30054"),
+        ("foreign", "192.0.2.3:30053", "192.0.2.3:30053"),
+        ("direct", "10.244.3.5:53", "10.244.3.5:53"),
+    ];
+    let is_stale = |to: &str, target: &str| {
+        stale.contains(
+            Flow { destination: to.parse().unwrap(), target: target.parse().unwrap() },
+            &node().addresses,
+        )
+    };
+    Vec::from_iter(flows.iter().filter(|(_, to, target)| is_stale(to, target)).map(|flow| flow.0)).join(" ")
+}
+
 #[test]
 fn udp_flows_to_forget() {
     let udp = |endpoints: &[&str]| {
@@ -478,40 +504,45 @@ fn udp_flows_to_forget() {
         );
         ports(spec, endpoints)
     };
-    let check = |old: &[ServicePort], new: &[ServicePort], want: &[(Option<&str>, u16, Option<&str>)]| {
-        let want: BTreeSet<Flows> = want
-            .iter()
-            .map(|(to, port, via)| Flows {
-                ipv6: false,
-                destination: to.map(|a| a.parse().unwrap()),
-                destination_port: Some(*port),
-                translated_to: via.map(|a| a.parse().unwrap()),
-            })
-            .collect();
-        assert_eq!(stale_flows(old, new), want);
-    };
-    let (a, b) = ("10.244.3.5@here", "10.244.4.6@there");
-    check(&udp(&[a]), &udp(&[a]), &[]);
-    check(&udp(&[a]), &udp(&[a, b]), &[]);
-    check(&udp(&[a, b]), &udp(&[b]), &[(None, 53, Some("10.244.3.5")), (None, 30053, Some("10.244.3.5"))]);
-    check(&udp(&[a]), &[], &[(None, 53, Some("10.244.3.5")), (None, 30053, Some("10.244.3.5"))]);
-    check(&[], &udp(&[a]), &[(Some("10.96.0.9"), 53, None), (None, 30053, None)]);
-    check(&[], &ports(cluster_ip(), &[a]), &[]);
+    let check = |old: &[ServicePort], new: &[ServicePort], want| assert_eq!(forgotten(old, new, false), want);
+    let (a, draining, b) = ("10.244.3.5@here", "10.244.3.5@here!draining", "10.244.4.6@there");
+    let (lost, all) = ("lost node-lost", "a lost node-a node-lost");
+    check(&udp(&[a]), &udp(&[a]), "no look");
+    check(&[], &ports(cluster_ip(), &[a]), "no look");
+    check(&[], &udp(&[a]), lost);
+    check(&udp(&[a]), &udp(&[a, b]), lost);
+    check(&udp(&[a, b]), &udp(&[draining, b]), lost);
+    check(&udp(&[draining, b]), &udp(&[b]), all);
+    check(&udp(&[a, b]), &udp(&["10.244.3.5@here!ready", b]), all);
+    check(&udp(&[a]), &udp(&[]), "a node-a");
+    check(&udp(&[a]), &[], "a node-a");
+    assert_eq!(forgotten(&udp(&[a]), &udp(&[a]), true), lost);
+    assert_eq!(forgotten(&[], &udp(&[b]), true), all);
+    let local = |endpoints: &[&str]| [ServicePort { internal: Policy::Local, ..udp(endpoints).remove(0) }];
+    check(&local(&[draining, b]), &local(&[b]), all);
+    check(&local(&[b]), &local(&[a, b]), lost);
 
-    let mut more = udp(&[a]);
-    more[0].external_ips.push("203.0.113.7".parse().unwrap());
-    check(&udp(&[a]), &more, &[(Some("203.0.113.7"), 53, None)]);
-    more[0].node_port = 30054;
-    check(&udp(&[a]), &more, &[(Some("203.0.113.7"), 53, None), (None, 30054, None)]);
-    let mut six = udp(&[a]);
-    six[0].cluster_ip = "fd00::9".parse().unwrap();
-    let families: Vec<bool> = stale_flows(&[], &six).iter().map(|flows| flows.ipv6).collect();
-    assert_eq!(families, [true, true]);
-
-    let local = |endpoints: &[&str]| {
-        let port = json!({"name": "dns", "port": 53, "protocol": "UDP"});
-        ports(with(cluster_ip(), json!({"internalTrafficPolicy": "Local", "ports": [port]})), endpoints)
+    let changed = |change: fn(&mut ServicePort)| {
+        let mut ports = udp(&[a]);
+        change(&mut ports[0]);
+        ports
     };
-    check(&local(&["10.244.3.5@here!draining", b]), &local(&[b]), &[(None, 53, Some("10.244.3.5"))]);
-    check(&local(&[b]), &local(&[a, b]), &[(Some("10.96.0.9"), 53, None)]);
+    check(&udp(&[a]), &changed(|p| p.endpoints[0].port = 54), all);
+    check(&udp(&[a]), &changed(|p| p.node_port = 30054), "lost node-a next-lost");
+    check(&udp(&[a]), &changed(|p| (p.internal, p.endpoints[0].local) = (Policy::Local, false)), lost);
+    check(&[], &changed(|p| p.cluster_ip = "fd00::9".parse().unwrap()), "six");
+    check(&[], &changed(|p| p.load_balancer_ips.push([203, 0, 113, 7].into())), "lost node-lost outer-lost");
+    let outer = changed(|p| p.external_ips.push([203, 0, 113, 7].into()));
+    check(&udp(&[a]), &outer, "lost node-lost outer-lost");
+    check(&outer, &udp(&[a]), "lost node-lost outer-a");
+    let rival = ServicePort {
+        service: "x".into(),
+        cluster_ip: [10, 96, 0, 8].into(),
+        node_port: 0,
+        endpoints: udp(&[b]).remove(0).endpoints,
+        ..outer[0].clone()
+    };
+    check(&outer, &[outer[0].clone(), rival.clone()], "outer-lost");
+    let empty = ServicePort { port: 30053, external_ips: node().addresses, endpoints: Vec::new(), ..rival };
+    check(&outer, &[outer[0].clone(), empty], "");
 }
