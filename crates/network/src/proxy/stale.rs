@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use linux::conntrack::Flow;
 
-use super::services::{Protocol, ServicePort, key};
+use super::services::{Policy, Protocol, ServicePort, key};
 
 /// By address and port; a node port has the unspecified address of its family.
 pub(super) struct Stale(BTreeMap<SocketAddr, Entrance>);
@@ -27,15 +27,16 @@ impl Stale {
             BTreeMap::from_iter(ports.iter().filter(|p| p.protocol == Protocol::Udp).map(|p| (key(p), p)))
         });
         let mut all = BTreeMap::<SocketAddr, Entrance>::new();
-        for (_, port) in old.iter().chain(&new).filter(|(key, _)| replaced || old.get(key) != new.get(key)) {
+        let is_spared =
+            |key| !replaced && old.get(key).zip(new.get(key)).is_some_and(|(a, b)| strands_none(a, b));
+        for (_, port) in old.iter().chain(&new).filter(|(key, _)| !is_spared(*key)) {
             entrances(port).for_each(|at| all.entry(at).or_default().has_changed = true);
         }
         if all.is_empty() {
             return None;
         }
         for port in new.values() {
-            let serving = port.endpoints.iter().filter(|e| e.ready || e.draining);
-            let serving = Arc::new(BTreeSet::from_iter(serving.map(|e| SocketAddr::new(e.address, e.port))));
+            let serving = Arc::new(serving(port));
             if !serving.is_empty() {
                 entrances(port).for_each(|at| all.entry(at).or_default().serving.push(serving.clone()));
             }
@@ -57,6 +58,24 @@ impl Stale {
             serving => !serving.iter().any(|endpoints| endpoints.contains(&target)),
         })
     }
+}
+
+/// As with another hint or one more endpoint. That spares a pass over all flows of the machine.
+fn strands_none(old: &ServicePort, new: &ServicePort) -> bool {
+    let shut =
+        |p: &ServicePort| [Policy::Cluster, p.internal, p.external].map(|policy| p.usable(policy).is_empty());
+    old == new
+        || (entrances(old).eq(entrances(new))
+            && shut(old) == shut(new)
+            && serving(old).is_subset(&serving(new)))
+}
+
+fn serving(port: &ServicePort) -> BTreeSet<SocketAddr> {
+    port.endpoints
+        .iter()
+        .filter(|e| e.ready || e.draining)
+        .map(|e| SocketAddr::new(e.address, e.port))
+        .collect()
 }
 
 fn entrances(port: &ServicePort) -> impl Iterator<Item = SocketAddr> {

@@ -170,7 +170,7 @@ fn hints_leave_the_local_policy_and_udp_flows_alone() {
     let rules = particulars(&plan(&config(), &node(), &hinted(local.clone(), &endpoints)));
     check(local, &[x], &rules);
     let udp = with(cluster_ip(), json!({"ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]}));
-    assert_eq!(forgotten(&ports(udp.clone(), &[x, y]), &hinted(udp, &endpoints), false), "lost");
+    assert_eq!(forgotten(&ports(udp.clone(), &[x, y]), &hinted(udp, &endpoints), false), "no look");
 }
 
 #[test]
@@ -510,8 +510,10 @@ fn udp_flows_to_forget() {
     check(&udp(&[a]), &udp(&[a]), "no look");
     check(&[], &ports(cluster_ip(), &[a]), "no look");
     check(&[], &udp(&[a]), lost);
-    check(&udp(&[a]), &udp(&[a, b]), lost);
-    check(&udp(&[a, b]), &udp(&[draining, b]), lost);
+    check(&udp(&[a]), &udp(&[a, b]), "no look");
+    check(&udp(&[a, b]), &udp(&[draining, b]), "no look");
+    check(&[], &udp(&[draining, b]), lost);
+    check(&udp(&[]), &udp(&[a]), lost);
     check(&udp(&[draining, b]), &udp(&[b]), all);
     check(&udp(&[a, b]), &udp(&["10.244.3.5@here!ready", b]), all);
     check(&udp(&[a]), &udp(&[]), "a node-a");
