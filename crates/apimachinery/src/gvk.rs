@@ -79,7 +79,7 @@ fn stability(version: &str) -> Option<(u8, u64, u64)> {
 
 /// `v1`, `apps/v1`
 pub fn api_version(group: &str, version: &str) -> String {
-    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
+    if group.is_empty() { version.to_owned() } else { [group, "/", version].concat() }
 }
 
 impl fmt::Display for GroupVersion {

@@ -220,7 +220,7 @@ pub fn is_path_segment_name(text: &str) -> Vec<String> {
 
 /// The beginning of [`is_path_segment_name`], for `generateName`.
 pub fn is_path_segment_prefix(text: &str) -> Vec<String> {
-    ["/", "%"].iter().filter(|c| text.contains(**c)).map(|c| format!("may not contain '{c}'")).collect()
+    ['/', '%'].into_iter().filter(|c| text.contains(*c)).map(|c| format!("may not contain '{c}'")).collect()
 }
 
 fn change_dir(text: &str) -> Option<String> {

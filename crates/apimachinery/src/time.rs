@@ -80,9 +80,8 @@ pub fn timestamp(text: &str) -> Option<Timestamp> {
 
 fn moment(at: Timestamp) -> Moment {
     // jiff counts nanoseconds backwards before 1970
-    let nanos = at.as_nanosecond();
-    let seconds = nanos.div_euclid(1_000_000_000) as i64;
-    Moment { seconds, nanos: nanos.rem_euclid(1_000_000_000) as u32 }
+    let nanos = at.subsec_nanosecond();
+    Moment { seconds: at.as_second() - i64::from(nanos < 0), nanos: nanos.rem_euclid(1_000_000_000) as u32 }
 }
 
 /// Appends `2026-11-21T17:46:00Z`. A year that does not fit four digits is written as it is.
@@ -103,16 +102,9 @@ fn write_civil(seconds: i64, out: &mut Vec<u8>) {
     let (days, rest) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
     let (year, month, day) = civil_from_days(days);
     digits(year, 4, out);
-    out.push(b'-');
-    digits(month, 2, out);
-    out.push(b'-');
-    digits(day, 2, out);
-    out.push(b'T');
-    digits(rest / 3_600, 2, out);
-    out.push(b':');
-    digits(rest / 60 % 60, 2, out);
-    out.push(b':');
-    digits(rest % 60, 2, out);
+    let parts = [(b'-', month), (b'-', day), (b'T', rest / 3_600), (b':', rest / 60 % 60), (b':', rest % 60)];
+    let parts = parts.map(|(before, value)| [before, b'0' + value as u8 / 10, b'0' + value as u8 % 10]);
+    out.extend_from_slice(parts.as_flattened());
 }
 
 fn digits(value: i64, width: usize, out: &mut Vec<u8>) {
@@ -217,7 +209,8 @@ impl<'a> Parser<'a> {
     /// Exactly `width` digits.
     fn digits(&mut self, width: usize) -> Option<i64> {
         let (text, rest) = self.rest.split_at_checked(width)?;
-        let number = text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())??;
+        let add = |sum, digit: u8| digit.is_ascii_digit().then(|| sum * 10 + i64::from(digit - b'0'));
+        let number = text.bytes().try_fold(0, add)?;
         self.rest = rest;
         Some(number)
     }

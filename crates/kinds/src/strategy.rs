@@ -92,10 +92,10 @@ impl Strategy {
     /// Before `prepare_for_create` (`old` is null) and `prepare_for_update`: takes what belongs to features that are off
     /// out of the spec of pods, unless the old one has it.
     pub fn drop_disabled(&self, new: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
-        if let Some(pointer) = self.pod_spec
-            && let Some(spec) = new.pointer_mut(pointer)
-        {
-            core::pod::disabled::spec(spec, old.pointer(pointer).unwrap_or(&Value::Null), enabled);
+        let Some(pointer) = self.pod_spec else { return };
+        let old = old.pointer(pointer).unwrap_or(&Value::Null);
+        if let Some(spec) = new.pointer_mut(pointer).filter(|spec| !spec.is(old)) {
+            core::pod::disabled::spec(spec, old, enabled);
         }
     }
 }

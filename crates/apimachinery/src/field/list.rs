@@ -42,12 +42,17 @@ impl ErrorList {
     /// the object's next change saves the check. An object has one such check at most, and it looks at nothing but its part.
     pub fn unless_passed(&mut self, part: &Value, check: impl FnOnce(&mut ErrorList)) {
         let found = self.found();
-        if self.passed.as_ref() != Some(part) {
+        if !self.has_passed(part) {
             check(self);
         }
         if self.found() == found {
             self.passed = Some(part.clone());
         }
+    }
+
+    /// Whether [`ErrorList::unless_passed`] would spare this part the check.
+    pub fn has_passed(&self, part: &Value) -> bool {
+        self.passed.as_ref() == Some(part)
     }
 
     /// By their texts. The one that says that there are more stays last.

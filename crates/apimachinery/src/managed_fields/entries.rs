@@ -2,7 +2,7 @@
 
 use indexmap::IndexMap;
 use jiff::Timestamp;
-use tree::{Map, Value};
+use tree::{Map, Text, Value};
 
 use super::set::FieldSet;
 
@@ -66,21 +66,19 @@ impl Entry {
     }
 
     pub(super) fn to_value(&self) -> Value {
-        let mut map = Map::new();
-        let mut put = |key: &str, text: &str| {
-            if !text.is_empty() {
-                map.insert(key.to_string().into(), Value::from(text));
-            }
-        };
-        put("manager", &self.manager);
-        put("operation", self.operation.text());
-        put("apiVersion", &self.api_version);
-        if let Some(time) = self.time {
-            put("time", &self::time(time));
-        }
-        put("fieldsType", "FieldsV1");
-        put("subresource", &self.subresource);
-        map.insert("fieldsV1".into(), Value::String(self.fields.to_text().into()));
+        // In the order of their names, which a map takes fastest.
+        let texts = [
+            ("apiVersion", &*self.api_version),
+            ("fieldsType", "FieldsV1"),
+            ("fieldsV1", &self.fields.to_text()),
+            ("manager", &self.manager),
+            ("operation", self.operation.text()),
+            ("subresource", &self.subresource),
+            ("time", &self.time.map(time).unwrap_or_default()),
+        ];
+        let mut map = Map::with_capacity(texts.len());
+        let said = texts.into_iter().filter(|(_, text)| !text.is_empty());
+        map.extend(said.map(|(key, text)| (Text::new_static(key), Value::from(text))));
         Value::Object(map)
     }
 }

@@ -158,7 +158,7 @@ fn put_managed(object: &mut Value, entries: List) {
     let (false, Value::Object(object)) = (entries.is_empty(), object) else { return };
     let metadata = object.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
     if let Value::Object(metadata) = metadata {
-        metadata.insert("managedFields".into(), Value::Array(entries));
+        metadata.insert(Name::new_static("managedFields"), Value::Array(entries));
     }
 }
 

@@ -103,8 +103,12 @@ impl Slot {
 
     /// Notes when it was written.
     pub fn set_time(&mut self, now: Timestamp) {
-        if let Value::Object(map) = &mut self.value {
-            map.insert("time".into(), Value::String(time(now).into()));
+        let now = time(now);
+        // Within the same second, an entry that is shared stays so.
+        if self.text("time") != now
+            && let Value::Object(map) = &mut self.value
+        {
+            map.insert(Text::new_static("time"), now.into());
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tree::{List, Value};
 
 use super::compare::{Comparison, compare};
-use super::entries::{Entry, Operation, decode, encode};
+use super::entries::{Entry, Operation, check, decode, encode};
 use super::set::FieldSet;
 use super::slot::{Slot, into_values};
 use super::{UNOWNED, Writer, is_reset, put_managed, take_managed};
@@ -43,8 +43,10 @@ impl Writer<'_> {
             }
             given => given,
         };
-        let known =
-            || into_list(known.filter(|known| decode(Some(known)).is_ok()).cloned().unwrap_or_default());
+        // Their fields were read when they came, and are not read again unless the write touches them.
+        let known = || {
+            known.and_then(Value::as_array).filter(|known| check(known).is_ok()).cloned().unwrap_or_default()
+        };
         if !self.subresource.is_empty() {
             return known();
         }
@@ -63,9 +65,16 @@ impl Writer<'_> {
         let mut slots: Vec<Slot> = entries.into_iter().map(Slot::new).collect();
         let Comparison { added, modified, removed } = diff;
         let mut mine = modified.union(added);
+        let manager = if self.manager.is_empty() { "unknown" } else { self.manager };
+        let is_own = |slot: &Slot| slot.is_of(manager, Operation::Update, self.api_version, self.subresource);
+        let owns_more = !mine.is_subset(&UNOWNED);
         let mut others = Others::default();
         slots.retain_mut(|slot| {
             if slot.text("apiVersion") == self.api_version {
+                // It has to be read anyway, and a set is cut sooner than a text.
+                if owns_more && is_own(slot) {
+                    slot.fields(self.schema, self.ty);
+                }
                 slot.subtract(self.schema, self.ty, [&mine, &removed]);
             } else {
                 let Some(other) = others.of(self, slot.text("apiVersion"), live, new) else { return false };
@@ -73,13 +82,9 @@ impl Writer<'_> {
             }
             !slot.is_empty()
         });
-        mine.subtract(&UNOWNED);
-        if !mine.is_empty() {
-            let manager = if self.manager.is_empty() { "unknown" } else { self.manager };
-            let at = slots
-                .iter()
-                .position(|slot| slot.is_of(manager, Operation::Update, self.api_version, self.subresource));
-            if let Some(mut before) = at.map(|at| slots.swap_remove(at)) {
+        if owns_more {
+            mine.subtract(&UNOWNED);
+            if let Some(mut before) = slots.iter().position(is_own).map(|at| slots.swap_remove(at)) {
                 mine = mine.union(std::mem::take(before.fields(self.schema, self.ty)));
             }
             slots.push(Slot::of(&Entry {

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{Name, TypeId, sort_key};
-use crate::gvk::{GroupVersion, GroupVersionKind};
+use crate::gvk::{self, GroupVersion, GroupVersionKind};
 
 /// One resource of one version, as discovery shows it and as it is stored.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl From<&'static Resource> for ResourceRef {
 impl Resource {
     /// `v1`, `apps/v1`
     pub fn api_version(&self) -> String {
-        self.group_version().to_string()
+        gvk::api_version(&self.group, &self.version)
     }
 
     pub fn group_version(&self) -> GroupVersion {

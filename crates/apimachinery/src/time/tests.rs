@@ -37,6 +37,7 @@ fn times() {
     let at = Timestamp::new(-1, 0).unwrap();
     assert_eq!(format(at), "1969-12-31T23:59:59Z");
     assert_eq!(format_micro(Timestamp::new(0, 1_000).unwrap()), "1970-01-01T00:00:00.000001Z");
+    assert_eq!(format_micro(Timestamp::new(-1, -1_000).unwrap()), "1969-12-31T23:59:58.999999Z");
     assert_eq!(timestamp("1970-01-01T00:00:01Z"), Timestamp::new(1, 0).ok());
     assert_eq!(timestamp("9999-12-31T23:59:59Z"), Some(Timestamp::MAX));
 }

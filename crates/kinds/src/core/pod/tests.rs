@@ -1098,3 +1098,31 @@ fn templates() {
     controller.change(&json!({}), &status(json!({"replicas": 2, "fullyLabeledReplicas": 3, "readyReplicas": 1, "availableReplicas": 2, "observedGeneration": -1})), "status", &[
         "status.observedGeneration: Invalid", "status.fullyLabeledReplicas: Invalid", "status.availableReplicas: Invalid"]);
 }
+
+/// What has passed spares work, and changes nothing of what is forgiven.
+#[test]
+fn a_template_is_judged_alike_whatever_has_passed() {
+    let template = |operator: &str, cost: &str| {
+        let tolerations = json!([{"key": "k", "operator": operator, "value": "1"}]);
+        let spec = json!({"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
+        let metadata = json!({"annotations": {"controller.kubernetes.io/pod-deletion-cost": cost}});
+        let mut whole = json!({"template": {"metadata": metadata, "spec": spec}});
+        crate::defaults::apply(api::object_type("", "v1", "PodTemplate").unwrap(), &mut whole);
+        whole["template"].take()
+    };
+    let (sound, compares, costly) = (template("Equal", "1"), template("Lt", "1"), template("Equal", "much"));
+    for (new, old, is_good) in [
+        (&sound, &sound, true),
+        (&compares, &compares, true),
+        (&compares, &sound, false),
+        (&costly, &costly, true),
+        (&costly, &sound, false),
+    ] {
+        for passed in [None, Some(sound["spec"].clone())] {
+            let mut errors = ErrorList::new();
+            errors.passed = passed;
+            validate::template_update(new, old, &apimachinery::field::Path::NIL, &mut errors);
+            assert_eq!(errors.is_empty(), is_good, "{new} after {old}: {:?}", aggregate(&errors));
+        }
+    }
+}

@@ -64,9 +64,11 @@ pub fn template(template: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// A pod template of a workload that changes: what the old template had may stay.
 pub fn template_update(template: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    // A spec that stays, and has passed as it is, has nothing to be forgiven.
+    let is_sound = errors.has_passed(&old["spec"]) && template["spec"] == old["spec"];
     let options = match old.is_null() {
         true => Options::new(false),
-        false => Options::update(false, &old["spec"], &old["metadata"]),
+        false => Options::update(false, if is_sound { &Value::Null } else { &old["spec"] }, &old["metadata"]),
     };
     template_with(template, options, path, errors);
 }
