@@ -12,12 +12,15 @@ use tree::Value;
 
 use crate::{
     negotiation::{Format, Output},
-    server::{Body, body},
+    server::{Body, body, line},
     storage,
 };
 
 /// Bodies from here on are compressed for clients that ask (upstream's `defaultGzipThresholdBytes`).
 pub const GZIP_FROM: u64 = 128 * 1024;
+
+/// Type, length and date, caching, the audit's id, two of flow control, and warnings.
+const USUAL_HEADERS: usize = 8;
 
 /// A connection's body as ours.
 pub fn incoming(incoming: hyper::body::Incoming) -> Body {
@@ -54,8 +57,13 @@ pub async fn read(mut body: Body, limit: usize) -> Result<Bytes, Status> {
 
 /// An answer with a body in one piece.
 pub fn bytes(code: u16, content_type: &'static str, data: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(body(data));
+    typed(code, content_type, body(data))
+}
+
+fn typed(code: u16, content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response.headers_mut().reserve(USUAL_HEADERS);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
@@ -127,8 +135,7 @@ pub fn write_json(value: &Value, out: &mut Vec<u8>) {
 /// put answers one below the other.
 pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
-        // Copied, so that it goes out in one frame and can be compressed as one piece.
-        (Format::Json, false) => bytes(code, "application/json", [&json[..], b"\n"].concat()),
+        (Format::Json, false) => typed(code, "application/json", line(json)),
         (Format::Json, true) => bytes(code, "application/json", indent(&json, 0)),
         (Format::Yaml, _) => bytes(code, "application/yaml", yaml(&json).map_or(json, Bytes::from)),
         (Format::Protobuf, _) => match json::parse(&json).ok().and_then(|(value, _)| protobuf(&value)) {
@@ -191,7 +198,7 @@ pub fn compress(headers: &HeaderMap, response: &mut Response<Body>) {
         return;
     }
     let plain = std::mem::replace(response.body_mut(), body(Bytes::new()));
-    // The body is one piece that is there: collecting it never waits.
+    // All of the body is there: collecting it never waits.
     let Some(Ok(collected)) = plain.collect().now_or_never() else { return };
     let mut gzip = Gzip::default();
     let mut packed = gzip.push(&collected.to_bytes()).to_vec();
@@ -217,7 +224,10 @@ const LONGEST_WARNING: usize = 256;
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
     let is_said = |warning: &&String| !warning.is_empty() && !has_control(warning);
     let warnings: Vec<&String> = warnings.iter().filter(is_said).collect();
-    let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
+    // Characters need counting only if there are too many bytes.
+    let is_short = warnings.iter().map(|warning| warning.len()).sum::<usize>() <= MOST_WARNED;
+    let length = |text: &str| if is_short { text.len() } else { text.chars().count() };
+    let total: usize = warnings.iter().map(|warning| length(warning)).sum();
     let longest = if total > MOST_WARNED { LONGEST_WARNING } else { MOST_WARNED };
     let mut written = 0;
     for warning in warnings {
@@ -226,7 +236,7 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         }
         let end = (warning.len() > longest).then(|| warning.char_indices().nth(longest)).flatten();
         let warning = &warning[..end.map_or(warning.len(), |(at, _)| at)];
-        written += warning.chars().count();
+        written += length(warning);
         let mut text = String::with_capacity(warning.len() + 16);
         text.push_str("299 - \"");
         escape(warning, &mut text);

@@ -4,6 +4,7 @@
 //! with validity and the client-auth usage.
 
 use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
@@ -22,6 +23,16 @@ use crate::metrics::Tally;
 #[derive(Debug, thiserror::Error)]
 #[error("reading the client CA: {0}")]
 pub struct Error(String);
+
+/// Certificates in DER, as a key. All bytes are compared, but only the end of the client's own is hashed: that is its signature.
+#[derive(PartialEq, Eq)]
+struct Chain(Arc<[Vec<u8>]>);
+
+impl Hash for Chain {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.first().and_then(|leaf| leaf.last_chunk::<16>()).hash(state);
+    }
+}
 
 /// A chain that was found good, and who that is.
 struct Known {
@@ -57,7 +68,7 @@ struct Trust {
     pem: String,
     authorities: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
-    known: RwLock<HashMap<Arc<[Vec<u8>]>, Known>>,
+    known: RwLock<HashMap<Chain, Known>>,
 }
 
 /// Knows the client CA.
@@ -95,8 +106,8 @@ impl Verifier {
         chain: &Arc<[Vec<u8>]>,
         now: Timestamp,
     ) -> Result<Option<Arc<UserInfo>>, String> {
-        let trust = self.trust.load_full();
-        if let Some(known) = trust.known.read().unwrap_or_else(PoisonError::into_inner).get(chain)
+        let (trust, key) = (self.trust.load(), Chain(chain.clone()));
+        if let Some(known) = trust.known.read().unwrap_or_else(PoisonError::into_inner).get(&key)
             && now < known.until
         {
             return Ok(Some(known.user.clone()));
@@ -125,7 +136,7 @@ impl Verifier {
         if known.len() >= KNOWN_ENTRIES {
             known.clear();
         }
-        known.insert(chain.clone(), Known { until, user: user.clone() });
+        known.insert(key, Known { until, user: user.clone() });
         Ok(Some(user))
     }
 

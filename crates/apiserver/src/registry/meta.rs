@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
-use tree::{List, Map, Value, json};
+use tree::{List, Map, Text, Value, json};
 
 use crate::handlers::options::DeleteOptions;
 
@@ -55,10 +55,10 @@ pub fn of(object: &mut Value) -> &mut Map {
 }
 
 /// Sets a field of `metadata`, or removes it.
-pub fn set(object: &mut Value, field: &str, value: Option<Value>) {
+pub fn set(object: &mut Value, field: &'static str, value: Option<Value>) {
     let metadata = of(object);
     match value {
-        Some(value) => drop(metadata.insert(field.into(), value)),
+        Some(value) => drop(metadata.insert(Text::new_static(field), value)),
         None => drop(metadata.remove(field)),
     }
 }
@@ -167,24 +167,22 @@ pub fn deduplicate_owners(object: &mut Value, after_admission: bool) -> Option<S
 pub fn keep_system_fields(object: &mut Value, old: &Value) {
     let before = &old["metadata"];
     let metadata = of(object);
-    if before["uid"].is_string() && metadata.get("uid").and_then(Value::as_str).unwrap_or_default().is_empty()
-    {
-        metadata.insert("uid".into(), before["uid"].clone());
+    let lacks_uid = metadata["uid"].as_str().unwrap_or_default().is_empty();
+    let lacks_grace = !metadata["deletionGracePeriodSeconds"].is_number();
+    for (field, stays) in [
+        ("uid", lacks_uid),
+        ("creationTimestamp", true),
+        ("generation", true),
+        ("deletionTimestamp", true),
+        ("deletionGracePeriodSeconds", lacks_grace),
+    ] {
+        let kept = &before[field];
+        if stays && !kept.is_null() && metadata[field] != *kept {
+            metadata.insert(Text::new_static(field), kept.clone());
+        }
     }
-    if before["creationTimestamp"].is_string() {
-        metadata.insert("creationTimestamp".into(), before["creationTimestamp"].clone());
-    }
-    match before.get("generation") {
-        Some(generation) => drop(metadata.insert("generation".into(), generation.clone())),
-        None => drop(metadata.remove("generation")),
-    }
-    if before["deletionTimestamp"].is_string() {
-        metadata.insert("deletionTimestamp".into(), before["deletionTimestamp"].clone());
-    }
-    if before["deletionGracePeriodSeconds"].is_number()
-        && !metadata.get("deletionGracePeriodSeconds").is_some_and(Value::is_number)
-    {
-        metadata.insert("deletionGracePeriodSeconds".into(), before["deletionGracePeriodSeconds"].clone());
+    if before["generation"].is_null() {
+        metadata.remove("generation");
     }
     metadata.remove("selfLink");
 }

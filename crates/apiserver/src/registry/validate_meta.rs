@@ -40,10 +40,11 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             ));
         }
     }
+    let (metadata, earlier) = (&new["metadata"], &old["metadata"]);
     for key in
         ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"]
     {
-        let (now, before) = (&new["metadata"][key], &old["metadata"][key]);
+        let (now, before) = (&metadata[key], &earlier[key]);
         if now != before {
             let shown = if now.is_null() && matches!(key, "name" | "namespace" | "uid") {
                 Value::from("")

@@ -3,7 +3,7 @@
 use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use client::Head;
-use etcd::http::{Begun, Turns, Wire};
+use etcd::http::{Begun, ReadAhead, Turns, Wire};
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -139,12 +139,12 @@ async fn at_rest(server: &ApiServer, patience: Duration) {
 }
 
 /// Who speaks plain HTTP is told so, in the words of Go's server, which people search for.
-async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsStream<ReadAhead<TcpStream>>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
-        return client::handshake::accept(tls, stream).await;
+        return client::handshake::accept(tls, ReadAhead::new(stream)).await;
     }
     stream
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")

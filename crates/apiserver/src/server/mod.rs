@@ -9,6 +9,7 @@ pub mod features;
 pub mod flow;
 pub mod headers;
 mod in_process;
+mod line;
 mod listener;
 mod pipeline;
 mod served;
@@ -40,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::drained;
 pub(crate) use self::ending::Place;
+pub(crate) use self::line::line;
 pub use self::listener::serve;
 pub use self::served::{Error as ServedError, Served};
 pub(crate) use self::upgrade::{Connection, Upgrade};

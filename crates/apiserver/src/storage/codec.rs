@@ -8,7 +8,7 @@ use apimachinery::{
     schema::TypeId,
 };
 use bytes::Bytes;
-use tree::Value;
+use tree::{Text, Value};
 
 /// A stored message as a value in normal form, without kind and apiVersion.
 pub fn decode(ty: TypeId, raw: &[u8]) -> Result<Value, String> {
@@ -75,7 +75,7 @@ pub fn normalize(ty: TypeId, object: &mut Value) -> Result<(), String> {
 /// Sets `kind` and `apiVersion`.
 pub fn set_type_meta(object: &mut Value, api_version: &str, kind: &str) {
     if let Some(fields) = object.as_object_mut() {
-        fields.insert("kind".into(), kind.into());
-        fields.insert("apiVersion".into(), api_version.into());
+        fields.insert(Text::new_static("kind"), kind.into());
+        fields.insert(Text::new_static("apiVersion"), api_version.into());
     }
 }

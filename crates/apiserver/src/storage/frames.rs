@@ -65,15 +65,15 @@ impl Storage {
                 Ok(Layout::default())
             });
         }
-        let head = format!("\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",", resource.kind);
+        let head = ["\"kind\":\"", &resource.kind, "\",\"apiVersion\":\"", &api_version, "\","].concat();
         Frame::build(event, &head, |out| {
             let at = resource.storage.as_ref().ok_or(encoding::Error::Head)?;
             if let Some(raw) = shown_message(resource, kv) {
-                let version = kv.mod_revision.to_string();
+                let mut version = itoa::Buffer::new();
                 let head = Head {
                     kind: &resource.kind,
                     api_version: &api_version,
-                    resource_version: Some(&version),
+                    resource_version: Some(version.format(kv.mod_revision)),
                 };
                 let replaced = encoding::replaced(kv).map(|(kv, made)| (kv, made.frame.object(), made.parts));
                 let earlier = replaced.as_ref().and_then(|(kv, json, parts)| {

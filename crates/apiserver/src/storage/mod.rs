@@ -229,12 +229,10 @@ impl Storage {
 
     /// [`Storage::decode`], and whether the value is what this server has written lately, not made of the bytes.
     pub(crate) fn recall(&self, resource: &Resource, kv: &KeyValue) -> Result<(Value, bool), Status> {
-        let (mut value, written_lately) = match self.written(resource, kv) {
-            Some(object) => (object, true),
-            None => (decode(resource, &kv.value)?, false),
-        };
-        meta::set(&mut value, "resourceVersion", Some(kv.mod_revision.to_string().into()));
-        Ok((value, written_lately))
+        match self.written(resource, kv) {
+            Some(object) => Ok((object, true)),
+            None => Ok((with_version(decode(resource, &kv.value)?, kv), false)),
+        }
     }
 
     /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `found` is
@@ -255,7 +253,8 @@ impl Storage {
                 Ok(&object),
                 "what was written reads otherwise"
             );
-            self.encodings.note_written(kv, object, known, replaced);
+            // Now, while nobody shares it: later that would take a copy.
+            self.encodings.note_written(kv, with_version(object, kv), known, replaced);
         }
     }
 
@@ -309,6 +308,11 @@ impl Storage {
             _ => read(&make()),
         }
     }
+}
+
+fn with_version(mut object: Value, kv: &KeyValue) -> Value {
+    meta::set(&mut object, "resourceVersion", Some(itoa::Buffer::new().format(kv.mod_revision).into()));
+    object
 }
 
 /// The type of an object by what it calls itself.

@@ -1,13 +1,15 @@
 //! What makes answering over HTTP/2 cheap, for this crate's server and whoever else serves with hyper.
 //!
-//! [`Turns`] is the task of a connection and all its streams, [`Wire`] gathers what one turn has to say, `Pool` keeps
-//! the memory of requests in flight.
+//! [`Turns`] is the task of a connection and all its streams, [`Wire`] gathers what one turn has to say, [`ReadAhead`] takes in
+//! a request with one call, `Pool` keeps the memory of requests in flight.
 
 mod pool;
+mod read_ahead;
 mod turns;
 mod wire;
 
 pub(crate) use pool::Pool;
+pub use read_ahead::ReadAhead;
 pub use turns::{Begun, Turns};
 pub use wire::Wire;
 

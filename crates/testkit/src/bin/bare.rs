@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use apiserver::server::tls;
 use bytes::Bytes;
 use clap::Parser;
-use etcd::http::{Begun, Turns, Wire};
+use etcd::http::{Begun, ReadAhead, Turns, Wire};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, service::service_fn};
@@ -100,7 +100,8 @@ async fn serve(
     answer: Bytes,
 ) -> Result<()> {
     stream.set_nodelay(true)?;
-    let (wire, begun) = (Wire::new(client::handshake::accept(&config, stream).await?), Begun::default());
+    let stream = client::handshake::accept(&config, ReadAhead::new(stream)).await?;
+    let (wire, begun) = (Wire::new(stream), Begun::default());
     let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
     let builder = auto::Builder::new(begun.clone());
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);

@@ -101,3 +101,21 @@ fn duplicate_owners() {
     assert_eq!(object["metadata"]["ownerReferences"].as_array().unwrap().len(), 2);
     assert_eq!(deduplicate_owners(&mut object, false), None);
 }
+
+#[test]
+fn system_fields_stay() {
+    let check = |given: Value, old: Value, expect: Value| {
+        let mut object = json!({"metadata": given});
+        keep_system_fields(&mut object, &json!({"metadata": old}));
+        assert_eq!(object["metadata"], expect);
+    };
+    let old = json!({"uid": "a", "creationTimestamp": "then", "generation": 2, "deletionTimestamp": "soon",
+        "deletionGracePeriodSeconds": 30});
+    check(json!({}), old.clone(), old.clone());
+    let times = json!({"uid": "", "creationTimestamp": "now", "generation": 7, "deletionTimestamp": "never"});
+    check(times, old.clone(), old);
+    // Validation refuses these, so it has to see them.
+    let others = json!({"uid": "b", "deletionGracePeriodSeconds": 0});
+    check(others.clone(), json!({"uid": "a", "deletionGracePeriodSeconds": 30}), others);
+    check(json!({"generation": 7, "selfLink": "/a"}), json!({}), json!({}));
+}

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use http::HeaderValue;
 use tree::Value;
 
 use crate::authorization::Attributes;
@@ -19,7 +20,7 @@ pub struct Rules {
 
 pub struct Schema {
     pub name: Arc<str>,
-    pub uid: Option<Arc<str>>,
+    pub uid: Option<HeaderValue>,
     precedence: i64,
     level: Arc<Level>,
     by: By,
@@ -37,7 +38,7 @@ enum By {
 #[derive(Debug, PartialEq)]
 pub struct Level {
     pub name: Arc<str>,
-    pub uid: Option<Arc<str>>,
+    pub uid: Option<HeaderValue>,
     /// `None`: exempt, no limits.
     pub limited: Option<Limited>,
 }
@@ -113,8 +114,9 @@ fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-fn uid(object: &Value) -> Option<Arc<str>> {
-    object["metadata"]["uid"].as_str().map(Arc::from)
+/// As every answer tells it.
+fn uid(object: &Value) -> Option<HeaderValue> {
+    object["metadata"]["uid"].as_str()?.parse().ok()
 }
 
 fn contains(list: &[String], what: &str) -> bool {

@@ -62,8 +62,8 @@ pub struct FlowControl {
 /// Where a request belongs, and its seat if it takes one. Dropped when the answer is there: see [`Admitted::leave_after`].
 #[derive(Default)]
 pub struct Admitted {
-    flow_schema_uid: Option<Arc<str>>,
-    priority_level_uid: Option<Arc<str>>,
+    flow_schema_uid: Option<HeaderValue>,
+    priority_level_uid: Option<HeaderValue>,
     /// Seconds, if a level has refused it.
     retry_after: Option<i64>,
     _seat: Option<Seat>,
@@ -84,8 +84,8 @@ impl Admitted {
         let marks =
             [(FLOW_SCHEMA_UID, &self.flow_schema_uid), (PRIORITY_LEVEL_UID, &self.priority_level_uid)];
         for (name, uid) in marks {
-            if let Some(value) = uid.as_ref().and_then(|uid| HeaderValue::from_str(uid).ok()) {
-                headers.insert(name, value);
+            if let Some(uid) = uid {
+                headers.insert(name, uid.clone());
             }
         }
     }
