@@ -197,6 +197,19 @@ fn resets() {
 }
 
 #[test]
+fn a_stored_entry_that_cannot_be_read_costs_no_other_its_fields() {
+    let mut live = write(None, pod(), "kubectl", "", 100);
+    let mut spoilt = live["metadata"]["managedFields"][0].clone();
+    (spoilt["manager"], spoilt["fieldsV1"]) = (json!("spoilt"), json!(r#"{"k:{":{}}"#));
+    live["metadata"]["managedFields"].as_array_mut().unwrap().push(spoilt);
+    let mut new = pod();
+    new["spec"]["node"] = json!("m");
+    let got = owners(&write(Some(&live), new, "me", "", 200));
+    let managers: Vec<&Value> = got.as_array().unwrap().iter().map(|entry| &entry[0]).collect();
+    assert_eq!(managers, ["kubectl", "spoilt", "me"]);
+}
+
+#[test]
 fn capped() {
     let mut object = write(None, pod(), "m00", "", 100);
     for i in 1..15 {
