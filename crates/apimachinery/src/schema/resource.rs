@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{Name, TypeId, sort_key};
-use crate::gvk::{self, GroupVersion, GroupVersionKind};
+use crate::gvk::{self, GroupVersionKind};
 
 /// One resource of one version, as discovery shows it and as it is stored.
 #[derive(Clone, Debug)]
@@ -62,10 +62,6 @@ impl Resource {
     /// `v1`, `apps/v1`
     pub fn api_version(&self) -> String {
         gvk::api_version(&self.group, &self.version)
-    }
-
-    pub fn group_version(&self) -> GroupVersion {
-        GroupVersion { group: self.group.clone(), version: self.version.clone() }
     }
 
     pub fn gvk(&self) -> GroupVersionKind {
