@@ -42,6 +42,8 @@ pub struct Config {
     /// A snapshot is written when the log after the last one has so many bytes (or as many as that snapshot,
     /// if it is larger).
     pub snapshot_bytes: u64,
+    /// A lone store logs a value of so many bytes or more as its difference from an earlier one, if that is small.
+    pub delta_bytes: usize,
     /// So many files that are no longer needed, of a segment's size at most, are kept to be written over;
     /// unless it is none, a longer one for snapshots, too.
     pub spare_files: usize,
@@ -63,6 +65,7 @@ impl Default for Config {
             cluster_id: 0,
             segment_bytes: 16 << 20,
             snapshot_bytes: 32 << 20,
+            delta_bytes: 1 << 10,
             spare_files: 10,
             window_bytes: 4 << 20,
             max_txn_ops: 128,

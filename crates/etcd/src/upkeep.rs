@@ -47,10 +47,11 @@ pub(crate) struct Upkeep {
     disk: Arc<dyn Disk>,
     cluster_id: u64,
     snapshot_bytes: u64,
-    /// Log that a start would have to read again.
+    /// Log that a start would have to read again. A delta counts as its value, which takes as long.
     replay: u64,
-    /// Where the log stood when `replay` was last counted.
+    /// Where the log stood when `replay` was last counted, and its [`Log::in_deltas`].
     end: Option<Position>,
+    in_deltas: u64,
     /// The segment at which a start begins to read.
     from_segment: u64,
     /// Size of the last snapshot: writing one is worth it only when the log has grown by as much.
@@ -74,6 +75,7 @@ impl Upkeep {
             snapshot_bytes: config.snapshot_bytes,
             replay: recovered.replayed,
             end: None,
+            in_deltas: 0,
             from_segment: recovered.from_segment,
             last_size: 0,
             last_snapshot: recovered.snapshot,
@@ -94,6 +96,7 @@ impl Upkeep {
             true => end.offset() - before.offset(),
             false => end.offset(),
         };
+        self.replay += log.in_deltas - std::mem::replace(&mut self.in_deltas, log.in_deltas);
         if entries
             .iter()
             .flat_map(|entry| &entry.effects)

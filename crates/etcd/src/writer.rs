@@ -214,7 +214,7 @@ impl Writer {
     /// replicated log waits for its majority.
     fn commit(&mut self, group: Group, now: Duration) {
         if !group.entries.is_empty() {
-            let appended = self.log.append(&group.entries);
+            let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
             self.shared.is_full.store(matches!(appended, Err(Failed::NoSpace)), Ordering::Release);
             match appended {
                 Ok(positions) => {

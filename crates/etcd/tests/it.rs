@@ -6,6 +6,7 @@ mod it {
     mod contract;
     mod crash;
     mod damage;
+    mod deltas;
     mod directory;
     mod full;
     mod golden;

@@ -134,6 +134,12 @@ impl<'a> Reader<'a> {
         }))
     }
 
+    /// Key and value of an entry that is one put.
+    pub(crate) fn lone_put(&mut self) -> Option<(&'a [u8], &'a [u8])> {
+        let (_revision, count, tag) = (self.number()?, self.count()?, self.byte()?);
+        (count == 1 && tag == PUT).then_some((self.slice()?, self.slice()?))
+    }
+
     pub(crate) fn entry(&mut self) -> Option<Entry> {
         let revision = self.number()?;
         let count = self.count()?;

@@ -71,13 +71,13 @@ fn write<E: From<OpenError> + From<Error>>(
         waiting += entry.effects.iter().map(size).sum::<usize>();
         batch.push(entry);
         if waiting >= BATCH {
-            log.append(&batch).map_err(Error::from)?;
+            log.append(&batch, |_| None).map_err(Error::from)?;
             batch.clear();
             waiting = 0;
         }
     }
     if !batch.is_empty() {
-        log.append(&batch).map_err(Error::from)?;
+        log.append(&batch, |_| None).map_err(Error::from)?;
     }
     log.close().map_err(Error::from)?;
     // Last, since it says that this is a store.

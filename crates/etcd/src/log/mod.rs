@@ -1,17 +1,19 @@
 //! The write-ahead log: entries, in segments.
 //!
-//! `record` is the format, `codec` what is in a record, [`Log`] appends and syncs, [`Segments`] reads back,
+//! `record` is the format, `codec` and `delta` what is in a record, [`Log`] appends and syncs, [`Segments`] reads back,
 //! `recovery` reads everything at start. A segment is preallocated, filled with zeros a stretch ahead (so
 //! that a sync writes no file system metadata) unless it is one of the [`Spares`], and filled up or cut to its
 //! length when the next one begins.
 
 pub(crate) mod aside;
 pub(crate) mod codec;
+mod delta;
 mod held;
 pub(crate) mod import;
 pub(crate) mod record;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
+mod runs;
 pub(crate) mod segments;
 mod spares;
 
@@ -20,9 +22,11 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, File};
 use crate::error::{Error, OpenError};
+use crate::kv::KeyValue;
 use crate::mvcc::Entry;
 use crate::snapshot::LogEnd;
 use crate::store::Config;
+use delta::{Base, Descent, Descents};
 use record::{Chain, FILE_HEADER, FileHeader, FileKind, HEADER};
 use recovery::Recovered;
 pub(crate) use segments::{Position, Segment, Segments};
@@ -36,6 +40,8 @@ pub(crate) const CLOSE: u32 = 2;
 pub(crate) const MARK: u32 = 3;
 pub(crate) const HARD: u32 = 4;
 pub(crate) const KEPT: u32 = 5;
+/// In the log of a lone store: see [`delta`].
+pub(crate) const DELTA: u32 = 6;
 
 /// The new segment, until it has its name.
 const TEMPORARY: &str = "segment.tmp";
@@ -92,6 +98,11 @@ pub(crate) struct Log {
     /// What is written next, and its records: where each begins, how long its payload is, and its kind.
     buffer: Vec<u8>,
     records: Vec<(usize, usize, u32)>,
+    /// See [`Config::delta_bytes`].
+    delta_bytes: usize,
+    descents: Descents,
+    /// The bytes of the values that deltas have stood for so far.
+    pub in_deltas: u64,
 }
 
 impl Log {
@@ -123,6 +134,9 @@ impl Log {
             unclean: false,
             buffer: Vec::new(),
             records: Vec::new(),
+            delta_bytes: usize::MAX,
+            descents: Descents::default(),
+            in_deltas: 0,
         })
     }
 
@@ -133,7 +147,7 @@ impl Log {
         config: &Config,
     ) -> Result<Log, OpenError> {
         let (cluster_id, number) = (recovered.cluster_id, recovered.last_segment + 1);
-        let segment_bytes = config.segment_bytes;
+        let Config { segment_bytes, delta_bytes, .. } = *config;
         let begin = |room| {
             let (disk, segments) = (Arc::clone(&disk), Arc::clone(&recovered.segments));
             Log::begin(disk, segments, cluster_id, room, number, recovered.chain)
@@ -141,7 +155,7 @@ impl Log {
         begin(segment_bytes)
             // What fills the disk may have to be deleted through this store. Its segment then grows with each write.
             .or_else(|error| if no_space(&error) { begin(0) } else { Err(error) })
-            .map(|log| Log { spares: Spares::new(config.spare_files), segment_bytes, ..log })
+            .map(|log| Log { spares: Spares::new(config.spare_files), segment_bytes, delta_bytes, ..log })
             .map_err(|source| OpenError::Io { doing: "making a log segment".into(), source })
     }
 
@@ -151,14 +165,56 @@ impl Log {
         LogEnd { position, next_seq: self.chain.next_seq, prev: self.chain.prev }
     }
 
-    /// Appends the entries and syncs. On `Ok` they are durable, at the positions given back.
-    pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<Vec<Position>, Failed> {
-        self.clear();
-        for entry in entries {
-            self.add(ENTRY, |into| codec::put_entry(into, entry));
+    /// Appends the entries and syncs. On `Ok` they are durable, at the positions given back. `before` gives the version
+    /// that a put has replaced, where the caller has it.
+    pub(crate) fn append<'a>(
+        &mut self,
+        entries: &[Entry],
+        before: impl Fn(&KeyValue) -> Option<&'a KeyValue>,
+    ) -> Result<Vec<Position>, Failed> {
+        let (descents, begin) = self.with_room(|log| {
+            let mut descents = log.add_entries(entries, &before);
+            if log.must_roll() {
+                // The bases stay behind.
+                log.roll()?;
+                descents = log.add_entries(entries, &before);
+            }
+            Ok((descents, log.try_write()?.position))
+        })?;
+        let mut positions = Vec::with_capacity(entries.len());
+        for ((entry, descent), (start, len, _)) in entries.iter().zip(descents).zip(&self.records) {
+            let position = Position(begin.0 + *start as u64);
+            if let Some(kv) = self.long_put(entry) {
+                self.in_deltas += descent.as_ref().map_or(0, |_| kv.value.len() as u64);
+                let whole = || Descent::whole(Base { offset: position.offset() as u32, len: *len as u32 });
+                self.descents.note(kv, before(kv), descent.unwrap_or_else(whole));
+            }
+            positions.push(position);
         }
-        let begin = self.write()?.position;
-        Ok(self.records.iter().map(|(start, ..)| Position(begin.0 + *start as u64)).collect())
+        Ok(positions)
+    }
+
+    /// The put of an entry that can be a delta, or the base of one.
+    fn long_put<'a>(&self, entry: &'a Entry) -> Option<&'a KeyValue> {
+        entry.lone_put().filter(|kv| kv.value.len() >= self.delta_bytes)
+    }
+
+    /// Makes these what is written next. Gives back, for each, its descent if it is a delta.
+    fn add_entries<'a>(
+        &mut self,
+        entries: &[Entry],
+        before: &impl Fn(&KeyValue) -> Option<&'a KeyValue>,
+    ) -> Vec<Option<Descent>> {
+        self.clear();
+        let add = |entry| {
+            let delta = self.long_put(entry).and_then(|kv| Some((kv, self.descents.of(kv, before(kv)?)?)));
+            match &delta {
+                Some((kv, descent)) => self.add(DELTA, |into| descent.put(into, kv)),
+                None => self.add(ENTRY, |into| codec::put_entry(into, entry)),
+            }
+            delta.map(|(_, descent)| descent)
+        };
+        entries.iter().map(add).collect()
     }
 
     /// Says that the log ends here on purpose, so that damage to its last record will be noticed.
@@ -184,8 +240,17 @@ impl Log {
 
     /// Writes the records that were added, and syncs. Gives back where the first one lies.
     fn write(&mut self) -> Result<LogEnd, Failed> {
+        self.with_room(|log| {
+            if log.must_roll() {
+                log.roll()?;
+            }
+            log.try_write()
+        })
+    }
+
+    fn with_room<T>(&mut self, write: impl Fn(&mut Log) -> Result<T, Failed>) -> Result<T, Failed> {
         loop {
-            match self.try_write() {
+            match write(self) {
                 // Nobody is refused while spare files take the room.
                 Err(Failed::NoSpace) if self.spares.remove_one(&*self.disk) => {}
                 written => return written,
@@ -193,19 +258,20 @@ impl Log {
         }
     }
 
+    /// What is written next belongs in another segment.
+    fn must_roll(&self) -> bool {
+        let full = self.offset + self.buffer.len() as u64 > self.segment_bytes;
+        self.unclean || full && self.offset > FILE_HEADER as u64
+    }
+
     fn try_write(&mut self) -> Result<LogEnd, Failed> {
-        let len = self.buffer.len() as u64;
-        let full = self.offset + len > self.segment_bytes && self.offset > FILE_HEADER as u64;
-        if full || self.unclean {
-            self.roll()?;
-        }
         let begin = self.end();
         let mut chain = self.chain;
         let synced = chain.next_seq - 1;
         for (start, payload, kind) in &self.records {
             chain.seal_at(&mut self.buffer, *start, *payload, synced, *kind);
         }
-        let end = self.offset + len;
+        let end = self.offset + self.buffer.len() as u64;
         match self.write_out(end) {
             Ok(()) => {}
             Err(error) if no_space(&error) => return Err(self.take_back()),
@@ -308,6 +374,7 @@ impl Log {
         self.disk.rename(TEMPORARY, &segment_name(number)).map_err(failed("naming a log segment"))?;
         self.disk.sync_dir().map_err(|error| Failed::Broken("syncing the data directory", error))?;
         self.tail = self.segments.add(segment);
+        self.descents = Descents::default();
         self.chain.salt = self.tail.salt;
         self.offset = FILE_HEADER as u64;
         self.allocated = allocated;

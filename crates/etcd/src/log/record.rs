@@ -17,12 +17,10 @@
 //! record of this one. The CRC of the record before chains them: a record that follows a lost one is not
 //! accepted.
 
-/// The version of all files; a change of any format raises it.
-pub(crate) const FORMAT: u32 = 1;
 pub(crate) const HEADER: usize = 32;
 pub(crate) const FILE_HEADER: usize = 64;
 /// No record is longer; a length above it is nonsense.
-const MAX_PAYLOAD: usize = 1 << 30;
+pub(super) const MAX_PAYLOAD: usize = 1 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -145,6 +143,15 @@ pub(crate) enum FileKind {
 }
 
 impl FileKind {
+    /// The version that is written; a change of the format raises it, and all earlier ones are read. Each kind has its own,
+    /// since snapshots travel between members of different builds. Segments have deltas since 2.
+    fn format(self) -> u32 {
+        match self {
+            FileKind::Meta | FileKind::Snapshot => 1,
+            FileKind::Segment => 2,
+        }
+    }
+
     fn magic(self) -> &'static [u8; 8] {
         match self {
             FileKind::Meta => b"corten-m",
@@ -157,7 +164,7 @@ impl FileKind {
 /// Why a file header is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BadHeader {
-    Version(u32),
+    Version { found: u32, expected: u32 },
     Damaged(&'static str),
 }
 
@@ -165,7 +172,7 @@ impl FileHeader {
     pub(crate) fn write(&self) -> [u8; FILE_HEADER] {
         let mut bytes = [0; FILE_HEADER];
         bytes[..8].copy_from_slice(self.kind.magic());
-        bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+        bytes[8..12].copy_from_slice(&self.kind.format().to_le_bytes());
         bytes[16..24].copy_from_slice(&self.cluster_id.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.number.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.first_seq.to_le_bytes());
@@ -182,9 +189,9 @@ impl FileHeader {
             return Err(BadHeader::Damaged("the file header has no known beginning"));
         }
         // The version comes before the checksum: another version may have another header.
-        let version = u32_at(bytes, 8).ok_or(short)?;
-        if version != FORMAT {
-            return Err(BadHeader::Version(version));
+        let (found, expected) = (u32_at(bytes, 8).ok_or(short)?, kind.format());
+        if !(1..=expected).contains(&found) {
+            return Err(BadHeader::Version { found, expected });
         }
         if bytes.get(..60).map(crc32fast::hash) != u32_at(bytes, 60) {
             return Err(BadHeader::Damaged("the checksum of the file header is wrong"));

@@ -11,13 +11,14 @@ use bytes::Bytes;
 
 use super::aside::DAMAGED;
 use super::codec::Reader;
+use super::delta::Delta;
 use super::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
 use super::replicated::Remembered;
 use super::segments::{Position, Positions};
-use super::{CLOSE, ENTRY, HARD, KEPT, MARK, Segment, Segments, create, segment_name, segment_number};
+use super::{CLOSE, DELTA, ENTRY, HARD, KEPT, MARK, Segment, Segments, create, segment_name, segment_number};
 use crate::disk::{Disk, File};
 use crate::error::OpenError;
-use crate::mvcc::View;
+use crate::mvcc::{Entry, View};
 use crate::snapshot::{self, Content, LogEnd, Unreadable, snapshot_name, snapshot_seq};
 
 pub(super) const META: &str = "meta";
@@ -37,7 +38,7 @@ pub(crate) struct Recovered {
     /// The last segment; the log goes on in the one after it.
     pub last_segment: u64,
     pub chain: Chain,
-    /// Bytes of log that were read again, which a snapshot would save.
+    /// Bytes of log that were read again, with the values that deltas stand for, which a snapshot would save.
     pub replayed: u64,
     /// The sequence number of the snapshot that was read.
     pub snapshot: Option<u64>,
@@ -53,7 +54,7 @@ pub(super) fn io_error(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Op
 
 fn bad_header(file: &str, bad: BadHeader) -> OpenError {
     match bad {
-        BadHeader::Version(found) => OpenError::Version { found, expected: record::FORMAT },
+        BadHeader::Version { found, expected } => OpenError::Version { found, expected },
         BadHeader::Damaged(what) => OpenError::Damaged { file: file.to_owned(), offset: 0, what },
     }
 }
@@ -313,6 +314,7 @@ impl Replay {
             match (record.kind, &mut self.raft) {
                 (CLOSE, _) => Some(()),
                 (ENTRY, None) => self.entry(payload, position),
+                (DELTA, None) => self.delta(payload, position, chain.salt, &bytes[..at]),
                 (ENTRY | HARD | KEPT | MARK, raft) => {
                     raft.get_or_insert_default().record(record.kind, payload, here)
                 }
@@ -344,7 +346,20 @@ impl Replay {
     fn entry(&mut self, payload: &[u8], position: Position) -> Option<()> {
         let mut reader = Reader(payload);
         let entry = reader.entry().filter(|_| reader.is_empty())?;
-        self.view.apply(&entry)?;
+        self.apply(&entry, position)
+    }
+
+    /// `before` is the segment up to it. Its base may lie before the place from which records were checked.
+    fn delta(&mut self, payload: &[u8], position: Position, salt: u64, before: &[u8]) -> Option<()> {
+        let delta = Delta::read(payload)?;
+        let (_, base) = record::read(salt, before.get(delta.base.offset as usize..)?)?;
+        let entry = delta.entry(base)?;
+        self.replayed += entry.lone_put()?.value.len() as u64;
+        self.apply(&entry, position)
+    }
+
+    fn apply(&mut self, entry: &Entry, position: Position) -> Option<()> {
+        self.view.apply(entry)?;
         if entry.changes_keys() {
             self.positions.push(entry.revision, position);
         }

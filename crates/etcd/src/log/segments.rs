@@ -1,9 +1,11 @@
 //! Reading entries back by their position, from many threads.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::sync::Arc;
 
 use super::codec::Reader;
+use super::delta::Delta;
 use super::held::Held;
 use super::record::{self, HEADER, Header};
 use crate::disk::File;
@@ -130,7 +132,8 @@ impl Segments {
 
     /// A reader for revisions in order, which reads ahead.
     pub(crate) fn cursor(&self) -> Cursor<'_> {
-        Cursor { segments: self, segment: None, start: 0, chunk: Vec::new(), ahead: MANY, read: 0 }
+        let (chunk, base) = Default::default();
+        Cursor { segments: self, segment: None, chunk, base, ahead: MANY, read: 0 }
     }
 
     /// The entry of one revision; `None` when the log does not hold it any more.
@@ -142,11 +145,11 @@ impl Segments {
 pub(crate) struct Cursor<'a> {
     segments: &'a Segments,
     segment: Option<Arc<Segment>>,
-    /// Where `chunk` begins in the segment.
-    start: u64,
-    chunk: Vec<u8>,
+    chunk: Chunk,
+    /// That of the last delta.
+    base: Chunk,
     ahead: usize,
-    /// Bytes read from the disk so far.
+    /// Bytes of entries so far, as read from the disk or made of deltas.
     pub read: usize,
 }
 
@@ -155,62 +158,81 @@ impl Cursor<'_> {
     pub(crate) fn entry(&mut self, revision: i64) -> Result<Option<Entry>, Error> {
         let Some(position) = self.segments.positions().get(revision) else { return Ok(None) };
         if self.segment.as_ref().is_none_or(|segment| segment.number != position.segment()) {
-            let Some(segment) = self.segments.open.lock().get(&position.segment()).cloned() else {
-                return Ok(None);
-            };
-            self.segment = Some(segment);
-            self.chunk.clear();
+            self.segment = self.segments.open.lock().get(&position.segment()).cloned();
+            (self.chunk, self.base) = Default::default();
         }
-        let Some(segment) = self.segment.clone() else { return Ok(None) };
+        let Some(segment) = &self.segment else { return Ok(None) };
         let damage = &self.segments.damage;
-        let damaged = || {
-            let (file, offset) = (super::segment_name(segment.number), position.offset());
+        let damaged = |offset| {
+            let file = super::segment_name(segment.number);
             let text = format!("{file} is damaged at byte {offset}: the entry of revision {revision}");
             damage.send_replace(text.clone());
             Error::History(text.into())
         };
-        let need = match self.at(position.offset()).and_then(Header::read) {
-            Some(header) => header.len.saturating_add(HEADER),
-            None => self.ahead,
+        let offset = position.offset();
+        let (header, payload) =
+            self.chunk.record(segment, offset, self.ahead)?.ok_or_else(|| damaged(offset))?;
+        self.read += record::room(header.len);
+        let entry = match header.kind {
+            super::DELTA => {
+                let delta = Delta::read(payload).ok_or_else(|| damaged(offset))?;
+                let (offset, len) = (delta.base.offset.into(), delta.base.len as usize);
+                let (_, base) =
+                    self.base.record(segment, offset, HEADER + len)?.ok_or_else(|| damaged(offset))?;
+                self.read += len;
+                delta.entry(base)
+            }
+            _ => Reader(payload).entry(),
         };
-        let fresh = self.at(position.offset()).is_none_or(|bytes| bytes.len() < need);
-        if fresh {
-            self.fill(&segment, position.offset(), self.ahead)?;
-            let need = self.at(position.offset()).and_then(Header::read).ok_or_else(damaged)?.len + HEADER;
-            if need > self.ahead {
+        entry.filter(|entry| entry.revision == revision).map(Some).ok_or_else(|| damaged(offset))
+    }
+}
+
+/// A stretch of a segment.
+#[derive(Default)]
+struct Chunk {
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl Chunk {
+    /// The record at `offset`, if it is whole. Where it is not here already, at least `ahead` bytes are read.
+    fn record(
+        &mut self,
+        segment: &Segment,
+        offset: u64,
+        ahead: usize,
+    ) -> Result<Option<(Header, &[u8])>, Error> {
+        let failed = |error: io::Error| Error::History(error.to_string().into());
+        // It may also have been written after this was read.
+        let mut header = self.whole(segment, offset);
+        if header.is_none() {
+            self.fill(segment, offset, ahead).map_err(failed)?;
+            let need = Header::read(&self.bytes).map_or(0, |header| header.len.saturating_add(HEADER));
+            if need > ahead {
                 // Limited by the file, so that a wrong length reserves no memory.
-                let size = segment.file.size().map_err(|error| Error::History(error.to_string().into()))?;
-                self.fill(&segment, position.offset(), need.min(usize::try_from(size).unwrap_or(0)))?;
+                let size = usize::try_from(segment.file.size().map_err(failed)?).unwrap_or(0);
+                self.fill(segment, offset, need.min(size)).map_err(failed)?;
             }
+            header = self.whole(segment, offset);
         }
-        let Some((_, payload)) =
-            self.at(position.offset()).and_then(|bytes| record::read(segment.salt, bytes))
-        else {
-            if fresh {
-                return Err(damaged());
-            }
-            // It may have been written after it was read ahead.
-            self.chunk.clear();
-            return self.entry(revision);
-        };
-        let entry = Reader(payload).entry().filter(|entry| entry.revision == revision).ok_or_else(damaged)?;
-        Ok(Some(entry))
+        Ok(header.and_then(|header| Some((header, self.at(offset)?.get(HEADER..HEADER + header.len)?))))
+    }
+
+    fn whole(&self, segment: &Segment, offset: u64) -> Option<Header> {
+        record::read(segment.salt, self.at(offset)?).map(|(header, _)| header)
     }
 
     fn at(&self, offset: u64) -> Option<&[u8]> {
-        let at = usize::try_from(offset.checked_sub(self.start)?).ok()?;
-        self.chunk.get(at..).filter(|bytes| !bytes.is_empty())
+        self.bytes.get(usize::try_from(offset.checked_sub(self.start)?).ok()?..)
     }
 
-    fn fill(&mut self, segment: &Segment, offset: u64, len: usize) -> Result<(), Error> {
-        self.chunk = vec![0; len];
-        self.start = offset;
-        let read = segment
-            .file
-            .read_at(offset, &mut self.chunk)
-            .map_err(|error| Error::History(error.to_string().into()))?;
-        self.chunk.truncate(read);
-        self.read += read;
+    fn fill(&mut self, segment: &Segment, offset: u64, len: usize) -> io::Result<()> {
+        let mut bytes = std::mem::take(&mut self.bytes);
+        bytes.resize(len, 0);
+        let read = segment.file.read_at(offset, &mut bytes)?;
+        bytes.truncate(read);
+        *self = Chunk { start: offset, bytes };
         Ok(())
     }
 }

@@ -101,6 +101,14 @@ impl Entry {
         self.effects.iter().any(|effect| matches!(effect, Effect::Put(_) | Effect::Delete(_)))
     }
 
+    /// What was put, if that is all of it.
+    pub(crate) fn lone_put(&self) -> Option<&KeyValue> {
+        match self.effects.as_slice() {
+            [Effect::Put(kv)] => Some(kv),
+            _ => None,
+        }
+    }
+
     /// The version of a key that was put here.
     pub(crate) fn version(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
         self.effects.iter().find_map(|effect| match effect {

@@ -46,10 +46,13 @@ impl Batch {
         self.events.iter().map(event).sum::<usize>() + size_of::<Batch>()
     }
 
+    fn put(&self, key: &[u8]) -> Option<&Event> {
+        self.events.iter().find(|event| event.kind == EventKind::Put && event.kv.key == key)
+    }
+
     /// The version of a key that was put at this revision.
     fn version(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
-        let put = |event: &&Event| event.kind == EventKind::Put && event.kv.key == key;
-        self.events.iter().find(put).map(|event| Arc::clone(&event.kv))
+        self.put(key).map(|event| Arc::clone(&event.kv))
     }
 
     /// The part in `range`; `None` when empty.
@@ -69,8 +72,16 @@ impl Batch {
 
 /// The version of a key that was put at `revision`, if that is among `batches`, which are in order.
 pub(crate) fn version(batches: &[Arc<Batch>], revision: i64, key: &[u8]) -> Option<Arc<KeyValue>> {
-    let at = batches.binary_search_by_key(&revision, |batch| batch.revision).ok()?;
-    batches.get(at)?.version(key)
+    batch(batches, revision)?.version(key)
+}
+
+/// The version that `kv` has taken the place of, if that has happened in `batches`, which are in order.
+pub(crate) fn replaced<'a>(batches: &'a [Arc<Batch>], kv: &KeyValue) -> Option<&'a KeyValue> {
+    batch(batches, kv.mod_revision)?.put(&kv.key)?.prev.as_deref()
+}
+
+fn batch(batches: &[Arc<Batch>], revision: i64) -> Option<&Arc<Batch>> {
+    batches.get(batches.binary_search_by_key(&revision, |batch| batch.revision).ok()?)
 }
 
 /// What to watch.

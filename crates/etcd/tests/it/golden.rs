@@ -12,7 +12,8 @@ use etcd::disk::RealDisk;
 use etcd::*;
 
 use super::model::Request;
-use super::world::{ask, poll, put, small};
+use super::random::Random;
+use super::world::{ask, long_value, poll, put, small};
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
@@ -62,29 +63,36 @@ fn make(path: &Path, spare_files: usize) -> String {
     }
     request(&mut writer, Request::Revoke(1));
     put(&store, &mut writer, "/binary", &b"\0\xff\x80"[..]).expect("put");
+    for seed in 0..8 {
+        put(&store, &mut writer, "/long", long_value(&mut Random(seed))).expect("put");
+    }
     let text = dump(&store);
     writer.finish(Duration::ZERO);
     fs::remove_file(path.join("LOCK")).expect("the lock file");
     text
 }
 
-/// The directories, and how many spare files their stores kept: the files of the second were filled up and written over.
-const DIRECTORIES: [(&str, usize); 2] = [("v1", 0), ("v1-spares", 10)];
+/// The version of segments that is written.
+const VERSION: u32 = 2;
+/// The directories of a version, and how many spare files their stores kept: the files of the second were filled up and written over.
+const DIRECTORIES: [(&str, usize); 2] = [("", 0), ("-spares", 10)];
 
 #[test]
-fn golden_v1() {
-    DIRECTORIES.into_iter().for_each(opens);
+fn golden_directories_open() {
+    for version in 1..=VERSION {
+        DIRECTORIES.into_iter().for_each(|directory| opens(version, directory));
+    }
 }
 
-fn opens((name, spare_files): (&str, usize)) {
-    let directory = golden().join(name);
-    if std::env::var_os("CORTEN_WRITE_GOLDEN").is_some() {
+fn opens(version: u32, (ending, spare_files): (&str, usize)) {
+    let (directory, dumped) =
+        (golden().join(format!("v{version}{ending}")), golden().join(format!("v{version}.txt")));
+    if version == VERSION && std::env::var_os("CORTEN_WRITE_GOLDEN").is_some() {
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).expect("a directory");
-        let text = make(&directory, spare_files);
-        fs::write(golden().join("v1.txt"), text).expect("writes");
+        fs::write(&dumped, make(&directory, spare_files)).expect("writes");
     }
-    let expected = fs::read_to_string(golden().join("v1.txt")).expect("the dump");
+    let expected = fs::read_to_string(dumped).expect("the dump");
     let copy = tempfile::tempdir().expect("a directory");
     for entry in fs::read_dir(&directory).expect("the golden directory") {
         let entry = entry.expect("an entry");
@@ -96,14 +104,14 @@ fn opens((name, spare_files): (&str, usize)) {
     assert_eq!(put(&store, &mut writer, "/new", "").expect("put"), revision + 1);
 }
 
-/// As long as the version is 1, what is written is what was written: another format needs another version.
+/// As long as the version is the same, what is written is what was written: another format needs another version.
 #[test]
-fn writes_format_1() {
+fn writes_its_format() {
     DIRECTORIES.into_iter().for_each(writes);
 }
 
-fn writes((name, spare_files): (&str, usize)) {
-    let golden = golden().join(name);
+fn writes((ending, spare_files): (&str, usize)) {
+    let golden = golden().join(format!("v{VERSION}{ending}"));
     let directory = tempfile::tempdir().expect("a directory");
     make(directory.path(), spare_files);
     for entry in fs::read_dir(&golden).expect("the golden directory") {

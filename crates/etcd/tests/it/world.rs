@@ -48,6 +48,7 @@ pub fn small() -> Config {
         cluster_id: 7,
         segment_bytes: 2 << 10,
         snapshot_bytes: 4 << 10,
+        delta_bytes: 64,
         window_bytes: 2 << 10,
         ..Config::default()
     }
@@ -91,6 +92,14 @@ fn text<T: std::fmt::Debug>(answer: &Result<T, Error>) -> String {
 
 fn key(random: &mut Random) -> Bytes {
     (*random.pick(&["/a/1", "/a/2", "/a/3", "/b/1", "/b/2", "/c", "/c\0", "/d"])).into()
+}
+
+/// One of many long values that differ little, and so can be logged as deltas.
+pub fn long_value(random: &mut Random) -> Vec<u8> {
+    let mut value: Vec<u8> = (b' '..=b'~').chain(b' '..=b'~').collect();
+    let at = random.below(180) as usize;
+    value.splice(at..at + random.below(10) as usize, random.below(1000).to_string().into_bytes());
+    value
 }
 
 fn keys(random: &mut Random) -> KeyRange {
@@ -198,6 +207,10 @@ impl World {
             1 => Request::Revoke(random.below(5) as i64),
             2 => Request::KeepAlive(random.below(5) as i64),
             3 => Request::Compact(revision),
+            4..=8 => {
+                let put = Op::put(*random.pick(&["/a/1", "/long", "/long"]), long_value(random));
+                Request::Txn(Txn { success: vec![put], ..Txn::default() })
+            }
             _ => Request::Txn(self.txn()),
         }
     }

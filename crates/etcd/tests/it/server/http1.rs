@@ -94,12 +94,12 @@ async fn a_full_disk_is_not_healthy() {
     use etcd::disk::Faults;
     let disk = SimDisk::seeded(1);
     let served = Served::over(disk.clone(), Config::default()).await;
-    let put = || served.store.put(etcd::Put::new("a", "x".repeat(2 << 20)));
+    let put = |byte: u8| served.store.put(etcd::Put::new("a", vec![byte; 2 << 20]));
     disk.set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
     let mut refused = false;
     // What was set aside for the segment is used up first.
-    for _ in 0..20 {
-        refused = refused || matches!(put().await, Err(etcd::Error::NoSpace));
+    for byte in 0..20 {
+        refused = refused || matches!(put(byte).await, Err(etcd::Error::NoSpace));
     }
     assert!(refused);
     for (path, status) in
@@ -108,7 +108,7 @@ async fn a_full_disk_is_not_healthy() {
         assert_eq!(ask(served.address, "GET", path).await.0, status, "{path}");
     }
     disk.set_faults(Faults::default());
-    put().await.expect("there is room");
+    put(0).await.expect("there is room");
     assert_eq!(ask(served.address, "GET", "/health").await.0, 200);
 }
 

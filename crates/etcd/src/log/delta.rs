@@ -1,0 +1,203 @@
+//! A put that is logged as its difference from a *base*: an earlier version of its key, which lies whole in the same
+//! segment (`docs/decisions/0017-deltas.md`).
+//!
+//! Only entries that are one put take part. The payload of a delta is numbers and bytes as in [`super::codec`]: the
+//! offset of the base's record and the length of its payload; the revision, the revision of creation, the version and
+//! the lease; bytes of its own; and any number of times a stretch of the base's value (start and length) and more bytes
+//! of its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::codec::{Reader, put_bytes, put_number};
+use super::record::MAX_PAYLOAD;
+use super::runs::{self, Run};
+use crate::kv::KeyValue;
+use crate::mvcc::{Effect, Entry};
+
+/// A delta is at most this part of its value. Differences from a base add up, until a version is whole again.
+const PART: usize = 4;
+/// About what the numbers of a run take.
+const RUN: usize = 6;
+
+/// A record of the segment that holds a put, whole.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Base {
+    pub offset: u32,
+    /// Of its payload.
+    pub len: u32,
+}
+
+/// How a version is made of its base.
+pub(super) struct Descent {
+    base: Base,
+    /// None, if it is the base.
+    runs: Box<[Run]>,
+}
+
+impl Descent {
+    pub fn whole(base: Base) -> Descent {
+        Descent { base, runs: Box::default() }
+    }
+
+    /// Writes the payload of the delta of `kv`, whose descent this is.
+    pub fn put(&self, into: &mut Vec<u8>, kv: &KeyValue) {
+        let Base { offset, len } = self.base;
+        for number in [offset.into(), len.into(), kv.mod_revision, kv.create_revision, kv.version, kv.lease] {
+            put_number(into, number);
+        }
+        let mut done = 0;
+        for run in &self.runs {
+            put_bytes(into, &kv.value[done..run.at]);
+            put_number(into, run.from as i64);
+            put_number(into, run.len as i64);
+            done = run.at + run.len;
+        }
+        put_bytes(into, &kv.value[done..]);
+    }
+}
+
+/// The descents of the durable versions of one segment, by their revisions. No base's bytes are kept: a version is
+/// compared with the one before, which is in memory anyway.
+#[derive(Default)]
+pub(super) struct Descents(BTreeMap<i64, Descent>);
+
+impl Descents {
+    /// That of `kv`, if it is worth a delta.
+    pub fn of(&self, kv: &KeyValue, before: &KeyValue) -> Option<Descent> {
+        let earlier = self.0.get(&before.mod_revision)?;
+        let mut runs = runs::between(&before.value, &kv.value);
+        if !earlier.runs.is_empty() {
+            runs = runs::through(&earlier.runs, &runs);
+        }
+        let own = kv.value.len() - runs.iter().map(|run| run.len).sum::<usize>();
+        (!runs.is_empty() && own + RUN * runs.len() <= kv.value.len() / PART)
+            .then(|| Descent { base: earlier.base, runs: runs.into() })
+    }
+
+    /// Takes note of a version that has become durable, in place of the one before.
+    pub fn note(&mut self, kv: &KeyValue, before: Option<&KeyValue>, descent: Descent) {
+        if let Some(before) = before {
+            self.0.remove(&before.mod_revision);
+        }
+        self.0.insert(kv.mod_revision, descent);
+    }
+}
+
+/// The payload of a delta, read as far as its base.
+pub(super) struct Delta<'a> {
+    pub base: Base,
+    rest: Reader<'a>,
+}
+
+impl<'a> Delta<'a> {
+    pub fn read(payload: &'a [u8]) -> Option<Delta<'a>> {
+        let mut rest = Reader(payload);
+        let mut number = || u32::try_from(rest.number()?).ok();
+        let base = Base { offset: number()?, len: number()? };
+        Some(Delta { base, rest })
+    }
+
+    /// The entry, given the payload of the base. `None` when either makes no sense.
+    pub fn entry(self, base: &[u8]) -> Option<Entry> {
+        let (key, old) = Reader(base).lone_put()?;
+        let mut rest = self.rest;
+        let (revision, create_revision) = (rest.number()?, rest.number()?);
+        let (version, lease) = (rest.number()?, rest.number()?);
+        let mut pieces = vec![rest.slice()?];
+        while !rest.is_empty() {
+            let mut number = || usize::try_from(rest.number()?).ok();
+            pieces.push(old.get(number()?..)?.get(..number()?)?);
+            pieces.push(rest.slice()?);
+        }
+        // So that a few bytes cannot ask for any amount of memory.
+        pieces.iter().try_fold(MAX_PAYLOAD, |left, piece| left.checked_sub(piece.len()))?;
+        let kv = KeyValue {
+            key: Bytes::copy_from_slice(key),
+            value: pieces.concat().into(),
+            create_revision,
+            mod_revision: revision,
+            version,
+            lease,
+            ..KeyValue::default()
+        };
+        Some(Entry { revision, effects: vec![Effect::Put(Arc::new(kv))] })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::codec::put_entry;
+    use super::super::runs::tests::{edited, edits, noise};
+    use super::*;
+
+    fn version(version: i64, value: Vec<u8>) -> Arc<KeyValue> {
+        let (key, value, derived) = ("key".into(), value.into(), Default::default());
+        let mod_revision = version + 10;
+        Arc::new(KeyValue { key, value, create_revision: 11, mod_revision, version, lease: -3, derived })
+    }
+
+    fn entry(kv: &Arc<KeyValue>) -> Entry {
+        Entry { revision: kv.mod_revision, effects: vec![Effect::Put(Arc::clone(kv))] }
+    }
+
+    /// Logs the values as versions of one key and reads each back. Gives the payloads, and whether each is whole.
+    fn log(values: impl IntoIterator<Item = Vec<u8>>) -> Vec<(Vec<u8>, bool)> {
+        let (mut descents, mut before) = (Descents::default(), None::<Arc<KeyValue>>);
+        let mut records: Vec<(Vec<u8>, bool)> = Vec::new();
+        for (value, offset) in values.into_iter().zip(0..) {
+            let (kv, mut payload) = (version(i64::from(offset) + 1, value), Vec::new());
+            let descent = before.as_ref().and_then(|before| descents.of(&kv, before));
+            match &descent {
+                Some(descent) => {
+                    descent.put(&mut payload, &kv);
+                    let delta = Delta::read(&payload).unwrap();
+                    let base = &records[delta.base.offset as usize].0;
+                    assert_eq!(delta.entry(base), Some(entry(&kv)));
+                }
+                None => put_entry(&mut payload, &entry(&kv)),
+            }
+            records.push((payload, descent.is_none()));
+            descents.note(&kv, before.as_deref(), descent.unwrap_or(Descent::whole(Base { offset, len: 0 })));
+            assert_eq!(descents.0.len(), 1);
+            before = Some(kv);
+        }
+        records
+    }
+
+    #[test]
+    fn a_counter_in_a_long_value_stays_short() {
+        let value = |n: u32| [noise(1, 3000), (n * n).to_string().into(), noise(2, 3000)].concat();
+        let records = log((0..200).map(value));
+        assert!(records[1..].iter().all(|(payload, _)| payload.len() < 40), "{:?}", records.last());
+    }
+
+    #[test]
+    fn differences_add_up_until_a_version_is_whole() {
+        let value = |n: usize| [noise(1, 400 * n), noise(2, 4000).split_off(400 * n)].concat();
+        let whole: Vec<_> = log((0..7).map(value)).into_iter().map(|(_, whole)| whole).collect();
+        assert_eq!(whole, [true, false, false, true, false, false, true]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+        #[test]
+        fn versions_come_back(steps in prop::collection::vec(edits(), 1..12)) {
+            log(steps.iter().scan(noise(1, 2000), |value, edits| {
+                *value = edited(value, edits);
+                Some(value.clone())
+            }));
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_panic(payload in prop::collection::vec(prop_oneof![0..4u8, any::<u8>()], 0..40)) {
+            let base = &log([noise(1, 100)])[0].0;
+            let _ = Delta::read(&payload).map(|delta| delta.entry(base));
+            let _ = Delta::read(&payload).map(|delta| delta.entry(&payload));
+        }
+    }
+}
