@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd::disk::{Disk, Faults, SimDisk};
+use etcd::raft::{Replica, Start};
 use etcd::*;
 
 use super::random::Random;
@@ -112,5 +113,24 @@ fn what_was_refused_is_no_base() {
         drop(writer);
         disk.crash();
         assert!(has_all(&open(config(), &disk).0), "seed {seed}");
+    }
+}
+
+/// A member writes none, but may have been a lone store.
+#[test]
+fn the_first_member_of_a_cluster_reads_them() {
+    let disk = SimDisk::new();
+    let (store, mut writer) = open(config(), &disk);
+    for _ in 0..200 {
+        write(&store, &mut writer).expect("put");
+    }
+    drop(writer);
+    let member = Member { id: 1, ..Member::default() };
+    for _ in 0..2 {
+        disk.crash();
+        let cluster = raft::Config { start: Start::Bootstrap(vec![member.clone()]), ..Default::default() };
+        let config = Config { member: member.clone(), ..config() };
+        let (store, _replica) = Replica::open(config, cluster, Arc::new(disk.clone()), drop).expect("opens");
+        assert!(store.revision() == 201 && has_all(&store));
     }
 }
