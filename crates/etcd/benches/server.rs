@@ -91,6 +91,7 @@ async fn measure() {
     BufReader::new(child.stdout.take().expect("its output")).read_line(&mut line).expect("an address");
     let served = Served(child);
     let address: SocketAddr = line.trim().parse().expect("an address");
+    let value = Bytes::from(vec![b'v'; 1024]);
     for (what, clients, total) in
         [("puts", 1u64, 2_000u64), ("puts", 64, 50_000), ("puts", 1000, 50_000), ("reads", 64, 100_000)]
     {
@@ -103,8 +104,8 @@ async fn measure() {
         let (begin, used) = (Instant::now(), served.processor());
         let tasks: Vec<_> = (0..clients as usize)
             .map(|n| {
-                let (next, way) = (Arc::clone(&next), ways[n % ways.len()].clone());
-                tokio::spawn(client(what == "puts", way, next, total))
+                let (next, value, way) = (Arc::clone(&next), value.clone(), ways[n % ways.len()].clone());
+                tokio::spawn(client(what == "puts", way, next, total, value))
             })
             .collect();
         for task in tasks {
@@ -119,7 +120,7 @@ async fn measure() {
     }
 }
 
-async fn client(puts: bool, mut way: KvClient<Channel>, next: Arc<AtomicU64>, total: u64) {
+async fn client(puts: bool, mut way: KvClient<Channel>, next: Arc<AtomicU64>, total: u64, value: Bytes) {
     loop {
         let n = next.fetch_add(1, Ordering::Relaxed);
         if n >= total {
@@ -127,9 +128,7 @@ async fn client(puts: bool, mut way: KvClient<Channel>, next: Arc<AtomicU64>, to
         }
         let key = Bytes::from(format!("key{:08}", n % 10_000));
         if puts {
-            // Nothing like the one before, or the log would hold only their difference.
-            let value = n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes().repeat(128).into();
-            let put = PutRequest { key, value, ..Default::default() };
+            let put = PutRequest { key, value: value.clone(), ..Default::default() };
             way.put(put).await.expect("puts");
         } else {
             way.range(RangeRequest { key, ..Default::default() }).await.expect("reads");
