@@ -49,9 +49,8 @@ pub(crate) struct Upkeep {
     snapshot_bytes: u64,
     /// Log that a start would have to read again. A delta counts as its value, which takes as long.
     replay: u64,
-    /// Where the log stood when `replay` was last counted, and its [`Log::in_deltas`].
+    /// Where the log stood when `replay` was last counted.
     end: Option<Position>,
-    in_deltas: u64,
     /// The segment at which a start begins to read.
     from_segment: u64,
     /// Size of the last snapshot: writing one is worth it only when the log has grown by as much.
@@ -75,7 +74,6 @@ impl Upkeep {
             snapshot_bytes: config.snapshot_bytes,
             replay: recovered.replayed,
             end: None,
-            in_deltas: 0,
             from_segment: recovered.from_segment,
             last_size: 0,
             last_snapshot: recovered.snapshot,
@@ -88,6 +86,11 @@ impl Upkeep {
         }
     }
 
+    /// Takes note of the bytes of values that were logged as deltas.
+    pub(crate) fn spared(&mut self, bytes: u64) {
+        self.replay += bytes;
+    }
+
     /// Takes note of entries that have become durable.
     pub(crate) fn committed(&mut self, entries: &[Entry], shared: &Shared, log: &Log) {
         let end = log.end().position;
@@ -96,7 +99,6 @@ impl Upkeep {
             true => end.offset() - before.offset(),
             false => end.offset(),
         };
-        self.replay += log.in_deltas - std::mem::replace(&mut self.in_deltas, log.in_deltas);
         if entries
             .iter()
             .flat_map(|entry| &entry.effects)

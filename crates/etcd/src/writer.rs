@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::disk::Disk;
 use crate::error::{Error, OpenError};
-use crate::log::{Failed, Log, recovery};
+use crate::log::{Appended, Failed, Log, recovery};
 use crate::mvcc::sequence::{Core, Reply, Request};
 use crate::mvcc::{Entry, View};
 use crate::queue::Proposal;
@@ -217,7 +217,8 @@ impl Writer {
             let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
             self.shared.is_full.store(matches!(appended, Err(Failed::NoSpace)), Ordering::Release);
             match appended {
-                Ok(positions) => {
+                Ok(Appended { positions, in_deltas }) => {
+                    self.upkeep.spared(in_deltas);
                     let mut index = self.shared.segments.positions();
                     for (entry, position) in group.entries.iter().zip(positions) {
                         if entry.changes_keys() {

@@ -79,6 +79,14 @@ impl From<Failed> for Error {
     }
 }
 
+/// Entries that have become durable.
+pub(crate) struct Appended {
+    /// Where each lies.
+    pub positions: Vec<Position>,
+    /// The bytes of the values that deltas stand for.
+    pub in_deltas: u64,
+}
+
 /// The end of the log, where entries are appended.
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
@@ -101,8 +109,6 @@ pub(crate) struct Log {
     /// See [`Config::delta_bytes`].
     delta_bytes: usize,
     descents: Descents,
-    /// The bytes of the values that deltas have stood for so far.
-    pub in_deltas: u64,
 }
 
 impl Log {
@@ -136,7 +142,6 @@ impl Log {
             records: Vec::new(),
             delta_bytes: usize::MAX,
             descents: Descents::default(),
-            in_deltas: 0,
         })
     }
 
@@ -165,33 +170,24 @@ impl Log {
         LogEnd { position, next_seq: self.chain.next_seq, prev: self.chain.prev }
     }
 
-    /// Appends the entries and syncs. On `Ok` they are durable, at the positions given back. `before` gives the version
-    /// that a put has replaced, where the caller has it.
+    /// Appends the entries and syncs. `before` gives the version that a put has replaced, where the caller has it.
     pub(crate) fn append<'a>(
         &mut self,
         entries: &[Entry],
         before: impl Fn(&KeyValue) -> Option<&'a KeyValue>,
-    ) -> Result<Vec<Position>, Failed> {
-        let (descents, begin) = self.with_room(|log| {
-            let mut descents = log.add_entries(entries, &before);
-            if log.must_roll() {
-                // The bases stay behind.
-                log.roll()?;
-                descents = log.add_entries(entries, &before);
-            }
-            Ok((descents, log.try_write()?.position))
-        })?;
-        let mut positions = Vec::with_capacity(entries.len());
+    ) -> Result<Appended, Failed> {
+        let (begin, descents) = self.write(|log| log.add_entries(entries, &before))?;
+        let (mut positions, mut in_deltas) = (Vec::with_capacity(entries.len()), 0);
         for ((entry, descent), (start, len, _)) in entries.iter().zip(descents).zip(&self.records) {
-            let position = Position(begin.0 + *start as u64);
+            let position = Position(begin.position.0 + *start as u64);
             if let Some(kv) = self.long_put(entry) {
-                self.in_deltas += descent.as_ref().map_or(0, |_| kv.value.len() as u64);
+                in_deltas += descent.as_ref().map_or(0, |_| kv.value.len() as u64);
                 let whole = || Descent::whole(Base { offset: position.offset() as u32, len: *len as u32 });
                 self.descents.note(kv, before(kv), descent.unwrap_or_else(whole));
             }
             positions.push(position);
         }
-        Ok(positions)
+        Ok(Appended { positions, in_deltas })
     }
 
     /// The put of an entry that can be a delta, or the base of one.
@@ -199,13 +195,12 @@ impl Log {
         entry.lone_put().filter(|kv| kv.value.len() >= self.delta_bytes)
     }
 
-    /// Makes these what is written next. Gives back, for each, its descent if it is a delta.
+    /// Adds a record for each entry. Gives back, for each, its descent if it is a delta.
     fn add_entries<'a>(
         &mut self,
         entries: &[Entry],
         before: &impl Fn(&KeyValue) -> Option<&'a KeyValue>,
     ) -> Vec<Option<Descent>> {
-        self.clear();
         let add = |entry| {
             let delta = self.long_put(entry).and_then(|kv| Some((kv, self.descents.of(kv, before(kv)?)?)));
             match &delta {
@@ -219,14 +214,7 @@ impl Log {
 
     /// Says that the log ends here on purpose, so that damage to its last record will be noticed.
     pub(crate) fn close(&mut self) -> Result<(), Failed> {
-        self.clear();
-        self.add(CLOSE, |_| {});
-        self.write().map(|_| ())
-    }
-
-    fn clear(&mut self) {
-        self.buffer.clear();
-        self.records.clear();
+        self.write(|log| log.add(CLOSE, |_| {})).map(|_| ())
     }
 
     /// Adds a record to what is written next.
@@ -238,23 +226,28 @@ impl Log {
         self.buffer.resize(self.buffer.len().next_multiple_of(8), 0);
     }
 
-    /// Writes the records that were added, and syncs. Gives back where the first one lies.
-    fn write(&mut self) -> Result<LogEnd, Failed> {
-        self.with_room(|log| {
-            if log.must_roll() {
-                log.roll()?;
-            }
-            log.try_write()
-        })
-    }
-
-    fn with_room<T>(&mut self, write: impl Fn(&mut Log) -> Result<T, Failed>) -> Result<T, Failed> {
+    /// Writes the records that `add` adds, and syncs. Gives back where the first one lies, and what `add` has said.
+    fn write<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<(LogEnd, T), Failed> {
         loop {
-            match write(self) {
+            match self.prepare(&add).and_then(|added| Ok((self.try_write()?, added))) {
                 // Nobody is refused while spare files take the room.
                 Err(Failed::NoSpace) if self.spares.remove_one(&*self.disk) => {}
                 written => return written,
             }
+        }
+    }
+
+    /// Makes what is written next, and the segment for it.
+    fn prepare<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<T, Failed> {
+        loop {
+            self.buffer.clear();
+            self.records.clear();
+            let added = add(self);
+            if !self.must_roll() {
+                return Ok(added);
+            }
+            // A new segment takes anything. The records are made again, since the bases of deltas stay behind.
+            self.roll()?;
         }
     }
 

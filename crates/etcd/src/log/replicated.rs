@@ -77,22 +77,23 @@ impl Log {
         entries: Vec<Entry>,
         hard: &HardState,
     ) -> Result<Vec<Logged>, (Failed, Vec<Entry>)> {
-        self.clear();
-        self.add(HARD, |into| put_hard(into, hard));
-        for entry in &entries {
-            let carried = carried(entry);
-            self.add(MARK, |into| {
-                put_number(into, entry.index.cast_signed());
-                put_number(into, entry.term.cast_signed());
-                into.push(kind(entry.entry_type));
-                put_number(into, parts(carried).count() as i64);
-            });
-            for part in parts(carried).flatten() {
-                self.add(ENTRY, |into| into.extend_from_slice(part));
+        let written = self.write(|log| {
+            log.add(HARD, |into| put_hard(into, hard));
+            for entry in &entries {
+                let carried = carried(entry);
+                log.add(MARK, |into| {
+                    put_number(into, entry.index.cast_signed());
+                    put_number(into, entry.term.cast_signed());
+                    into.push(kind(entry.entry_type));
+                    put_number(into, parts(carried).count() as i64);
+                });
+                for part in parts(carried).flatten() {
+                    log.add(ENTRY, |into| into.extend_from_slice(part));
+                }
             }
-        }
-        let begin = match self.write() {
-            Ok(begin) => begin,
+        });
+        let begin = match written {
+            Ok((begin, ())) => begin,
             Err(failed) => return Err((failed, entries)),
         };
         let mut logged: Vec<Logged> = Vec::with_capacity(entries.len());
@@ -116,12 +117,12 @@ impl Log {
         entries: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Vec<Position>, Failed> {
         let entries: Vec<_> = entries.collect();
-        self.clear();
-        self.add(KEPT, |into| put_number(into, entries.len() as i64));
-        for entry in entries {
-            self.add(ENTRY, |into| into.extend_from_slice(entry));
-        }
-        let begin = self.write()?.position;
+        let (LogEnd { position: begin, .. }, ()) = self.write(|log| {
+            log.add(KEPT, |into| put_number(into, entries.len() as i64));
+            for entry in &entries {
+                log.add(ENTRY, |into| into.extend_from_slice(entry));
+            }
+        })?;
         Ok(self.records.iter().skip(1).map(|(start, ..)| Position(begin.0 + *start as u64)).collect())
     }
 }
