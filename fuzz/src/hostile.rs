@@ -25,8 +25,31 @@ pub fn inputs(target: &Target) -> Vec<(&'static str, Vec<u8>)> {
         "rules" => [objects(), protobuf()].concat(),
         "request" => requests(),
         "etcd_calls" => after_line(b"/v3/kv/txn", objects()),
+        "deltas" => versions(),
         _ => Vec::new(),
     }
+}
+
+/// Two versions of a value, nearly as long as the store allows. The store's one thread compares them.
+fn versions() -> Vec<(&'static str, Vec<u8>)> {
+    let pair = |old: &[u8], new: &[u8]| [b"=a", old, b"\n.\n=a", new].concat();
+    let counted: Vec<u8> = (0..200_000).flat_map(|n| format!("{n:06},").into_bytes()).collect();
+    let same = vec![b'a'; counted.len()];
+    let marked = |value: &[u8], each: usize| {
+        let mut value = value.to_vec();
+        value.iter_mut().step_by(each).for_each(|byte| *byte = b'b');
+        value
+    };
+    let backwards = |piece: usize| counted.rchunks(piece).flatten().copied().collect::<Vec<_>>();
+    vec![
+        ("nothing in common", pair(&counted, &same)),
+        ("a change just behind each anchor", pair(&counted, &marked(&counted, 41))),
+        ("nearly an anchor everywhere", pair(&same, &marked(&same, 32))),
+        ("an anchor everywhere", pair(&marked(&same, 41), &marked(&same, 43))),
+        ("short pieces backwards", pair(&counted, &backwards(64))),
+        ("long pieces backwards", pair(&counted, &backwards(8192))),
+        ("one piece again and again", pair(&counted, &counted[..64].repeat(20_000))),
+    ]
 }
 
 fn repeated(before: &str, part: &str, after: &str) -> Vec<u8> {

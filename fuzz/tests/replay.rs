@@ -69,5 +69,5 @@ macro_rules! replay {
 
 replay! {
     protobuf json yaml selectors patch apply fields_v1 tokens query headers scalars rules kubelet spdy request cel
-    json_path database etcd_calls
+    json_path database etcd_calls deltas
 }

@@ -3,6 +3,7 @@
 mod apply;
 mod cel;
 mod database;
+mod deltas;
 mod etcd_calls;
 mod fields_v1;
 mod headers;
@@ -46,6 +47,7 @@ pub const ALL: &[Target] = &[
     Target { name: "json_path", run: json_path::run },
     Target { name: "database", run: database::run },
     Target { name: "etcd_calls", run: etcd_calls::run },
+    Target { name: "deltas", run: deltas::run },
 ];
 
 /// A kind as an object names it.
