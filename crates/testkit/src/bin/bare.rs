@@ -29,10 +29,11 @@ use tokio::sync::{mpsc, oneshot};
 #[global_allocator]
 static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
 
-/// Bytes, rounded down: of the ConfigMap that `load get` reads, and of the Deployment of `load apply` as it is stored and as it is answered.
+/// Bytes, rounded down: of the ConfigMap that `load get` reads, and of the Deployment of `load apply` as it is answered.
 const GOT: usize = 600;
-const STORED: usize = 19_000;
 const APPLIED: usize = 23_000;
+/// The store logs only what an apply has changed; this is about the least that such a record takes.
+const LOGGED: usize = 64;
 /// The file is as long as a segment of the store's log, and is laid in the same pieces.
 const FILE: usize = 16 << 20;
 const PIECE: usize = 64 << 10;
@@ -79,9 +80,9 @@ fn server_config(pki: &Path) -> Result<Arc<ServerConfig>> {
 }
 
 fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::Result<()> {
-    let (bytes, mut batch, mut at) = (vec![1; BATCH * STORED], Vec::new(), 0);
+    let (bytes, mut batch, mut at) = (vec![1; BATCH * LOGGED], Vec::new(), 0);
     while waiting.blocking_recv_many(&mut batch, BATCH) > 0 {
-        let length = batch.len() * STORED;
+        let length = batch.len() * LOGGED;
         file.write_all_at(&bytes[..length], at as u64)?;
         file.sync_data()?;
         at = (at + length) % (FILE - bytes.len());
