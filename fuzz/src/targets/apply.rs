@@ -10,6 +10,11 @@ use tree::{Map, Value};
 use super::{Kind, first_line};
 use crate::bounded;
 
+/// Owners that cannot be read never are, nor is one twice: of those that a client sends, a write keeps the last.
+fn can_be_stored(owners: &Value) -> bool {
+    decode(Some(owners)).is_ok_and(|read| read.len() == owners.as_array().map_or(0, |all| all.len()))
+}
+
 pub fn run(bytes: &[u8]) {
     let (live, config) = first_line(bytes);
     let Ok((config, _)) = bounded(|| yaml::parse(config)) else { return };
@@ -22,10 +27,7 @@ pub fn run(bytes: &[u8]) {
     let live = match live.is_empty() {
         true => None,
         false => match json::decode(schema, kind.ty, live) {
-            // Owners that cannot be read are never stored.
-            Ok(decoded) if decode(decoded.value["metadata"].get("managedFields")).is_ok() => {
-                Some(decoded.value)
-            }
+            Ok(decoded) if can_be_stored(&decoded.value["metadata"]["managedFields"]) => Some(decoded.value),
             _ => return,
         },
     };
