@@ -86,19 +86,15 @@ impl Upkeep {
         }
     }
 
-    /// Takes note of the bytes of values that were logged as deltas.
-    pub(crate) fn spared(&mut self, bytes: u64) {
-        self.replay += bytes;
-    }
-
-    /// Takes note of entries that have become durable.
-    pub(crate) fn committed(&mut self, entries: &[Entry], shared: &Shared, log: &Log) {
+    /// Takes note of entries that have become durable. So many bytes of their values are `in_deltas`.
+    pub(crate) fn committed(&mut self, entries: &[Entry], in_deltas: u64, shared: &Shared, log: &Log) {
         let end = log.end().position;
         let before = self.end.replace(end).unwrap_or(Position::new(end.segment(), 0));
-        self.replay += match end.segment() == before.segment() {
+        let logged = match end.segment() == before.segment() {
             true => end.offset() - before.offset(),
             false => end.offset(),
         };
+        self.replay += logged + in_deltas;
         if entries
             .iter()
             .flat_map(|entry| &entry.effects)

@@ -216,22 +216,21 @@ impl Writer {
         if !group.entries.is_empty() {
             let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
             self.shared.is_full.store(matches!(appended, Err(Failed::NoSpace)), Ordering::Release);
-            match appended {
-                Ok(Appended { positions, in_deltas }) => {
-                    self.upkeep.spared(in_deltas);
-                    let mut index = self.shared.segments.positions();
-                    for (entry, position) in group.entries.iter().zip(positions) {
-                        if entry.changes_keys() {
-                            index.push(entry.revision, position);
-                        }
-                    }
-                }
+            let Appended { positions, in_deltas } = match appended {
+                Ok(appended) => appended,
                 Err(failed) => return self.fail(group, failed, now),
+            };
+            let mut index = self.shared.segments.positions();
+            for (entry, position) in group.entries.iter().zip(positions) {
+                if entry.changes_keys() {
+                    index.push(entry.revision, position);
+                }
             }
+            drop(index);
             let sequence = self.log.end().next_seq.saturating_sub(1);
             self.shared.sequence.store(sequence, Ordering::Relaxed);
             self.shared.show(self.core.head.clone(), group.batches);
-            self.upkeep.committed(&group.entries, &self.shared, &self.log);
+            self.upkeep.committed(&group.entries, in_deltas, &self.shared, &self.log);
         }
         for (reply, answer) in group.answers {
             // The asker may have gone.

@@ -170,7 +170,7 @@ impl Replica {
     fn show(&mut self, view: View, applied: &[Entry], batches: Vec<Arc<Batch>>) {
         self.shared.sequence.store(self.log.end().next_seq.saturating_sub(1), Ordering::Relaxed);
         self.shared.show(view, batches);
-        self.upkeep.committed(applied, &self.shared, &self.log);
+        self.upkeep.committed(applied, 0, &self.shared, &self.log);
     }
 
     /// Remembers where the revisions of an entry lie in the log.
