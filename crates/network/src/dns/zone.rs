@@ -270,13 +270,9 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
 }
 
 /// `HOSTNAME.SERVICE.NAMESPACE.svc`, as with CoreDNS also of a Service that is not headless; and the empty
-/// `_PROTOCOL.SERVICE.…` names.
+/// `_PROTOCOL.SERVICE.…` names. To a resolver, "no such name" would deny the ports' names below them too (RFC 8020).
 fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, label: &str) -> Answer {
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
-    if let Some(protocol) = label.strip_prefix('_') {
-        let mut protocols = service_ports(&service).map(|p| protocol_of(p.protocol.as_deref()));
-        return if protocols.any(|p| p == protocol) { zone.no_data() } else { zone.no_such_name() };
-    }
     if external_name(&service).is_some() {
         return zone.no_such_name();
     }
@@ -284,7 +280,9 @@ fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, 
     let named = slices.iter().flat_map(|s| hosts(s)).filter(|(own, _)| own == label);
     let found: Vec<IpAddr> = named.map(|(_, address)| address).collect();
     if found.is_empty() {
-        return zone.no_such_name();
+        let protocol = label.strip_prefix('_').unwrap_or(label);
+        let has_ports = service_ports(&service).any(|p| protocol_of(p.protocol.as_deref()) == protocol);
+        return if has_ports { zone.no_data() } else { zone.no_such_name() };
     }
     if question.kind == RecordType::SRV {
         let targets = endpoint_targets(zone, &service, Some(label), |_, _| true);

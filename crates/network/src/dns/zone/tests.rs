@@ -148,11 +148,13 @@ fn ports() {
         check(name, SRV, &[&format!("SRV 0 100 8080 {name}"), "+ A 10.244.0.5"]);
     }
     check("_tcp.dual.n.svc.cluster.local", SRV, NO_DATA);
+    check("tcp.dual.n.svc.cluster.local", A, NO_DATA);
     for missing in [
         "_http._udp.dual",
         "_gone._tcp.dual",
         "__http._tcp.dual",
         "_sctp.dual",
+        "sctp.dual",
         "_http._tcp.alias",
         "_http._tcp.nobody",
     ] {
