@@ -151,7 +151,8 @@ async fn import_images(directory: Directory, runtime: &Runtime) -> Result<()> {
         match images.import(&file).await {
             Ok(names) => {
                 tracing::info!(file = %file.display(), images = %names.join(" "), "imported");
-                match kubelet::note_import(&directory.kubelet(), &names) {
+                let root = directory.kubelet();
+                match linux::aside(move || kubelet::note_import(&root, &names)).await {
                     Ok(()) => drop(known.insert(name, stamp)),
                     Err(error) => tracing::error!(file = %file.display(), "writing an import down: {error}"),
                 }
@@ -232,7 +233,13 @@ pub async fn start(
     parts: &Parts,
 ) -> Result<()> {
     let endpoint = runtime.endpoint(directory);
-    import_images(directory.clone(), &runtime).await?;
+    // Both before the kubelet: after a reboot it starts pods at once.
+    let (imported, passage) = tokio::join!(
+        import_images(directory.clone(), &runtime),
+        firewall::keep(firewall_config(directory, settings))
+    );
+    imported?;
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
     let mut config = kubelet_config(directory, settings, &endpoint)?;
     if settings.server.is_some() {
         let [_, serving] = own_certificates(directory, settings, world);
@@ -261,8 +268,6 @@ pub async fn start(
     kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
-    let passage = firewall::keep(firewall_config(directory, settings));
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
     let reserve = reserve::make(directory.clone());
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
     let network = PodNetwork {

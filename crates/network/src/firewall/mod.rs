@@ -35,21 +35,28 @@ pub async fn open(config: &Config) -> linux::Result<bool> {
     }
 }
 
-/// [`open`], again and again until it is dropped.
-pub async fn keep(config: Config) {
-    let mut has_failed = false;
-    loop {
-        let opened = open(&config).await;
-        match &opened {
-            Ok(true) => tracing::info!("the pods' rules in iptables now follow the firewall"),
-            Err(error) if !has_failed => {
-                tracing::warn!("{}: a firewall may stop the pods' traffic", error.chain())
-            }
-            _ => {}
+/// Tries [`open`] once. The answer does so again and again, until it is dropped.
+pub async fn keep(config: Config) -> impl Future<Output = ()> {
+    let mut has_failed = !open_and_tell(&config, false).await;
+    async move {
+        loop {
+            tokio::time::sleep(CHECK).await;
+            has_failed = !open_and_tell(&config, has_failed).await;
         }
-        has_failed = opened.is_err();
-        tokio::time::sleep(CHECK).await;
     }
+}
+
+/// Whether it has worked. Of failures in a row only the first is in the log.
+async fn open_and_tell(config: &Config, has_failed: bool) -> bool {
+    let opened = open(config).await;
+    match &opened {
+        Ok(true) => tracing::info!("the pods' rules in iptables now follow the firewall"),
+        Err(error) if !has_failed => {
+            tracing::warn!("{}: a firewall may stop the pods' traffic", error.chain())
+        }
+        _ => {}
+    }
+    opened.is_ok()
 }
 
 /// Removes the rules of a bridge.

@@ -127,6 +127,11 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
             firewall::cleanup(&config.bridge).await.unwrap();
             assert_eq!(iptables::list().await.unwrap(), before);
         }
+        iptables::apply("-F INPUT\n-F FORWARD\n").await.unwrap();
+        assert!(ask(&world.pods[0].namespace, "10.96.0.1:80").is_err());
+        drop(firewall::keep(config.clone()).await);
+        assert_eq!(reached(), [true, true, false], "the first round is over");
+        firewall::cleanup(&config.bridge).await.unwrap();
         let native =
             "flush chain ip filter FORWARD\nadd rule ip filter FORWARD ct state established accept\n";
         nftables::apply(native).await.unwrap();
