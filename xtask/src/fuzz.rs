@@ -13,8 +13,9 @@ const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 const COUNTERS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
                         -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
                         -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares";
-/// The fuzzer makes no longer inputs, which keeps it quick: what is wrong with large ones is tried by the replay.
-const LONGEST: &str = "-max_len=8192";
+/// The fuzzer makes no longer inputs, unless the corpus has them. That keeps it quick: what is wrong with large ones is
+/// tried by the replay.
+const LONGEST: u64 = 8192;
 /// An input may take so many seconds on a busy machine. In CI, where nothing else runs, less is allowed.
 const TIMEOUT: &str = "-timeout=25";
 
@@ -78,14 +79,22 @@ fn build() -> Result<PathBuf> {
 
 fn fuzz(program: &Path, name: &str, corpus: &Path, seconds: u64) -> Result<()> {
     let found = found(name)?;
-    let mut fuzzer = command(
-        &program.to_string_lossy(),
-        &[LONGEST, TIMEOUT, "-rss_limit_mb=2048", "-print_final_stats=1"],
-    );
+    let mut fuzzer =
+        command(&program.to_string_lossy(), &[TIMEOUT, "-rss_limit_mb=2048", "-print_final_stats=1"]);
+    fuzzer.arg(format!("-max_len={}", longest(corpus)?));
     fuzzer.arg(format!("-max_total_time={seconds}"));
     fuzzer.arg(format!("-artifact_prefix={}/", root().join("target/fuzz").display()));
     // the first directory takes what is new
     execute(fuzzer.arg(&found).arg(corpus).env("FUZZ_TARGET", name))
+}
+
+/// In bytes. libFuzzer silently cuts a longer seed, and a database that is cut is refused at its first page.
+fn longest(corpus: &Path) -> Result<u64> {
+    let mut longest = LONGEST;
+    for seed in std::fs::read_dir(corpus).with_context(|| format!("listing {}", corpus.display()))? {
+        longest = longest.max(seed?.metadata()?.len());
+    }
+    Ok(longest)
 }
 
 fn merge(program: &Path, name: &str, corpus: &Path) -> Result<()> {

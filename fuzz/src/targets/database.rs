@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use etcd::bbolt::{Contents, Restore, Snapshot};
+use etcd::bbolt::{self, Contents, Restore, Snapshot};
 use etcd::disk::{Disk, File, SimDisk};
 use etcd::{Config, KeyRange, Range, Store};
 
@@ -15,7 +15,10 @@ fn file(bytes: &[u8]) -> Arc<dyn File> {
 }
 
 pub fn run(bytes: &[u8]) {
+    let status = bounded(|| bbolt::status(file(bytes)));
     let Ok(contents) = bounded(|| Contents::open(file(bytes))) else { return };
+    status.expect("what is sound has a status");
+    let hash = bounded(|| bbolt::hash_kv(file(bytes), 0));
     if is_large(bytes) {
         return;
     }
@@ -23,6 +26,7 @@ pub fn run(bytes: &[u8]) {
     if contents.restore(&disk, Restore::default()).is_err() {
         return;
     }
+    hash.expect("what was restored has a hash");
     // what was taken opens, and goes the whole way round
     let (store, _writer) =
         Store::open(Config { segment_bytes: 4096, ..Config::default() }, disk).expect("opens");
