@@ -88,7 +88,7 @@ fn fuzz(program: &Path, name: &str, corpus: &Path, seconds: u64) -> Result<()> {
     execute(fuzzer.arg(&found).arg(corpus).env("FUZZ_TARGET", name))
 }
 
-/// In bytes. libFuzzer silently cuts a longer seed, and a database that is cut is refused at its first page.
+/// In bytes. libFuzzer silently cuts a longer seed, and a database that is cut is refused at once.
 fn longest(corpus: &Path) -> Result<u64> {
     let mut longest = LONGEST;
     for seed in std::fs::read_dir(corpus).with_context(|| format!("listing {}", corpus.display()))? {
