@@ -12,6 +12,8 @@ use linux::netlink::Prefix;
 
 /// How often it is looked whether the firewall was loaded anew.
 const CHECK: Duration = Duration::from_secs(30);
+/// How long a node's start waits for the first round: longer than `iptables` waits for its lock, twice.
+const FIRST: Duration = Duration::from_secs(15);
 
 /// What has to pass. All of it is of IPv4.
 #[derive(Clone, Debug)]
@@ -35,9 +37,12 @@ pub async fn open(config: &Config) -> linux::Result<bool> {
     }
 }
 
-/// Tries [`open`] once. The answer does so again and again, until it is dropped.
+/// Tries [`open`] once, for fifteen seconds at most. The answer does so again and again, until it is dropped.
 pub async fn keep(config: Config) -> impl Future<Output = ()> {
-    let mut has_failed = !open_and_tell(&config, false).await;
+    let first = tokio::time::timeout(FIRST, open_and_tell(&config, false)).await;
+    let first = first
+        .inspect_err(|_| tracing::warn!("iptables does not answer: a firewall may stop the pods' traffic"));
+    let mut has_failed = first != Ok(true);
     async move {
         loop {
             tokio::time::sleep(CHECK).await;
