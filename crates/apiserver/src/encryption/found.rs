@@ -10,6 +10,7 @@ use etcd::KeyValue;
 
 use super::complaint;
 use super::providers::resource_at;
+use crate::registry::hooks;
 
 #[derive(Clone)]
 pub(super) struct Found {
@@ -22,7 +23,8 @@ pub(super) struct Found {
 /// Upstream's server gets ready when it has listed these. A server that is given wrong keys does not, which ends a rollout.
 pub(super) fn is_needed_to_start(key: &[u8]) -> bool {
     resource_at(key)
-        .is_some_and(|(group, plural)| plural != "events" && api::resource(group, "v1", plural).is_some())
+        .and_then(|(group, plural)| api::resource(group, "v1", plural))
+        .is_some_and(|resource| !hooks(resource).expires)
 }
 
 impl Found {

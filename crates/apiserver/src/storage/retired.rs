@@ -1,68 +1,20 @@
 //! Objects in versions that are served no more. An object stays in the version in which it was last written, so the etcd of
 //! a cluster that has been upgraded for years has some.
 
-use apimachinery::schema::{Resource, Storage as Location, TypeId};
+use apimachinery::schema::TypeId;
 use tree::Value;
 
 use super::{codec, scan};
+use crate::registry::conversion::retired;
 
-/// Those whose messages are, number for number, what `v1` has. [`decode`] mends the exceptions.
-const LIKE_V1: [&str; 19] = [
-    "admissionregistration.k8s.io/v1beta1",
-    "apiregistration.k8s.io/v1beta1",
-    "apps/v1beta1",
-    "apps/v1beta2",
-    "batch/v1beta1",
-    "certificates.k8s.io/v1beta1",
-    "coordination.k8s.io/v1beta1",
-    SLICES,
-    "flowcontrol.apiserver.k8s.io/v1beta1",
-    "flowcontrol.apiserver.k8s.io/v1beta2",
-    "flowcontrol.apiserver.k8s.io/v1beta3",
-    CLASSES,
-    "node.k8s.io/v1beta1",
-    "policy/v1beta1",
-    ROLES,
-    "rbac.authorization.k8s.io/v1beta1",
-    "scheduling.k8s.io/v1beta1",
-    "storage.k8s.io/v1alpha1",
-    "storage.k8s.io/v1beta1",
-];
-const SLICES: &str = "discovery.k8s.io/v1beta1";
-const CLASSES: &str = "node.k8s.io/v1alpha1";
-const ROLES: &str = "rbac.authorization.k8s.io/v1alpha1";
-/// Where the kinds of `extensions/v1beta1` have gone, with their messages.
-const HEIRS: [&str; 2] = ["apps", "networking.k8s.io"];
-
-/// The type that reads what is stored for this resource in such a version.
-pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: &str) -> Option<TypeId> {
-    let (group, version) = api_version.split_once('/')?;
-    let is_ours = match api_version {
-        "extensions/v1beta1" => HEIRS.contains(&&*at.group),
-        "networking.k8s.io/v1beta1" => kind == "Ingress",
-        _ => group == at.group && LIKE_V1.contains(&api_version),
-    };
-    let fits = is_ours && ("v1", kind) == (&*at.version, &*resource.kind);
-    fits.then(|| api::object_type(&at.group, version, kind).unwrap_or(at.object))
-}
-
-/// A message of an older version, by the type of [`type_of`].
+/// A message of an older version, by the type of [`retired::type_of`].
 pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
-    // All that has other numbers in `v1` lies in field 2.
-    let moves: &[(u8, u8)] = match (api_version, kind) {
-        // An endpoint's hints, whose number the zone has taken.
-        (SLICES, _) => &[(7, 8)],
-        // A rule once had restrictions of attributes. They get a number that nothing has, or they would be its API groups.
-        (ROLES, "Role" | "ClusterRole") => &[(2, 15), (3, 2), (4, 3), (5, 4), (6, 5)],
-        (CLASSES, _) => &[(1, 2), (2, 3), (3, 4)],
-        _ => return codec::decode(ty, raw),
-    };
+    let Some(moved) = retired::moved(api_version, kind) else { return codec::decode(ty, raw) };
     let (mut message, mut rest) = (Vec::with_capacity(raw.len()), raw);
     while let Some((field, inside)) = scan::place(rest, |tag| tag == 2) {
-        // What is in the spec of a class takes the spec's place.
-        let kept = if api_version == CLASSES { field.start } else { field.end - inside.len() };
+        let kept = if moved.is_lifted { field.start } else { field.end - inside.len() };
         message.extend_from_slice(&rest[..kept]);
-        message.extend(renumbered(inside, moves));
+        message.extend(renumbered(inside, moved.numbers));
         rest = &rest[field.end..];
     }
     message.extend_from_slice(rest);
@@ -89,6 +41,7 @@ mod tests {
     use base64::{Engine, engine::general_purpose::STANDARD};
     use tree::{Value, json};
 
+    use crate::registry::conversion::retired::{CLASSES, ROLES, SLICES};
     use crate::storage::{codec, decode};
 
     /// The object as it is read in `v1`, if it is stored with this spec in that version.
@@ -147,10 +100,7 @@ mod tests {
         );
         let second = field(2, &[&text(1, "put"), &text(6, "/a")]);
         for plural in ["roles", "clusterroles"] {
-            assert_eq!(
-                read_both(super::ROLES, plural, &[&first, &second], json!({"rules": rules}))["rules"],
-                rules
-            );
+            assert_eq!(read_both(ROLES, plural, &[&first, &second], json!({"rules": rules}))["rules"], rules);
         }
     }
 
@@ -170,7 +120,7 @@ mod tests {
             let object = json!({"subjects": [{"kind": kind, "apiVersion": version, "name": name}],
                 "roleRef": {"kind": "ClusterRole", "name": "r"}});
             for plural in ["rolebindings", "clusterrolebindings"] {
-                let shown = read_both(super::ROLES, plural, &[&subject, &role], object.clone());
+                let shown = read_both(ROLES, plural, &[&subject, &role], object.clone());
                 assert_eq!(shown["subjects"][0], expect);
                 assert_eq!(shown["roleRef"]["apiGroup"], rbac);
             }
@@ -184,7 +134,7 @@ mod tests {
         let message = field(2, &[&text(1, "h"), &overhead, &scheduling]);
         let spec = json!({"runtimeHandler": "h", "overhead": {"podFixed": {"cpu": "1"}},
             "scheduling": {"nodeSelector": {"a": "b"}}});
-        let shown = read_both(super::CLASSES, "runtimeclasses", &[&message], json!({"spec": spec}));
+        let shown = read_both(CLASSES, "runtimeclasses", &[&message], json!({"spec": spec}));
         assert_eq!(shown["handler"], "h");
         assert_eq!((&shown["overhead"], &shown["scheduling"]), (&spec["overhead"], &spec["scheduling"]));
     }
@@ -324,7 +274,7 @@ mod tests {
         };
         let raw = [field(1, &[&text(1, "a")]), endpoint("n"), endpoint("m")].concat();
         let resource = api::resource("discovery.k8s.io", "v1", "endpointslices").unwrap();
-        let slice = decode(resource, &envelope::wrap(super::SLICES, "EndpointSlice", &raw)).unwrap();
+        let slice = decode(resource, &envelope::wrap(SLICES, "EndpointSlice", &raw)).unwrap();
         for (at, left) in [Value::Null, json!({"kubernetes.io/hostname": "m"})].into_iter().enumerate() {
             let endpoint = &slice["endpoints"][at];
             assert_eq!(endpoint["zone"], "z");

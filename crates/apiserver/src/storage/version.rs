@@ -33,7 +33,7 @@ impl<'a> Written<'a> {
         if group == at.group && version == at.version {
             return Some(Self::today(at));
         }
-        let (ty, defaults) = match retired::type_of((resource, at), api_version, kind) {
+        let (ty, defaults) = match conversion::retired::type_of((resource, at), api_version, kind) {
             Some(ty) => (ty, at.object),
             None => {
                 // The beta of this group has the messages of its `v1`, not those of core, in which events are stored.

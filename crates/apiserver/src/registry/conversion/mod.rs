@@ -8,6 +8,7 @@ mod event;
 mod ingress;
 mod priority_level;
 mod resource;
+pub(crate) mod retired;
 mod role_binding;
 mod runtime_class;
 mod webhook;
