@@ -20,6 +20,7 @@ mod delete;
 mod discovery;
 mod encryption;
 mod ending;
+mod every;
 #[path = "../../client/tests/it/frames.rs"]
 mod frames;
 mod gates;
