@@ -156,9 +156,9 @@ async fn post(server: &Arc<ApiServer>, path: &str, object: &Value) -> u16 {
     server.handle(Peer::Identity(admin.into()), request).await.status().as_u16()
 }
 
-/// Many writers at once never get more than there is, and get all of it.
+/// Many writers at once never get more than there is. They may get less.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn quotas_are_exact() {
+async fn two_servers_never_exceed_a_quota() {
     let w = World::new().await;
     quota(&w, "count", json!({"hard": {"pods": "50"}})).await;
     quota(&w, "cpu", json!({"hard": {"requests.cpu": "4"}})).await;
