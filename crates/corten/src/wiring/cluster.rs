@@ -214,12 +214,18 @@ async fn start_node(
     parts: &node::Parts,
     progress: &Progress,
 ) -> Result<()> {
-    let node = node::start(directory, settings, clients, runtime, world, parts);
-    let log = || format!("its log is {}", directory.containerd().join("containerd.log").display());
+    let start = async {
+        // Before the kubelet, which may start pods at once. The runtime comes up meanwhile.
+        let lock = || "another program may hold its lock".to_owned();
+        progress.patiently("iptables", lock, None, node::open_firewall(directory, settings, parts)).await?;
+        let node = node::start(directory, settings, clients, runtime, world, parts);
+        let log = || format!("its log is {}", directory.containerd().join("containerd.log").display());
+        progress.patiently("the container runtime and its images", log, None, node).await?
+    };
     tokio::select! {
         biased;
         () = parts.shutdown.cancelled() => bail!("told to stop before the node was ready"),
-        started = progress.patiently("the container runtime and its images", log, None, node) => started?,
+        started = start => started,
     }
 }
 

@@ -223,6 +223,12 @@ fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -
         .map(|purpose| Requested::new(directory.pki(), name, purpose, world.clone()))
 }
 
+/// Opens the pods' way through iptables, and keeps it open from now on.
+pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
+    let passage = firewall::keep(firewall_config(directory, settings)).await;
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
+}
+
 /// Everything on the node that talks to the API server.
 pub async fn start(
     directory: &Directory,
@@ -233,13 +239,8 @@ pub async fn start(
     parts: &Parts,
 ) -> Result<()> {
     let endpoint = runtime.endpoint(directory);
-    // Both before the kubelet: after a reboot it starts pods at once.
-    let (imported, passage) = tokio::join!(
-        import_images(directory.clone(), &runtime),
-        firewall::keep(firewall_config(directory, settings))
-    );
-    imported?;
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
+    // Before the kubelet: after a reboot it starts pods at once.
+    import_images(directory.clone(), &runtime).await?;
     let mut config = kubelet_config(directory, settings, &endpoint)?;
     if settings.server.is_some() {
         let [_, serving] = own_certificates(directory, settings, world);

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use super::cluster::{Background, CORTEN, Cluster, IMAGE, eventually, free_port, step};
+use super::cluster::{Background, CORTEN, Cluster, IMAGE, eventually, free_port, run, step};
 
 /// The certificate that the API server presents to a new connection. It must be valid now.
 fn served(c: &Cluster) -> Vec<u8> {
@@ -121,6 +121,21 @@ fn waits() {
     eventually("it ends", || up.ended());
     c.corten(&["status"], &[]).fails().has(&["stopped"]);
     drop(listener);
+}
+
+#[test]
+fn a_start_waits_for_iptables_but_not_for_ever() {
+    let Some(c) = Cluster::prepare(&[]) else { return };
+    let hanging = c.home.join("iptables");
+    std::fs::write(&hanging, "#!/bin/sh\nexec sleep 600\n").unwrap();
+    std::fs::set_permissions(&hanging, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let mut up = Command::new(CORTEN);
+    up.args(["up", "--detach", "--data-dir"]).arg(&c.dir).args(["--secure-port", &c.port.to_string()]);
+    let said = run(up.env("PATH", &c.home), "").ok();
+    let at = |words: &str| said.out.find(words).unwrap_or_else(|| panic!("no {words:?} in {said}"));
+    assert!(at("still waiting for iptables") < at("kubelet, proxy and DNS"), "{said}");
+    let log = std::fs::read_to_string(c.dir.join("logs/corten.log")).unwrap();
+    assert!(log.contains("iptables does not answer"), "{log}");
 }
 
 const ENDED: &str = r#"
