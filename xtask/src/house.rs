@@ -18,6 +18,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("oci", &[]),
     ("outbound", &[]),
     ("handshake", &[]),
+    ("systemd", &[]),
     ("api", &["apimachinery", "tree"]),
     ("kinds", &["apimachinery", "api", "apiextensions", "cel", "tree"]),
     ("etcd", &["handshake", "linux", "outbound"]),
@@ -40,7 +41,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ),
     ("controllers", &["apimachinery", "api", "kinds", "client", "tree"]),
     ("scheduler", &["apimachinery", "api", "cel", "kinds", "client", "tree"]),
-    ("kubelet", &["apimachinery", "api", "kinds", "client", "cri", "linux", "outbound", "tree"]),
+    ("kubelet", &["apimachinery", "api", "kinds", "client", "cri", "linux", "outbound", "systemd", "tree"]),
     ("network", &["apimachinery", "api", "kinds", "client", "linux", "tree"]),
 ];
 

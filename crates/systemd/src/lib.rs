@@ -1,0 +1,1 @@
+//! Clients of systemd and logind.
