@@ -10,7 +10,7 @@ const BROUGHT: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// The rest. A `.new` is what a crash leaves of a file that was being written.
-const MADE: [&str; 19] = [
+const MADE: [&str; 20] = [
     "admin.conf",
     "admin.conf.new",
     "cluster.json",
@@ -19,6 +19,7 @@ const MADE: [&str; 19] = [
     "containerd",
     "corten.pid",
     "corten.reserve",
+    "corten.state",
     "dns.json",
     "dns.json.new",
     "etcd.sock",

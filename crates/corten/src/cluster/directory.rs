@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::contents;
 use super::invitation::Told;
+use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
 use crate::certificates::store::write_file;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
@@ -17,6 +18,8 @@ use crate::components::kubelet_eviction::EvictionFlags;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
+
+pub const DEFAULT: &str = "/var/lib/corten";
 
 /// A socket's path must fit into `sockaddr_un`, and containerd makes longer ones from ours.
 const LONGEST_PATH: usize = 70;
@@ -74,6 +77,23 @@ pub struct Settings {
     pub etcd: Option<EtcdFlags>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_provider_config: Option<PathBuf>,
+    #[serde(flatten)]
+    pub node: NodeOptions,
+    #[serde(flatten)]
+    pub control_plane: ControlPlaneOptions,
+    /// The features that are on by default but were not part of Corten when this cluster was created are missing here,
+    /// and stay off until `--enable`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub created_with: Vec<Feature>,
+}
+
+impl Settings {
+    /// Whether a feature runs in this cluster.
+    pub fn is_enabled(&self, feature: Feature) -> bool {
+        let by_default =
+            !Feature::OPT_IN_AFTER_UPGRADE.contains(&feature) || self.created_with.contains(&feature);
+        !self.node.disable.contains(&feature) && (by_default || self.node.enable.contains(&feature))
+    }
 }
 
 /// The DNS domain of a cluster that was given none.
@@ -92,6 +112,11 @@ pub struct Directory {
 }
 
 impl Directory {
+    /// Whether this is the machine's default data directory, which may use machine-wide paths such as `/var/log/pods`.
+    pub fn is_default(&self) -> bool {
+        self.root == Path::new(DEFAULT) || self.is(&Directory { root: DEFAULT.into() })
+    }
+
     /// Takes the path as absolute; nothing is made yet.
     pub fn new(root: &Path) -> Result<Directory> {
         let root = std::path::absolute(root)
@@ -145,7 +170,7 @@ impl Directory {
         }
         // For root alone, also where they are there already. containerd leaves images for anybody to read, and older
         // ones the volumes that images declare too, where a pod can put a program that is setuid root.
-        for directory in [self.containerd(), self.images(), self.logs()] {
+        for directory in [self.containerd(), self.images(), self.logs(), self.state()] {
             std::fs::create_dir_all(&directory)
                 .and_then(|()| std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700)))
                 .with_context(|| format!("making the directory {}", directory.display()))?;
@@ -263,6 +288,14 @@ impl Directory {
     /// The default storage class as it was made.
     pub fn storage_class(&self) -> PathBuf {
         self.root.join("storage-class.json")
+    }
+    /// The user's manifests. Not in [`contents`]: a purge leaves them.
+    pub fn manifests(&self) -> PathBuf {
+        self.root.join("manifests")
+    }
+    /// Small records that parts of the cluster keep between starts. A purge deletes them.
+    pub fn state(&self) -> PathBuf {
+        self.root.join("corten.state")
     }
     pub fn logs(&self) -> PathBuf {
         self.root.join("logs")

@@ -35,7 +35,7 @@ pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
 pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
     // The start writes those again that are still wanted.
     if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
-        crate::wiring::node::forget_mirrors(directory, &kept.registry_mirrors)?;
+        crate::wiring::runtime::forget_mirrors(directory, &kept.registry_mirrors)?;
     }
     if kept != Some(settings) {
         directory.save(settings)?;
@@ -50,7 +50,8 @@ pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> 
         None => first(directory, flags)?,
     };
     // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
-    let id = if crate::wiring::node::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
+    let id =
+        if crate::wiring::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
     Ok(Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings })
 }
 
@@ -93,6 +94,9 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         snapshot_dir: snapshot_dir(flags)?,
         etcd: etcd(flags, None)?,
         encryption_provider_config: encryption(flags, None)?,
+        node: flags.node.clone(),
+        control_plane: flags.control_plane.clone(),
+        created_with: super::options::Feature::OPT_IN_AFTER_UPGRADE.into(),
     })
 }
 
@@ -201,6 +205,7 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
     settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
     settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
+    (settings.node, settings.control_plane) = (flags.node.clone(), flags.control_plane.clone());
     settings.eviction = eviction(flags, kept.eviction.clone())?;
     settings.etcd = etcd(flags, kept.etcd.clone())?;
     settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;

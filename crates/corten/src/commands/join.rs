@@ -92,6 +92,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         encryption_provider_config: None,
         etcd: Default::default(),
         moved: false,
+        node: Default::default(),
+        control_plane: Default::default(),
     };
     // Before anything is written: an invitation that is refused must not take the place of the node's own.
     let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;

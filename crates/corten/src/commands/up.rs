@@ -96,6 +96,10 @@ pub struct Flags {
     /// running; empty for none [kept once given]
     #[arg(long, value_name = "FILE")]
     pub encryption_provider_config: Option<String>,
+    #[command(flatten)]
+    pub node: crate::cluster::options::NodeOptions,
+    #[command(flatten)]
+    pub control_plane: crate::cluster::options::ControlPlaneOptions,
     /// Log more: 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::kubeconfigs::Kubeconfigs;
-use super::{World, api_server, joined, node, store, transport, volumes};
+use super::{World, api_server, joined, manifests, network, node, runtime, store, transport, volumes};
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
 use crate::cluster::Directory;
@@ -67,7 +67,7 @@ async fn begin(
     let node_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
 
     // containerd takes longest, so it begins first.
-    let runtime = node::start_runtime(directory, settings, &node_parts)?;
+    let runtime = runtime::start(directory, settings, &node_parts)?;
 
     let mut pki = certificates::Store::open(&directory.pki())?;
     if let Some(seconds) = settings.certificate_validity {
@@ -164,7 +164,8 @@ async fn begin(
     start_scheduler(&server, &world, parts, shutdown)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
-    volumes::ensure_class(directory, &admin).await.context("making the default storage class")?;
+    volumes::prepare(directory, settings, &admin).await?;
+    manifests::start(directory, settings, &admin, &world, &node_parts).await?;
     parts.spawn(joined::run(directory.clone(), admin.clone(), world.clone(), shutdown.clone()));
     let clients = node::Clients {
         kubelet: transport::client(&server, &node_user, &["system:nodes"], "kubelet"),
@@ -196,7 +197,7 @@ async fn join(
     let world = World::real();
     let (failure, failed) = tokio::sync::mpsc::channel(8);
     let node_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
-    let runtime = node::start_runtime(directory, settings, &node_parts)?;
+    let runtime = runtime::start(directory, settings, &node_parts)?;
     let clients = node::Clients::invited(directory, settings, &world, &node_parts, progress)?;
     let client = clients.kubelet.clone();
     let cluster = Cluster { server: None, parts: parts.clone(), failed };
@@ -209,7 +210,7 @@ async fn start_node(
     directory: &Directory,
     settings: &Settings,
     clients: node::Clients,
-    runtime: node::Runtime,
+    runtime: runtime::Runtime,
     world: &World,
     parts: &node::Parts,
     progress: &Progress,
@@ -217,7 +218,9 @@ async fn start_node(
     let start = async {
         // Before the kubelet, which may start pods at once. The runtime comes up meanwhile.
         let lock = || "another program may hold its lock".to_owned();
-        progress.patiently("iptables", lock, None, node::open_firewall(directory, settings, parts)).await?;
+        progress
+            .patiently("iptables", lock, None, network::open_firewall(directory, settings, parts))
+            .await?;
         let node = node::start(directory, settings, clients, runtime, world, parts);
         let log = || format!("its log is {}", directory.containerd().join("containerd.log").display());
         progress.patiently("the container runtime and its images", log, None, node).await?

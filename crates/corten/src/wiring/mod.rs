@@ -1,11 +1,16 @@
 //! How the components are put together: in one process for `up`, or one by one under their upstream names.
 
 pub mod api_server;
+pub mod cgroups;
 pub mod cluster;
 pub mod joined;
 mod kubeconfigs;
+pub mod kubelet;
+mod manifests;
+pub mod network;
 pub mod node;
 mod pod_network;
+pub mod runtime;
 pub mod store;
 pub mod teardown;
 pub mod transport;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
-use super::node::{cni_config, prefix};
+use super::network::{cni_config, prefix};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 

@@ -6,36 +6,28 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::node;
+use super::{cgroups, runtime};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 
 /// Ends everything of the cluster that still runs; its data stays.
 pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
-    let pod_network = node::cni_config(directory, settings);
-    network::cni::sweep(&pod_network);
+    network::cni::sweep(&super::network::cni_config(directory, settings));
     if settings.container_runtime_endpoint.is_none() && directory.containerd().join("root").exists() {
-        let config = node::containerd_config(directory, &[]);
+        let config = runtime::containerd_config(directory, &[]);
         let removed = cri::containerd::remove_all(&config).await;
         end_shims(&config.socket);
         // On a full disk containerd can do nothing. The network stays: it needs that to remove its sandboxes later.
         if removed.is_err() {
-            node::remove_cgroups(settings).context("killing the pods, which containerd could not end")?;
+            cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not end")?;
         }
         removed.context(
             "the pods were killed, and the rest is left for the next corten down: removing containers",
         )?;
     }
-    network::proxy::cleanup(&node::proxy_config(directory, settings))
-        .await
-        .context("removing the cluster's network rules")?;
-    network::cni::cleanup(&pod_network).await.context("removing the pod network")?;
-    network::firewall::cleanup(&pod_network.bridge).await.context("closing the way through the firewall")?;
-    network::routes::cleanup(&node::routes_config(settings))
-        .await
-        .context("removing the routes to other nodes")?;
+    super::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
-    node::remove_cgroups(settings).context("removing the pods' control groups")?;
+    cgroups::remove_cgroups(settings).context("removing the pods' control groups")?;
     Ok(())
 }
 

@@ -81,6 +81,11 @@ fn same(one: &StorageClass, other: &StorageClass) -> bool {
     own(one) == own(other)
 }
 
+/// What the control plane does for local volumes before the node starts.
+pub async fn prepare(directory: &Directory, _settings: &Settings, admin: &Client) -> Result<()> {
+    ensure_class(directory, admin).await.context("creating the default storage class")
+}
+
 /// Makes the default class. A file keeps what was made, to tell a class that was deleted from one that never was.
 pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> {
     let file = &*directory.storage_class();

@@ -33,6 +33,8 @@ pub struct Config {
     /// Containers never ask for a lower OOM score than containerd's own. A must where CAP_SYS_RESOURCE is
     /// missing: a sandbox fails without it.
     pub restrict_oom_score_adj: bool,
+    /// Whether runc creates cgroups through systemd.
+    pub systemd_cgroup: bool,
     /// Concurrent layer downloads per image.
     pub max_concurrent_downloads: u32,
     /// How long an idle exec, attach or port-forward stream is kept, as Go prints it.
@@ -79,6 +81,7 @@ impl Config {
             runtimes: vec![Runtime { name: "runc".into(), binary: "runc".into() }],
             snapshotter: "overlayfs".into(),
             restrict_oom_score_adj: true,
+            systemd_cgroup: false,
             max_concurrent_downloads: 3,
             stream_idle_timeout: "4h0m0s".into(),
             log_level: "info".into(),
@@ -151,7 +154,8 @@ impl Config {
             let _ = writeln!(t, "\n    [{at}]\n      runtime_type = \"io.containerd.runc.v2\"");
             let _ = writeln!(t, "      [{at}.options]\n        BinaryName = {}", q(&r.binary));
             let root = self.state.join("runtimes").join(&r.name);
-            let _ = writeln!(t, "        Root = {}\n        SystemdCgroup = false", p(&root));
+            let _ =
+                writeln!(t, "        Root = {}\n        SystemdCgroup = {}", p(&root), self.systemd_cgroup);
         }
         t
     }

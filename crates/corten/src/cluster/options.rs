@@ -1,0 +1,134 @@
+//! Settings of `up` and `join` that may change from start to start. Each field is a flag, a key of the configuration
+//! file and a key of `D/cluster.json`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+
+/// A part of the cluster that `--disable` and `--enable` switch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Feature {
+    #[value(alias = "coredns")]
+    Dns,
+    KubeProxy,
+    LocalStorage,
+    #[value(alias = "metrics-server")]
+    Metrics,
+    Manifests,
+    #[value(alias = "traefik")]
+    Ingress,
+    #[value(alias = "servicelb")]
+    LoadBalancer,
+    NetworkPolicy,
+}
+
+impl Feature {
+    /// On in a new cluster, and off in one that was created without them.
+    pub const OPT_IN_AFTER_UPGRADE: [Feature; 1] = [Feature::Manifests];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum CgroupDriver {
+    Cgroupfs,
+    Systemd,
+}
+
+/// The settings of every node.
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct NodeOptions {
+    /// Add a label to the node
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub node_label: Vec<String>,
+    /// Add a taint to the node
+    #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub node_taint: Vec<String>,
+    /// The most pods that the node runs [default: 110]
+    #[arg(long, value_name = "N")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_pods: Option<u32>,
+    /// Resources that pods cannot use: cpu=500m,memory=500Mi
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub system_reserved: Vec<String>,
+    /// The resolv.conf with the name servers for pods and the cluster DNS [default: the host's]
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolv_conf: Option<PathBuf>,
+    /// Where new volumes of the class local-path are stored [default: D/volumes]
+    #[arg(long, value_name = "DIR")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_local_storage_path: Option<PathBuf>,
+    /// The snapshotter of containerd [default: overlayfs, or native where that cannot be mounted]
+    #[arg(long, value_name = "NAME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshotter: Option<String>,
+    /// The image of pod sandboxes [default: a built-in one]
+    #[arg(long, value_name = "IMAGE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_image: Option<String>,
+    /// Registry mirrors, credentials and CAs in k3s's format [default: /etc/corten/registries.yaml for the default
+    /// data directory]
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub private_registry: Option<PathBuf>,
+    /// The cgroup driver [default: the container runtime's; for the built-in containerd, systemd where it runs]
+    #[arg(long, value_name = "DRIVER")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cgroup_driver: Option<CgroupDriver>,
+    /// Switch a part of the cluster off
+    #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disable: Vec<Feature>,
+    /// Switch on a part that an upgraded cluster leaves off
+    #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub enable: Vec<Feature>,
+    /// Pass a flag to the kubelet
+    #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubelet_arg: Vec<String>,
+    /// Pass a flag to the Service proxy
+    #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kube_proxy_arg: Vec<String>,
+}
+
+/// The settings of a machine that runs the control plane.
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ControlPlaneOptions {
+    /// Add a host name or IP address to the API server's certificate
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tls_san: Vec<String>,
+    /// The ports of NodePort Services [default: 30000-32767]
+    #[arg(long, value_name = "FROM-TO")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_node_port_range: Option<String>,
+    /// The file mode of the administrator's kubeconfig, in octal [default: 600]
+    #[arg(long, value_name = "MODE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_kubeconfig_mode: Option<String>,
+    /// The group that owns the administrator's kubeconfig, by name or number
+    #[arg(long, value_name = "GROUP")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_kubeconfig_group: Option<String>,
+    /// Pass a flag to the API server
+    #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kube_apiserver_arg: Vec<String>,
+    /// Pass a flag to the controller manager
+    #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kube_controller_manager_arg: Vec<String>,
+    /// Pass a flag to the scheduler
+    #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kube_scheduler_arg: Vec<String>,
+}

@@ -1,0 +1,134 @@
+//! What does not work in a running cluster. Its parts report here; `up`, `status` and `check` print it.
+//!
+//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start forgets them all.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::Directory;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Something that the cluster needs, or was asked to do, does not work.
+    Error,
+    /// The cluster works, with a limit.
+    Warning,
+}
+
+/// One thing that is wrong, and how to fix it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Problem {
+    pub severity: Severity,
+    /// What it is about, such as `nftables` or `image archive app.tar`. A subject has one problem at most.
+    pub subject: String,
+    pub message: String,
+    pub remedy: String,
+}
+
+impl Problem {
+    pub fn error(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem {
+            severity: Severity::Error,
+            subject: subject.into(),
+            message: message.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    pub fn warning(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem { severity: Severity::Warning, ..Problem::error(subject, message, remedy) }
+    }
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let severity = match self.severity {
+            Severity::Error => "error",
+            Severity::Warning => "warning",
+        };
+        let indent = |text: &str| text.trim_end().replace('\n', "\n       ");
+        write!(f, "{severity}: {}: {}\n  fix: {}", self.subject, indent(&self.message), indent(&self.remedy))
+    }
+}
+
+/// The problems of one cluster.
+#[derive(Clone, Debug)]
+pub struct Problems {
+    folder: PathBuf,
+}
+
+impl Problems {
+    pub fn of(directory: &Directory) -> Problems {
+        Problems { folder: directory.state().join("problems") }
+    }
+
+    fn file(&self, subject: &str) -> PathBuf {
+        let digest = Sha256::digest(subject);
+        self.folder.join(digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+
+    /// Records a problem in place of the last one of its subject, and logs it if it is new.
+    pub fn report(&self, problem: &Problem) {
+        let (file, text) = (self.file(&problem.subject), serde_json::to_vec(problem).unwrap_or_default());
+        if std::fs::read(&file).is_ok_and(|old| old == text) {
+            return;
+        }
+        tracing::warn!("{}: {}; {}", problem.subject, problem.message, problem.remedy);
+        // No sync: the next start forgets it anyway.
+        let written = std::fs::create_dir_all(&self.folder).and_then(|()| std::fs::write(&file, text));
+        if let Err(error) = written {
+            tracing::warn!("writing {}: {error}", file.display());
+        }
+    }
+
+    /// The subject works again.
+    pub fn clear(&self, subject: &str) {
+        // Most of the time there is none.
+        let _ = std::fs::remove_file(self.file(subject));
+    }
+
+    pub fn clear_all(&self) {
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+
+    /// Errors first.
+    pub fn list(&self) -> Vec<Problem> {
+        let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let read = |file: std::fs::DirEntry| serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok();
+        let mut all: Vec<Problem> = files.filter_map(read).collect();
+        all.sort();
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_has_one_problem_until_it_is_cleared() {
+        let temporary = tempfile::tempdir().unwrap();
+        let problems = Problems::of(&Directory::new(temporary.path()).unwrap());
+        let (clock, rules) =
+            (Problem::warning("clock", "late", "set it"), Problem::error("a/../b", "new", "x"));
+        for problem in [&clock, &Problem::error("a/../b", "old", "x"), &rules] {
+            problems.report(problem);
+        }
+        assert_eq!(problems.list(), [rules, clock.clone()]);
+        problems.clear("a/../b");
+        assert_eq!(problems.list(), [clock]);
+        problems.clear_all();
+        assert_eq!(problems.list(), []);
+    }
+}
