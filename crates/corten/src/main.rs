@@ -7,6 +7,7 @@ mod commands;
 mod components;
 mod logging;
 mod snapshots;
+mod text;
 mod wiring;
 
 use std::process::ExitCode;
