@@ -133,6 +133,9 @@ impl Config {
         }
         let _ = writeln!(t, "]\n\n[grpc]\n  address = {}", p(&self.socket));
         let _ = writeln!(t, "\n[debug]\n  level = {}", q(&self.log_level));
+        // containerd 2 enables NRI, and would replace the socket of the machine's own containerd with its own.
+        let _ = writeln!(t, "\n[plugins.\"io.containerd.nri.v1.nri\"]\n  disable = true");
+        let _ = writeln!(t, "  socket_path = {}", p(&self.state.join("nri.sock")));
         let _ = writeln!(t, "\n[{cri}]");
         let _ = writeln!(t, "  sandbox_image = {}", q(&self.sandbox_image));
         let _ = writeln!(t, "  restrict_oom_score_adj = {}", self.restrict_oom_score_adj);
@@ -233,6 +236,7 @@ mod tests {
         for line in config.toml().lines().filter(|l| l.contains("/d/")) {
             assert!(line.contains(r#""/d/\"x/"#), "{line}");
         }
+        assert!(config.toml().contains("nri\"]\n  disable = true\n  socket_path = \"/d/"));
         assert!(config.toml().contains("restrict_oom_score_adj = true"));
         assert_eq!(config.path(), std::path::Path::new("/d/\"x/containerd.toml"));
     }
