@@ -1,28 +1,28 @@
-//! `cargo xtask conformance REPORT.xml...`: what upstream's conformance suite said of a cluster of ours.
+//! `cargo xtask conformance REPORT.xml...`: records the results of upstream's conformance suite.
 //!
-//! `docs/conformance.tsv` keeps the last outcome of each test, `docs/CONFORMANCE.md` shows it. Only a report
-//! that upstream's `e2e.test` wrote changes an outcome, and a test that no report names has not run: it does not
-//! count as passed. `docs/own-tests.tsv`, written by hand, names tests of our own that show the same behaviour; each
-//! must be there.
+//! `docs/conformance.tsv` has the last result of each test. The table of totals in `docs/conformance.md` is computed
+//! from it; the rest of that page is left alone. Only a JUnit report of upstream's `e2e.test` changes a result, and a
+//! test that no report names does not count as passed. `docs/own-tests.tsv` maps conformance tests to tests of this
+//! repository that cover the same behaviour; each of those must exist.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
 
-use crate::run::{command, output, root};
+use crate::run::root;
 
-const KEPT: &str = "docs/conformance.tsv";
-const SHOWN: &str = "docs/CONFORMANCE.md";
+const RESULTS: &str = "docs/conformance.tsv";
+const PAGE: &str = "docs/conformance.md";
 const OWN: &str = "docs/own-tests.tsv";
 const LIST: &str = "../shared/spec/v1.36/conformance.tsv";
 
-/// How a test ended, with what is needed to repeat it.
+/// The first line of the table of totals, by which it is found in the page.
+const TOTALS_HEADER: &str = "| SIG | tests | passed | failed | not run |\n";
+
 #[derive(Clone, Debug, PartialEq)]
-struct Ran {
+struct TestResult {
     passed: bool,
     seconds: f64,
-    /// The project's commit that was tested.
-    commit: String,
     /// The first line of the failure.
     why: String,
 }
@@ -31,21 +31,19 @@ pub fn run(reports: &[String]) -> Result<()> {
     if reports.is_empty() {
         bail!("name the JUnit reports that e2e.test wrote (--report-dir)");
     }
-    let list = std::fs::read_to_string(root().join(LIST)).with_context(|| format!("reading {LIST}"))?;
-    let tests = conformance_tests(&list)?;
-    let kept = std::fs::read_to_string(root().join(KEPT)).unwrap_or_default();
-    let mut outcomes = read_kept(&kept)?;
-    let commit = output(&mut command("git", &["rev-parse", "--short=10", "HEAD"]))?.trim().to_owned();
+    let read =
+        |path: &str| std::fs::read_to_string(root().join(path)).with_context(|| format!("reading {path}"));
+    let tests = conformance_tests(&read(LIST)?)?;
+    let mut results = parse_results(&read(RESULTS).unwrap_or_default())?;
     for report in reports {
-        let xml = std::fs::read_to_string(report).with_context(|| format!("reading {report}"))?;
-        let found = read_report(&xml, &commit).with_context(|| format!("reading {report}"))?;
-        outcomes.extend(found.into_iter().filter(|(name, _)| tests.iter().any(|(_, test)| test == name)));
+        let found = parse_report(&read(report)?).with_context(|| format!("reading {report}"))?;
+        results.extend(found.into_iter().filter(|(name, _)| tests.iter().any(|(_, test)| test == name)));
     }
-    let own = std::fs::read_to_string(root().join(OWN)).with_context(|| format!("reading {OWN}"))?;
-    let own = own_tests(&own, &tests, &|path| std::fs::read_to_string(root().join(path)).ok())?;
-    std::fs::write(root().join(KEPT), write_kept(&outcomes)).with_context(|| format!("writing {KEPT}"))?;
-    std::fs::write(root().join(SHOWN), render(&tests, &outcomes, &own))
-        .with_context(|| format!("writing {SHOWN}"))
+    check_own_tests(&read(OWN)?, &tests, &|path| read(path).ok())?;
+    let page = replace_totals(&read(PAGE)?, &totals(&tests, &results))?;
+    std::fs::write(root().join(RESULTS), format_results(&results))
+        .with_context(|| format!("writing {RESULTS}"))?;
+    std::fs::write(root().join(PAGE), page).with_context(|| format!("writing {PAGE}"))
 }
 
 /// (SIG, name) of every conformance test: lines of SIG, source file and name.
@@ -58,14 +56,13 @@ fn conformance_tests(list: &str) -> Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// Our tests of the same behaviour, by the name of the conformance test: lines of that name and of
-/// `path/of/file.rs::function`, several with commas between. `read` opens a file of the tree.
-fn own_tests(
+/// Checks lines of a conformance test's name and a comma-separated list of `path/of/file.rs::function`. `read` opens a
+/// file of the repository.
+fn check_own_tests(
     text: &str,
     tests: &[(String, String)],
     read: &dyn Fn(&str) -> Option<String>,
-) -> Result<BTreeMap<String, Vec<String>>> {
-    let mut own = BTreeMap::new();
+) -> Result<()> {
     for line in text.lines().skip(1) {
         let Some((name, list)) = line.split_once('\t') else {
             bail!("{OWN}: not a line of two columns: {line}")
@@ -73,20 +70,20 @@ fn own_tests(
         if !tests.iter().any(|(_, test)| test == name) {
             bail!("{OWN}: no such conformance test: {name}");
         }
-        let mut functions = Vec::new();
         for test in list.split(", ") {
-            let found = test.split_once("::").and_then(|(path, function)| {
-                read(path)?.contains(&format!("fn {function}(")).then(|| function.to_owned())
+            let exists = test.split_once("::").is_some_and(|(path, function)| {
+                read(path).is_some_and(|source| source.contains(&format!("fn {function}(")))
             });
-            functions.push(found.with_context(|| format!("{OWN}: no such test in the tree: {test}"))?);
+            if !exists {
+                bail!("{OWN}: no such test in the repository: {test}");
+            }
         }
-        own.insert(name.to_owned(), functions);
     }
-    Ok(own)
+    Ok(())
 }
 
 /// The tests that ran, by name; those that were skipped did not run.
-fn read_report(xml: &str, commit: &str) -> Result<BTreeMap<String, Ran>> {
+fn parse_report(xml: &str) -> Result<BTreeMap<String, TestResult>> {
     let document = roxmltree::Document::parse(xml)?;
     let mut ran = BTreeMap::new();
     for case in document.descendants().filter(|node| node.has_tag_name("testcase")) {
@@ -95,14 +92,13 @@ fn read_report(xml: &str, commit: &str) -> Result<BTreeMap<String, Ran>> {
         if child("skipped").is_some() {
             continue;
         }
-        let fault = child("failure").or_else(|| child("error"));
-        let why = fault.map(|node| {
+        let failure = child("failure").or_else(|| child("error"));
+        let why = failure.map(|node| {
             let text = node.attribute("message").or(node.text()).unwrap_or_default();
             text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default().trim().to_owned()
         });
         let seconds = case.attribute("time").unwrap_or("0").parse().context("a test's time")?;
-        let outcome =
-            Ran { passed: fault.is_none(), seconds, commit: commit.to_owned(), why: why.unwrap_or_default() };
+        let outcome = TestResult { passed: failure.is_none(), seconds, why: why.unwrap_or_default() };
         // Ginkgo adds the labels after the name.
         let name = match name.find(" [Conformance]") {
             Some(at) => &name[..at + " [Conformance]".len()],
@@ -113,78 +109,58 @@ fn read_report(xml: &str, commit: &str) -> Result<BTreeMap<String, Ran>> {
     Ok(ran)
 }
 
-fn read_kept(text: &str) -> Result<BTreeMap<String, Ran>> {
+fn parse_results(text: &str) -> Result<BTreeMap<String, TestResult>> {
     text.lines()
         .skip(1)
         .map(|line| match line.split('\t').collect::<Vec<_>>()[..] {
-            [name, result, seconds, commit, why] => {
-                let seconds = seconds.parse().with_context(|| format!("{KEPT}: {line}"))?;
+            [name, result, seconds, why] => {
+                let seconds = seconds.parse().with_context(|| format!("{RESULTS}: {line}"))?;
                 let passed = result == "passed";
-                Ok((name.to_owned(), Ran { passed, seconds, commit: commit.to_owned(), why: why.to_owned() }))
+                Ok((name.to_owned(), TestResult { passed, seconds, why: why.to_owned() }))
             }
-            _ => bail!("{KEPT}: not a line of five columns: {line}"),
+            _ => bail!("{RESULTS}: not a line of four columns: {line}"),
         })
         .collect()
 }
 
-fn write_kept(outcomes: &BTreeMap<String, Ran>) -> String {
-    let mut text = "name\tresult\tseconds\tcommit\twhy\n".to_owned();
+fn format_results(outcomes: &BTreeMap<String, TestResult>) -> String {
+    let mut text = "name\tresult\tseconds\twhy\n".to_owned();
     for (name, ran) in outcomes {
         let result = if ran.passed { "passed" } else { "failed" };
         let why = ran.why.replace('\t', " ");
-        text.push_str(&format!("{name}\t{result}\t{:.1}\t{}\t{why}\n", ran.seconds, ran.commit));
+        text.push_str(&format!("{name}\t{result}\t{:.1}\t{why}\n", ran.seconds));
     }
     text
 }
 
-fn render(
-    tests: &[(String, String)],
-    outcomes: &BTreeMap<String, Ran>,
-    own: &BTreeMap<String, Vec<String>>,
-) -> String {
+/// The Markdown table of results by SIG.
+fn totals(tests: &[(String, String)], results: &BTreeMap<String, TestResult>) -> String {
     let mut sigs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (sig, name) in tests {
         sigs.entry(sig).or_default().push(name);
     }
-    let count = |names: &[&str], passed: bool| {
-        names.iter().filter(|name| outcomes.get(**name).is_some_and(|ran| ran.passed == passed)).count()
+    let row = |title: &str, names: &[&str]| {
+        let count = |passed: bool| {
+            names
+                .iter()
+                .filter(|name| results.get(**name).is_some_and(|result| result.passed == passed))
+                .count()
+        };
+        let (all, passed, failed) = (names.len(), count(true), count(false));
+        format!("| {title} | {all} | {passed} | {failed} | {} |\n", all - passed - failed)
     };
-    let mut text =
-        "# Conformance\n\nWhat upstream's `e2e.test` said of Corten, built without a change from the v1.36.2 of a \
-                    distribution (OpenShift's, which has patched some tests). Made by `cargo \
-                    xtask conformance REPORT.xml...` from its JUnit reports; a test that did not run has not \
-                    passed. The column \"own tests\" names tests of this repository that show the same \
-                    behaviour (`docs/own-tests.tsv`).\n\n| SIG | tests | passed | failed | not run |\n| --- | --- | --- | --- | --- |\n"
-            .to_owned();
-    let mut all = (0, 0, 0);
-    for (sig, names) in &sigs {
-        let (passed, failed) = (count(names, true), count(names, false));
-        all = (all.0 + names.len(), all.1 + passed, all.2 + failed);
-        let rest = names.len() - passed - failed;
-        text.push_str(&format!("| {sig} | {} | {passed} | {failed} | {rest} |\n", names.len()));
-    }
-    let rest = all.0 - all.1 - all.2;
-    text.push_str(&format!("| **all** | **{}** | **{}** | **{}** | **{rest}** |\n", all.0, all.1, all.2));
-    for (sig, names) in &sigs {
-        let mut rows: Vec<_> = names.iter().filter_map(|name| Some((*name, outcomes.get(*name)?))).collect();
-        if rows.is_empty() {
-            continue;
-        }
-        rows.sort_by_key(|(name, ran)| (ran.passed, *name));
-        text.push_str(&format!(
-            "\n## {sig}\n\n| result | test | own tests | seconds | commit |\n| --- | --- | --- | --- | --- |\n"
-        ));
-        for (name, ran) in rows {
-            let result = if ran.passed { "passed" } else { "**failed**" };
-            let ours = own.get(name).map(|tests| tests.join(", ")).unwrap_or_default();
-            let shown = name.replace('|', "\\|");
-            text.push_str(&format!(
-                "| {result} | {shown} | {ours} | {:.1} | {} |\n",
-                ran.seconds, ran.commit
-            ));
-        }
-    }
-    text
+    let mut table = format!("{TOTALS_HEADER}| --- | --- | --- | --- | --- |\n");
+    table.extend(sigs.iter().map(|(sig, names)| row(sig, names)));
+    table.push_str(&row("**all**", &sigs.values().flatten().copied().collect::<Vec<_>>()));
+    table
+}
+
+fn replace_totals(page: &str, table: &str) -> Result<String> {
+    let (before, rest) = page
+        .split_once(TOTALS_HEADER)
+        .with_context(|| format!("{PAGE} has no table that starts with {}", TOTALS_HEADER.trim()))?;
+    let after: String = rest.split_inclusive('\n').skip_while(|line| line.starts_with('|')).collect();
+    Ok(format!("{before}{table}{after}"))
 }
 
 #[cfg(test)]
@@ -199,23 +175,44 @@ mod tests {
         <testcase name="[SynchronizedBeforeSuite]" time="0"></testcase>
     </testsuite></testsuites>"#;
 
-    #[test]
-    fn a_report_is_counted_as_it_says() {
-        let ran = read_report(REPORT, "abc").unwrap();
-        assert_eq!(ran.len(), 2);
-        assert!(ran["[sig-a] one [Conformance]"].passed);
-        assert_eq!(ran["[sig-a] two [Conformance]"].why, "timed out | twice");
-        assert_eq!(read_kept(&write_kept(&ran)).unwrap().len(), 2);
+    fn tests() -> Vec<(String, String)> {
         let list = "sig-a\tf.go\t[sig-a] one [Conformance]\nsig-a\tf.go\t[sig-a] two [Conformance]\n\
                     sig-b\tf.go\t[sig-b] three [Conformance]";
-        let tests = conformance_tests(list).unwrap();
+        conformance_tests(list).unwrap()
+    }
+
+    #[test]
+    fn a_report_changes_the_totals_and_nothing_else() {
+        let results = parse_report(REPORT).unwrap();
+        assert_eq!(results.len(), 2);
+        assert!(results["[sig-a] one [Conformance]"].passed);
+        assert_eq!(results["[sig-a] two [Conformance]"].why, "timed out | twice");
+        assert_eq!(parse_results(&format_results(&results)).unwrap().len(), 2);
+        let table = totals(&tests(), &results);
+        assert!(table.ends_with("| sig-b | 1 | 0 | 0 | 1 |\n| **all** | 3 | 1 | 1 | 1 |\n"), "{table}");
+        let page = format!("before\n\n{TOTALS_HEADER}| old |\n\nafter\n\n| other |\n");
+        assert_eq!(
+            replace_totals(&page, &table).unwrap(),
+            format!("before\n\n{table}\nafter\n\n| other |\n")
+        );
+        assert!(replace_totals("no table\n", &table).is_err());
+    }
+
+    #[test]
+    fn own_tests_must_exist() {
         let read = |path: &str| (path == "a/b.rs").then(|| "async fn good() {".to_owned());
-        let own = own_tests("h\n[sig-a] one [Conformance]\ta/b.rs::good", &tests, &read).unwrap();
-        let shown = render(&tests, &ran, &own);
-        assert!(shown.contains("| **all** | **3** | **1** | **1** | **1** |"), "{shown}");
-        assert!(shown.contains("| passed | [sig-a] one [Conformance] | good |"), "{shown}");
+        check_own_tests("h\n[sig-a] one [Conformance]\ta/b.rs::good", &tests(), &read).unwrap();
         for bad in ["[sig-a] one [Conformance]\ta/b.rs::bad", "[sig-a] no\ta/b.rs::good", "[sig-a] one"] {
-            assert!(own_tests(&format!("h\n{bad}"), &tests, &read).is_err(), "{bad}");
+            assert!(check_own_tests(&format!("h\n{bad}"), &tests(), &read).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_page_has_the_totals_of_the_recorded_results() {
+        let read = |path| std::fs::read_to_string(root().join(path)).unwrap();
+        let results = parse_results(&read(RESULTS)).unwrap();
+        let passed = results.values().filter(|result| result.passed).count();
+        let counts = format!(" | {passed} | {} | ", results.len() - passed);
+        assert!(read(PAGE).lines().any(|line| line.starts_with("| **all** |") && line.contains(&counts)));
     }
 }

@@ -5,6 +5,8 @@ mod compare_etcd;
 mod conformance;
 mod derive;
 mod dist;
+#[cfg(test)]
+mod docs;
 mod fuzz;
 mod house;
 mod licences;
