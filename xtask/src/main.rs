@@ -12,6 +12,7 @@ mod house;
 mod licences;
 mod packages;
 mod run;
+mod sample;
 mod simulate;
 mod swap;
 mod test;

@@ -1,74 +1,190 @@
-//! Debian packages: which are missing, why they are wanted, and their installation.
+//! The system packages that the tasks need: which are missing, and how they are installed without disturbing the machine.
 
-use std::path::Path;
+mod service_policy;
 
-use anyhow::{Result, bail};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use crate::run::{command, run};
+use anyhow::{Context, Result, bail, ensure};
 
-/// A package, the file that shows that it is there, and its reason.
+use self::service_policy::ServicePolicy;
+use crate::run::{command, output, run};
+
+/// Searched after `PATH`, which lacks the `sbin` directories for most users.
+const SYSTEM_PATH: &[&str] = &["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// Where `corten up` looks for the CNI plugins.
+const CNI_DIRECTORIES: &[&str] = &["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
+const CNI_PACKAGE: &str = "containernetworking-plugins";
+
+/// Programs that a task needs, and the Debian package that has them. Programs from any other source do as well.
 pub struct Package {
-    pub name: &'static str,
-    pub file: &'static str,
-    pub why: &'static str,
+    name: &'static str,
+    programs: &'static [&'static str],
+    why: &'static str,
 }
 
-const fn package(name: &'static str, file: &'static str, why: &'static str) -> Package {
-    Package { name, file, why }
+const fn package(name: &'static str, programs: &'static [&'static str], why: &'static str) -> Package {
+    Package { name, programs, why }
 }
 
 /// What a cluster with containers needs.
 pub const CLUSTER: &[Package] = &[
-    package("containerd", "/usr/bin/containerd", "runs the containers"),
-    package("runc", "/usr/sbin/runc", "starts each container"),
-    package("containernetworking-plugins", "/usr/lib/cni/bridge", "connects pods to the node's bridge"),
-    package("nftables", "/usr/sbin/nft", "Service addresses and masquerading"),
-    package("iptables", "/usr/sbin/iptables", "host ports of pods"),
+    package("containerd", &["containerd", "ctr"], "runs the containers"),
+    package("runc", &["runc"], "starts each container"),
+    package(CNI_PACKAGE, &["bridge", "host-local", "loopback", "portmap"], "CNI plugins for the pod network"),
+    package("nftables", &["nft"], "Service addresses and masquerading"),
+    package("iptables", &["iptables"], "host ports of pods"),
 ];
 
 /// What the sample application is made of.
-pub const SAMPLE: &[Package] = &[
-    package("redis-server", "/usr/bin/redis-server", "the sample's second tier"),
-    package("busybox-static", "/bin/busybox", "a shell in the sample's images"),
-];
+pub const SAMPLE: &[Package] =
+    &[package("redis-server", &["redis-server", "redis-cli"], "the sample's second tier")];
+
+/// The test images have a shell.
+pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a shell in the tests' images")];
 
 /// What the tests drive and compare with.
 pub const TESTS: &[Package] = &[
-    package("iproute2", "/bin/ip", "network namespaces for the tests"),
-    package("etcd-server", "/usr/bin/etcd", "the API server over upstream's etcd"),
-    package("etcd-client", "/usr/bin/etcdctl", "etcdctl's answers, side by side"),
+    package("iproute2", &["ip"], "network namespaces for the tests"),
+    package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
+    package("etcd-client", &["etcdctl"], "etcdctl's answers, side by side"),
+    package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
 
 /// Plain requests, as a user makes them.
-pub const CURL: &[Package] = &[package("curl", "/usr/bin/curl", "sends the sample's objects")];
+pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the sample's objects")];
 
-/// Installs what is missing of the lists, having said what and why.
+/// Finds programs.
+struct SearchPath {
+    programs: Vec<PathBuf>,
+    cni: Vec<PathBuf>,
+}
+
+impl SearchPath {
+    fn of_this_machine() -> SearchPath {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        SearchPath {
+            programs: std::env::split_paths(&path).chain(SYSTEM_PATH.iter().map(PathBuf::from)).collect(),
+            cni: CNI_DIRECTORIES.iter().map(PathBuf::from).collect(),
+        }
+    }
+
+    fn find(&self, program: &str) -> Option<PathBuf> {
+        self.programs.iter().map(|directory| directory.join(program)).find(|path| path.is_file())
+    }
+
+    fn has(&self, package: &Package) -> bool {
+        if package.name == CNI_PACKAGE {
+            self.cni.iter().any(|cni| package.programs.iter().all(|plugin| cni.join(plugin).is_file()))
+        } else {
+            package.programs.iter().all(|program| self.find(program).is_some())
+        }
+    }
+
+    fn missing<'a>(&self, lists: &[&'a [Package]]) -> Vec<&'a Package> {
+        lists.iter().copied().flatten().filter(|package| !self.has(package)).collect()
+    }
+}
+
+/// The path of an installed program.
+pub fn find(program: &str) -> Result<PathBuf> {
+    SearchPath::of_this_machine().find(program).with_context(|| format!("{program} is not on PATH"))
+}
+
+/// Installs what is missing of the lists, and says so first. No package is removed and no service is started.
 pub fn install(lists: &[&[Package]]) -> Result<()> {
-    let missing: Vec<&Package> =
-        lists.iter().copied().flatten().filter(|package| !Path::new(package.file).exists()).collect();
+    let search = SearchPath::of_this_machine();
+    let missing = search.missing(lists);
     if missing.is_empty() {
         return Ok(());
     }
-    println!("    missing Debian packages:");
-    for package in &missing {
-        println!("      {:<28} {}", package.name, package.why);
+    let table = describe(&missing);
+    if search.find("apt-get").is_none() || search.find("dpkg").is_none() {
+        bail!("these programs are missing; install them with your package manager and try again:\n{table}");
     }
     let names: Vec<&str> = missing.iter().map(|package| package.name).collect();
-    let install = || {
-        let mut install = command("apt-get", &["install", "-y", "-qq", "--no-install-recommends"]);
-        install.args(&names).env("DEBIAN_FRONTEND", "noninteractive");
-        // Packages that start a service on installation must not: the cluster starts its own.
-        install.env("RUNLEVEL", "1").stdout(std::process::Stdio::null());
-        run(&mut install)
-    };
-    if install().is_err() {
-        run(command("apt-get", &["update", "-qq"]).stdout(std::process::Stdio::null()))?;
-        install()?;
+    if output(&mut command("id", &["-u"]))?.trim() != "0" {
+        bail!(
+            "these programs are missing:\n{table}\nrun this as root, or first: sudo apt-get install --no-remove \
+             --no-install-recommends {}",
+            names.join(" ")
+        );
     }
-    for package in missing {
-        if !Path::new(package.file).exists() {
-            bail!("{} is installed, but {} is not there", package.name, package.file);
+    println!("    missing:\n{table}");
+    run(command("apt-get", &["update", "-qq"]).stdout(Stdio::null()))
+        .unwrap_or_else(|error| println!("    {error:#}; using the package lists as they are"));
+    let plan = output(apt_install(&names).arg("--simulate"))
+        .context("apt cannot add these packages, or only by removing others; nothing was changed")?;
+    println!("    apt will install or upgrade: {}", planned(&plan).join(" "));
+    let policy = ServicePolicy::deny_starts(Path::new("/usr/sbin/policy-rc.d"))?;
+    let installed = run(policy.apply_to(&mut apt_install(&names)).stdout(Stdio::null()));
+    policy.restore()?;
+    installed?;
+    println!("    no service was started; a package may have enabled its own for the next boot");
+    let missing = search.missing(lists);
+    ensure!(missing.is_empty(), "still missing after the installation:\n{}", describe(&missing));
+    Ok(())
+}
+
+fn apt_install(names: &[&str]) -> Command {
+    let mut apt = command("apt-get", &["install", "-y", "-qq", "--no-remove", "--no-install-recommends"]);
+    apt.args(names).env("DEBIAN_FRONTEND", "noninteractive");
+    // Ubuntu's needrestart would restart the services whose libraries were upgraded.
+    apt.env("NEEDRESTART_SUSPEND", "1");
+    apt
+}
+
+fn describe(missing: &[&Package]) -> String {
+    let line = |package: &&Package| {
+        format!("      {}: {} (Debian package {})", package.programs.join(", "), package.why, package.name)
+    };
+    missing.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The packages in the output of `apt-get --simulate`.
+fn planned(simulation: &str) -> Vec<&str> {
+    simulation.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn missing_beside(files: &[&str]) -> Vec<&'static str> {
+        let root = tempfile::tempdir().unwrap();
+        for file in files {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "").unwrap();
+        }
+        let below = |directories: &[&str]| directories.iter().map(|it| root.path().join(&it[1..])).collect();
+        let search = SearchPath { programs: below(SYSTEM_PATH), cni: below(CNI_DIRECTORIES) };
+        search.missing(&[CLUSTER]).iter().map(|package| package.name).collect()
+    }
+
+    #[test]
+    fn dockers_containerd_and_runc_are_not_replaced() {
+        let docker = ["usr/bin/containerd", "usr/bin/ctr", "usr/bin/runc", "usr/sbin/iptables"];
+        assert_eq!(missing_beside(&docker), [CNI_PACKAGE, "nftables"]);
+    }
+
+    #[test]
+    fn cni_plugins_count_only_in_a_cni_directory() {
+        let plugins =
+            |directory: &str| CLUSTER[2].programs.iter().map(|it| format!("{directory}/{it}")).collect();
+        for (directory, missing) in [("opt/cni/bin", false), ("usr/libexec/cni", false), ("usr/sbin", true)] {
+            let files: Vec<String> = plugins(directory);
+            let files: Vec<&str> = files.iter().map(String::as_str).collect();
+            assert_eq!(missing_beside(&files).contains(&CNI_PACKAGE), missing, "{directory}");
         }
     }
-    Ok(())
+
+    #[test]
+    fn apt_may_remove_nothing_and_its_plan_is_read() {
+        assert!(apt_install(&["runc"]).get_args().any(|arg| arg == "--no-remove"));
+        let plan = "Inst libjansson4 (2.14-2 Debian:12/stable [amd64])\nInst nftables (1.0.6 Debian [amd64])\n\
+                    Conf nftables (1.0.6 Debian [amd64])\n";
+        assert_eq!(planned(plan), ["libjansson4", "nftables"]);
+    }
 }

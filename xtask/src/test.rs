@@ -30,7 +30,13 @@ pub fn check(args: &[String]) -> Result<()> {
 pub fn run(args: &[String]) -> Result<()> {
     let (full, filters): (Vec<&String>, Vec<&String>) = args.iter().partition(|arg| *arg == "--full");
     step("packages for the tests", || {
-        packages::install(&[packages::CLUSTER, packages::SAMPLE, packages::TESTS, packages::CURL])
+        packages::install(&[
+            packages::CLUSTER,
+            packages::SAMPLE,
+            packages::BUSYBOX,
+            packages::TESTS,
+            packages::CURL,
+        ])
     })?;
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {

@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::packages;
 use crate::run::{command, output, root, run as execute, step};
+use crate::{packages, sample};
 
 const BINARY: &str = "target/release/corten";
-const MANIFESTS: &str = "examples/guestbook/manifests";
 
 pub fn run(args: Vec<String>) -> Result<()> {
     let sample = !args.iter().any(|arg| arg == "--no-sample");
@@ -54,7 +53,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
     println!("  kubectl get pods -A -o wide");
     if sample {
         println!("  kubectl -n guestbook scale deployment web --replicas 4");
-        println!("  curl -d entry=hello http://{}/", address.unwrap_or_default());
+        println!("  curl --noproxy '*' -d entry=hello http://{}/", address.unwrap_or_default());
     }
     println!("  {BINARY} status --data-dir {}", data.display());
     println!("  {BINARY} down --data-dir {}           # --purge forgets everything", data.display());
@@ -78,25 +77,11 @@ fn data_directory(flags: &[String]) -> PathBuf {
 }
 
 fn import_images(data: &Path) -> Result<()> {
-    let web = oci::Image::new("guestbook.local/web:1")
-        .program(&root().join("target/release/guestbook"), "/guestbook")?
-        .entrypoint(&["/guestbook"])
-        .user("65534:65534");
-    let redis = oci::Image::new("guestbook.local/redis:1")
-        .program(Path::new("/usr/bin/redis-server"), "/usr/bin/redis-server")?
-        .program(Path::new("/usr/bin/redis-cli"), "/usr/bin/redis-cli")?
-        .directory("/data", 0o777)
-        .directory("/tmp", 0o1777)
-        .entrypoint(&["/usr/bin/redis-server", "--dir", "/data", "--save", "60 1", "--protected-mode", "no"]);
-    let directory = std::env::temp_dir().join(format!("corten-sample-{}", std::process::id()));
-    std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
-    let imported = [("web", web), ("redis", redis)].iter().try_for_each(|(name, image)| {
-        let file = directory.join(format!("{name}.tar"));
-        image.write_to(&file)?;
-        execute(command(BINARY, &["image", "import", "--data-dir"]).arg(data).arg(&file))
-    });
-    std::fs::remove_dir_all(&directory).with_context(|| format!("removing {}", directory.display()))?;
-    imported
+    let directory = tempfile::tempdir().context("creating a temporary directory")?;
+    for file in sample::write_images(&root().join("target/release/guestbook"), directory.path())? {
+        execute(command(BINARY, &["image", "import", "--data-dir"]).arg(data).arg(&file))?;
+    }
+    Ok(())
 }
 
 /// The cluster's API through curl and the administrator's certificate, since a bare machine has no kubectl.
@@ -115,7 +100,8 @@ impl Api {
     fn request(&self, method: &str, path: &str, body: Option<&Path>) -> Result<(u16, Value)> {
         let pki = self.data.join("pki");
         let url = format!("{}{path}", self.server()?);
-        let mut curl = command("curl", &["-sS", "-X", method, "-w", "\n%{http_code}", &url]);
+        let mut curl =
+            command("curl", &["-q", "-sS", "--noproxy", "*", "-X", method, "-w", "\n%{http_code}", &url]);
         curl.arg("--cacert").arg(pki.join("ca.crt"));
         curl.arg("--cert").arg(pki.join("admin.crt")).arg("--key").arg(pki.join("admin.key"));
         if let Some(body) = body {
@@ -130,13 +116,7 @@ impl Api {
 
     /// Creates every object of the sample, in the order of the files' names.
     fn apply_all(&self) -> Result<()> {
-        let directory = root().join(MANIFESTS);
-        let mut files: Vec<PathBuf> = std::fs::read_dir(&directory)
-            .with_context(|| format!("listing {}", directory.display()))?
-            .map(|entry| entry.map(|entry| entry.path()))
-            .collect::<Result<_, _>>()?;
-        files.sort();
-        for file in files {
+        for file in sample::manifests()? {
             let text = std::fs::read_to_string(&file)?;
             let kind = text.lines().find_map(|line| line.strip_prefix("kind: ")).unwrap_or_default();
             let collection = match kind {
