@@ -22,6 +22,6 @@ pub enum Error {
     Write { path: String, source: std::io::Error },
     #[error("listing the shared libraries of {program}: {detail}")]
     Libraries { program: String, detail: String },
-    #[error("no pause program for the {0} architecture is built in")]
+    #[error("no pause program for the {0} architecture is built in: name an image with --pause-image")]
     Architecture(String),
 }
