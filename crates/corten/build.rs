@@ -1,13 +1,34 @@
-//! Lets the linker keep one of functions that are alike.
-//!
-//! Each crate has its own copy of the code that reads, drops and compares shared types, which is a third of the program.
-//! Nothing here depends on two functions having two addresses. Only `rust-lld` can do it, which is the default linker on
-//! this one target.
+//! What the linker needs to know, here and not in `.cargo/config.toml`, which `cargo install` does not read.
+
+use std::path::Path;
+use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    link_allocator_settings();
+    fold_identical_functions();
+}
+
+/// jemalloc has a weak variable for the program's settings. It is defined in C, since exporting a symbol from Rust is
+/// `unsafe`, and linked as an object, since nothing would be taken from an archive to replace a weak symbol.
+fn link_allocator_settings() {
+    println!("cargo::rerun-if-changed=malloc_conf.c");
+    for object in cc::Build::new().file("malloc_conf.c").compile_intermediates() {
+        println!("cargo::rustc-link-arg-bins={}", object.display());
+    }
+}
+
+/// Each crate has its own copy of the code that reads, drops and compares shared types, which is a third of the program.
+/// Nothing here depends on two functions having two addresses. Only `rust-lld` can fold them. It is the default linker on
+/// this one target, except in the compilers of distributions, which come without it.
+fn fold_identical_functions() {
     let variable = |name| std::env::var(name).unwrap_or_default();
-    if variable("TARGET") == "x86_64-unknown-linux-gnu" && variable("PROFILE") == "release" {
+    if variable("TARGET") != "x86_64-unknown-linux-gnu" || variable("PROFILE") != "release" {
+        return;
+    }
+    let libraries = Command::new(variable("RUSTC")).args(["--print", "target-libdir"]).output();
+    let libraries = libraries.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+    if Path::new(libraries.trim()).with_file_name("bin/gcc-ld/ld.lld").exists() {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
     }
 }

@@ -31,6 +31,20 @@ fn the_addresses_of_libraries_functions_are_read_only() {
     assert!(text.contains("GNU_RELRO") && text.contains("BIND_NOW"), "{text}");
 }
 
+/// `cargo install` does not read `.cargo/config.toml`, which gives the same settings to the benchmarks.
+#[test]
+fn the_allocator_settings_are_in_the_program_itself() {
+    let cargo_config = include_str!("../../../.cargo/config.toml");
+    let settings =
+        cargo_config.lines().find_map(|line| line.strip_prefix("JEMALLOC_SYS_WITH_MALLOC_CONF = ")).unwrap();
+    let mut corten = Command::new(env!("CARGO_BIN_EXE_corten"));
+    let output = corten.arg("--version").env("_RJEM_MALLOC_CONF", "confirm_conf:true").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stderr);
+    let own = report.lines().find(|line| line.contains("the global variable malloc_conf)"));
+    assert!(own.is_some_and(|line| line.ends_with(settings)), "{report}");
+    assert!(!report.contains("Invalid conf"), "{report}");
+}
+
 /// `corten etcd`, once it answers or has ended.
 fn etcd(data: &Path, log: impl Into<Stdio>) -> (Child, SocketAddr) {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
