@@ -1,4 +1,4 @@
-//! Developer chores: `cargo xtask up`, `test`, `dist`, `bench`, `simulate`, `check`, `conformance`, `derive`, `licences`.
+//! Developer chores: `cargo xtask up`, `test`, `package`, `dist`, `bench`, `simulate`, `check`, `conformance`, `derive`, `licences`.
 
 mod bench;
 mod compare_etcd;
@@ -11,6 +11,7 @@ mod fuzz;
 mod house;
 mod licences;
 mod packages;
+mod packaging;
 mod run;
 mod sample;
 mod simulate;
@@ -23,10 +24,12 @@ use anyhow::{Result, bail};
 const HELP: &str = "\
 cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deploy the sample
 cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: over all stores
+cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
+cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
 cargo xtask dist [--counted]                       the program as it is given out: target/dist/corten
 cargo xtask bench [--no-build] [--dist] [MEASURE...] what starts, requests, watches and pods cost
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    the same of our etcd, beside upstream's
-cargo xtask check [--no-clippy]                    format, clippy, licences, house rules
+cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
 cargo xtask conformance REPORT.xml...            docs/CONFORMANCE.md from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  etcdctl's commands by upstream's client and ours, or over both servers
 cargo xtask swap --upstream D --etcd FILE ...      one part of upstream's control plane replaced by ours
@@ -54,6 +57,7 @@ fn main() -> Result<()> {
         "licences" => licences::write(),
         "derive" => derive::run(),
         "dist" => dist::run(&rest),
+        "package" => packaging::run(&rest),
         "fuzz" => fuzz::run(&rest),
         "" | "help" | "-h" | "--help" => {
             println!("{HELP}");

@@ -52,6 +52,15 @@ pub const TESTS: &[Package] = &[
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
 
+/// What `cargo xtask package` runs.
+pub const PACKAGING: &[Package] = &[
+    package("dpkg", &["dpkg-deb"], "builds the .deb"),
+    package("rpm", &["rpm", "rpmbuild"], "builds the .rpm"),
+    package("binutils", &["readelf"], "finds the glibc version that the program needs"),
+];
+
+pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
+
 /// Plain requests, as a user makes them.
 pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the sample's objects")];
 
@@ -104,7 +113,7 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
         bail!("these programs are missing; install them with your package manager and try again:\n{table}");
     }
     let names: Vec<&str> = missing.iter().map(|package| package.name).collect();
-    if output(&mut command("id", &["-u"]))?.trim() != "0" {
+    if !is_root()? {
         bail!(
             "these programs are missing:\n{table}\nrun this as root, or first: sudo apt-get install --no-remove \
              --no-install-recommends {}",
@@ -125,6 +134,10 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
     let missing = search.missing(lists);
     ensure!(missing.is_empty(), "still missing after the installation:\n{}", describe(&missing));
     Ok(())
+}
+
+pub fn is_root() -> Result<bool> {
+    Ok(output(&mut command("id", &["-u"]))?.trim() == "0")
 }
 
 fn apt_install(names: &[&str]) -> Command {

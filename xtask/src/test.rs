@@ -1,6 +1,7 @@
 //! `cargo xtask test` and `cargo xtask check`.
 
 mod stores;
+mod vm;
 
 use anyhow::{Result, bail};
 
@@ -15,6 +16,7 @@ pub fn check(args: &[String]) -> Result<()> {
     }
     step("format", || execute(&mut command("cargo", &["fmt", "--all", "--check"])))?;
     step("house rules", house::check)?;
+    step("shell scripts", shellcheck)?;
     step("licences", licences::check)?;
     if !args.is_empty() {
         return Ok(());
@@ -25,9 +27,21 @@ pub fn check(args: &[String]) -> Result<()> {
     })
 }
 
+/// Checks every file of the repository that starts with a shell's `#!` line.
+fn shellcheck() -> Result<()> {
+    packages::install(&[packages::SHELLCHECK])?;
+    let pattern = "^#!(/usr)?/bin/(env )?(ba)?sh";
+    let found = output(&mut command("git", &["grep", "--untracked", "-I", "--null", "-nE", pattern]))?;
+    let scripts = found.lines().filter_map(|line| Some(line.split_once("\x001\x00")?.0));
+    execute(command("shellcheck", &["--"]).args(scripts))
+}
+
 /// Everything that runs, end-to-end tests included. `--full` runs those with each kind of store that the API server can
 /// have. Other arguments go to nextest.
 pub fn run(args: &[String]) -> Result<()> {
+    if args.iter().any(|arg| arg == "--vm") {
+        return vm::run(args);
+    }
     let (full, filters): (Vec<&String>, Vec<&String>) = args.iter().partition(|arg| *arg == "--full");
     step("packages for the tests", || {
         packages::install(&[
@@ -35,6 +49,7 @@ pub fn run(args: &[String]) -> Result<()> {
             packages::SAMPLE,
             packages::BUSYBOX,
             packages::TESTS,
+            packages::PACKAGING,
             packages::CURL,
         ])
     })?;

@@ -1,0 +1,133 @@
+//! `cargo xtask package`: the `.deb`, the `.rpm`, the archives and their checksums.
+//!
+//! [`layout`] puts the files into a directory, and `dpkg-deb`, `rpmbuild` and `tar` pack it. The packages' metadata and
+//! scripts are in `packaging/`.
+
+mod layout;
+mod program;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+
+pub use self::layout::COMPONENTS;
+pub use self::program::Program;
+use crate::run::{command, output, remove_directory, root, run as execute, step, target};
+use crate::{dist, packages};
+
+pub fn run(args: &[String]) -> Result<()> {
+    let given = match args {
+        [] => None,
+        [flag, value] if flag == "--profile" || flag == "--program" => Some((flag.as_str(), value.as_str())),
+        _ => bail!("cargo xtask package takes --profile NAME or --program FILE"),
+    };
+    step("packaging tools", || packages::install(&[packages::PACKAGING]))?;
+    let path = match given {
+        Some(("--program", file)) => file.into(),
+        _ => build(given.map_or("release", |(_, profile)| profile))?,
+    };
+    let program = Program::inspect(&path)?;
+    let directory = target().join("packages");
+    step("packages", || write_all(&program, &directory))?;
+    println!("{} has, for glibc {} or newer:", directory.display(), program.glibc);
+    print!("{}", std::fs::read_to_string(directory.join("SHA256SUMS"))?);
+    Ok(())
+}
+
+/// Builds `corten` with a cargo profile.
+pub fn build(profile: &str) -> Result<PathBuf> {
+    if profile == "dist" {
+        dist::run(&[])?;
+        return Ok(dist::program());
+    }
+    step(&format!("build ({profile})"), || {
+        execute(&mut command("cargo", &["build", "--locked", "--profile", profile, "-p", "corten"]))
+    })?;
+    Ok(target().join(if profile == "dev" { "debug" } else { profile }).join("corten"))
+}
+
+/// Replaces the directory with one that has everything that is given out.
+fn write_all(program: &Program, directory: &Path) -> Result<()> {
+    remove_directory(directory)?;
+    std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+    write_deb(program, "xz", directory)?;
+    write_rpm(program, directory)?;
+    write_archive("corten", program, directory, |top| layout::corten(program, top, layout::ZSH))?;
+    write_archive("corten-etcd", program, directory, |top| layout::etcd(program, top))?;
+    finish(directory)
+}
+
+/// `compression` is `dpkg-deb`'s name for it.
+pub fn write_deb(program: &Program, compression: &str, directory: &Path) -> Result<()> {
+    let stage = tempfile::tempdir()?;
+    let (top, debian) = (stage.path().join("root"), stage.path().join("root/DEBIAN"));
+    layout::corten(program, &top.join("usr"), layout::ZSH_ON_DEBIAN)?;
+    layout::copy(&root().join("LICENSE"), &top.join("usr/share/doc/corten/copyright"))?;
+    let sums =
+        output(command("find", &["usr", "-type", "f", "-exec", "md5sum", "{}", "+"]).current_dir(&top))?;
+    let usage = output(command("du", &["-sk", "usr"]).current_dir(&top))?;
+    let control =
+        template("control", program)?.replace("@KIB@", usage.split('\t').next().unwrap_or_default());
+    layout::write(&debian.join("control"), control)?;
+    layout::write(&debian.join("md5sums"), sums)?;
+    copy_scripts(&debian)?;
+    layout::normalize_modes(&top)?;
+    let file = format!("corten_{}_{}.deb", program.version, program.architecture);
+    let mut dpkg = command("dpkg-deb", &["--root-owner-group", &format!("-Z{compression}"), "--build"]);
+    output(dpkg.arg(top).arg(directory.join(file))).map(drop)
+}
+
+fn write_rpm(program: &Program, directory: &Path) -> Result<()> {
+    let stage = tempfile::tempdir()?;
+    let (sources, spec) = (stage.path().join("SOURCES"), stage.path().join("corten.spec"));
+    layout::corten(program, &sources.join("usr"), layout::ZSH)?;
+    copy_scripts(&sources)?;
+    layout::normalize_modes(&sources)?;
+    layout::write(&spec, template("corten.spec", program)?)?;
+    let mut rpmbuild = command("rpmbuild", &["-bb", "--target", &format!("{}-linux", program.machine)]);
+    for (name, value) in
+        [("_topdir", stage.path()), ("_dbpath", &stage.path().join("db")), ("_rpmdir", directory)]
+    {
+        rpmbuild.arg("--define").arg(format!("{name} {}", value.display()));
+    }
+    rpmbuild.args(["--define", "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm"]);
+    output(rpmbuild.arg(spec)).map(drop)
+}
+
+/// An archive has one directory at its top, named as the archive is.
+fn write_archive(
+    name: &str,
+    program: &Program,
+    directory: &Path,
+    fill: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
+    let stage = tempfile::tempdir()?;
+    let name = format!("{name}-{}-linux-{}", program.version, program.architecture);
+    fill(&stage.path().join(&name))?;
+    layout::normalize_modes(&stage.path().join(&name))?;
+    let mut tar = command("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf"]);
+    execute(tar.arg(directory.join(format!("{name}.tar.gz"))).arg("-C").arg(stage.path()).arg(name))
+}
+
+/// Adds `install.sh`, and `SHA256SUMS` for all that is in the directory.
+pub fn finish(directory: &Path) -> Result<()> {
+    layout::copy(&root().join("install.sh"), &directory.join("install.sh"))?;
+    let sums = output(command("sha256sum", &["--"]).args(layout::names(directory)?).current_dir(directory))?;
+    layout::write(&directory.join("SHA256SUMS"), sums)
+}
+
+fn copy_scripts(directory: &Path) -> Result<()> {
+    let copy = |name: &&str| layout::copy(&root().join("packaging").join(name), &directory.join(name));
+    ["postinst", "prerm"].iter().try_for_each(copy)
+}
+
+fn template(name: &str, program: &Program) -> Result<String> {
+    let path = root().join("packaging").join(name);
+    let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    Ok(text
+        .replace("@VERSION@", &program.version)
+        .replace("@ARCHITECTURE@", program.architecture)
+        .replace("@GLIBC@", &program.glibc))
+}

@@ -1,0 +1,160 @@
+//! `cargo xtask test --vm`: the `.deb` on a machine with systemd and cgroup v2, from installation to removal.
+//!
+//! The machine is emulated (`tests/vm/testvm`) and slow, so no step asserts a time. Each step sets up the cluster that it
+//! needs, so any of them can be run alone.
+
+mod cluster;
+mod guest;
+mod removal;
+mod service;
+mod shutdown;
+mod upgrade;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use self::guest::Guest;
+use crate::packaging::{self, Program};
+use crate::run::{command, remove_directory, root, run as execute, step, target};
+use crate::{packages, sample};
+
+type Step = (&'static str, &'static str, fn(&Scenario) -> Result<()>);
+
+const STEPS: &[Step] = &[
+    ("guestbook", "`corten install` starts a service, and the sample answers", service::guestbook),
+    ("status", "`status` and `logs` work under the service", service::status_and_logs),
+    ("limits", "memory and CPU limits are enforced with the systemd driver", service::limits),
+    ("restart", "a restart, a crash and a package upgrade restart no container", service::restart),
+    ("stop", "`corten stop` keeps containers", service::stop),
+    ("reboot", "preStop runs, and systemd neither waits for a container nor kills one", shutdown::reboot),
+    ("power-cut", "the cluster comes back with all that it acknowledged", shutdown::power_cut),
+    ("cgroupfs", "limits, restart and reboot with the cgroupfs driver", service::cgroupfs),
+    ("uninstall", "`uninstall` keeps volumes, and with --purge leaves nothing", removal::uninstall),
+    ("upgrade", "pods, objects and a volume of the previous release stay", upgrade::from_previous_release),
+    ("down", "no new cluster follows `down --purge`", removal::down),
+    ("remove", "removing the package removes the service and keeps volumes", removal::remove_package),
+];
+
+const USAGE: &str = "\
+cargo xtask test --vm [--program FILE] [--previous FILE] [STEP...]
+
+  --program FILE    test this corten instead of building one with the profile ci
+  --previous FILE   upgrade from this corten instead of building the previous release
+
+Without steps, all run in a new guest. Named steps use the guest that an earlier run has left.
+TESTVMS is the directory for images and guests (default: target/vms).
+";
+
+struct Scenario {
+    guest: Guest,
+    previous: Option<PathBuf>,
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct Options {
+    program: Option<PathBuf>,
+    previous: Option<PathBuf>,
+    steps: Vec<String>,
+}
+
+impl Options {
+    fn parse(args: &[String]) -> Result<Options> {
+        let mut options = Options::default();
+        let mut args = args.iter();
+        while let Some(arg) = args.next() {
+            let mut file = || args.next().map(PathBuf::from).with_context(|| format!("{arg} needs a file"));
+            match arg.as_str() {
+                "--vm" => {}
+                "--program" => options.program = Some(file()?),
+                "--previous" => options.previous = Some(file()?),
+                name if STEPS.iter().any(|step| step.0 == name) => options.steps.push(arg.clone()),
+                other => bail!("{other} is neither a flag nor a step\n\n{}", help()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn help() -> String {
+    let steps: Vec<String> = STEPS.iter().map(|(name, what, _)| format!("  {name:<11} {what}")).collect();
+    format!("{USAGE}\nSteps:\n{}", steps.join("\n"))
+}
+
+pub fn run(args: &[String]) -> Result<()> {
+    if args.iter().any(|arg| arg == "--help") {
+        println!("{}", help());
+        return Ok(());
+    }
+    let options = Options::parse(args)?;
+    ensure!(packages::is_root()?, "guests need root, for their network");
+    packages::find("kubectl").context("the steps use kubectl")?;
+    packages::install(&[packages::SAMPLE, packages::BUSYBOX, packages::CURL, packages::PACKAGING])?;
+    let program = Program::inspect(&options.program.map_or_else(|| packaging::build("ci"), Ok)?)?;
+    let work = target().join("vm-test");
+    let files = work.join("files");
+    step("the package and the images", || write_files(&program, &files))?;
+
+    let scenario = Scenario { guest: Guest::new(&work), previous: options.previous };
+    let all = options.steps.is_empty();
+    step("the guest", || {
+        if all {
+            scenario.guest.delete()?;
+        }
+        scenario.guest.start()?;
+        scenario.guest.put(&files, guest::FILES)
+    })?;
+    let done =
+        step("install: the package starts nothing", || service::install_package(&scenario)).and_then(|()| {
+            let mut chosen =
+                STEPS.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
+            chosen.try_for_each(|(name, what, act)| {
+                step(&format!("{name}: {what}"), || act(&scenario)).with_context(|| format!("step {name}"))
+            })
+        });
+    if done.is_err() {
+        let log = scenario.guest.sh("journalctl --unit corten --lines 30 --no-pager");
+        println!("{}", log.unwrap_or_else(|error| format!("no log: {error}")));
+    }
+    if all && done.is_ok() {
+        return scenario.guest.delete();
+    }
+    println!("{}", scenario.guest.how_to_enter());
+    done
+}
+
+/// All that is copied into the guest.
+fn write_files(program: &Program, files: &Path) -> Result<()> {
+    remove_directory(files)?;
+    let [packages, images, manifests] = ["packages", "images", "manifests"].map(|name| files.join(name));
+    [&packages, &images, &manifests].into_iter().try_for_each(std::fs::create_dir_all)?;
+    // Quick to unpack under emulation.
+    packaging::write_deb(program, "zstd", &packages)?;
+    packaging::finish(&packages)?;
+    execute(&mut command("cargo", &["build", "--quiet", "--profile", "ci", "-p", "guestbook"]))?;
+    sample::write_images(&target().join("ci/guestbook"), &images)?;
+    let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
+    busybox.write_to(&images.join("busybox.tar"))?;
+    execute(
+        command("cp", &[])
+            .args(sample::manifests()?)
+            .arg(root().join("tests/vm/witness.yaml"))
+            .arg(manifests),
+    )?;
+    execute(command("cp", &["tests/vm/machine-state"]).arg(files))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_chosen_by_name() {
+        let parse = |line: &str| Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let expected =
+            Options { program: Some("a".into()), previous: None, steps: vec!["reboot".to_owned()] };
+        assert_eq!(parse("--vm reboot --program a").unwrap(), expected);
+        assert!(parse("--vm boot").unwrap_err().to_string().contains("power-cut"));
+        assert!(parse("--vm --previous").unwrap_err().to_string().contains("needs a file"));
+    }
+}
