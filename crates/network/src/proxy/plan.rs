@@ -137,12 +137,17 @@ impl Planner<'_> {
         base("filter-output", "type filter hook output priority 0; policy accept;", &[new, unallocated]);
         // Also without node ports on loopback: for a host port the plugin portmap sets route_localnet by itself.
         if self.family == Family::Ip {
-            // Replies to translated connections come with our bridge's address, never with a loopback one.
-            base(
-                "guard",
-                "type filter hook prerouting priority -150; policy accept;",
-                &["iifname != \"lo\" ip daddr 127.0.0.0/8 drop"],
-            );
+            // CVE-2020-8558. Loopback sources are spared, as upstream does: under WSL2's mirrored networking local
+            // connections arrive on `loopback0`. Replies to translated connections come with our bridge's address.
+            let outside = "iifname != \"lo\" ip saddr != 127.0.0.0/8 ip daddr 127.0.0.0/8 drop";
+            // A pod can choose its source address.
+            let pods = self
+                .config
+                .bridge
+                .as_ref()
+                .map(|name| format!("iifname \"{name}\" ip daddr 127.0.0.0/8 drop"));
+            let rules: Vec<&str> = [outside].into_iter().chain(pods.as_deref()).collect();
+            base("guard", "type filter hook prerouting priority -150; policy accept;", &rules);
         }
 
         let mut rules = Vec::new();
