@@ -6,6 +6,7 @@ mod cluster;
 mod commands;
 mod components;
 mod logging;
+mod service;
 mod snapshots;
 mod text;
 mod wiring;
@@ -13,7 +14,7 @@ mod wiring;
 use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use components::command_line::{as_in_go, without_empty};
 use components::given::WithGiven;
 use linux::allocator::MovesSmall;
@@ -35,22 +36,42 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a one-node cluster, or start it again as it was
+    #[command(about = commands::up_flags::ABOUT, after_help = commands::up_flags::REMEMBERED)]
     Up(Box<commands::up::Flags>),
-    /// Write the file with which another machine joins the cluster
-    Invite(commands::invite::Flags),
-    /// Make this machine a node of the cluster that has invited it
-    Join(commands::join::Flags),
-    /// Say how the cluster is
-    Status(commands::status::Flags),
-    /// Say why a pod has no node, and what would give it one
-    ExplainPod(commands::explain_pod::Flags),
-    /// Stop the cluster and its containers; --purge forgets everything
+    /// Stop the cluster and its pods; --purge also deletes its data
     Down(commands::down::Flags),
-    /// Save, list and restore the cluster's state
+    /// Stop Corten and leave the containers running
+    Stop(commands::control::Flags),
+    /// Restart Corten with the current configuration; containers keep running
+    Restart(commands::control::Flags),
+    /// Show the state of the cluster and what is wrong
+    Status(commands::status::Flags),
+    /// Print Corten's log
+    Logs(commands::logs::Flags),
+    /// Show the settings
+    #[command(subcommand)]
+    Config(commands::config::Command),
+    /// Print the versions of Corten and Kubernetes
+    Version(commands::version::Flags),
+    /// Print the completion script for a shell
+    Completion(commands::reference::CompletionFlags),
+    /// Write the man pages
+    #[command(hide = true)]
+    Man(commands::reference::ManFlags),
+    /// Install and start a service that runs `up` at boot; `install join FILE` does so for a node
+    Install(commands::install::Flags),
+    /// Stop the pods and remove the service; data stays unless --purge is given
+    Uninstall(commands::install::UninstallFlags),
+    /// Print the file with which another machine joins the cluster
+    Invite(commands::invite::Flags),
+    #[command(about = commands::join::ABOUT, after_help = commands::up_flags::REMEMBERED)]
+    Join(Box<commands::join::Flags>),
+    /// Explain why a pod has no node, and what would give it one
+    ExplainPod(commands::explain_pod::Flags),
+    /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
-    /// Import and list images
+    /// Import, pull, list and remove images
     #[command(subcommand)]
     Image(commands::image::Command),
     /// The client of etcd, as upstream's: `corten etcdctl --help` lists its commands
@@ -85,10 +106,41 @@ fn main() -> ExitCode {
     if let Err(error) = linux::process::raise_open_files() {
         eprintln!("corten: {error}");
     }
-    let done = match Cli::parse_from(arguments(std::env::args_os())).command {
+    match run(arguments(std::env::args_os())) {
+        Ok(code) => code,
+        Err(error) => {
+            if let Some(usage) = error.downcast_ref::<clap::Error>() {
+                usage.exit();
+            }
+            eprintln!("corten: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
+    // These two read the configuration file with their flags.
+    let command = match words.get(1).and_then(|name| name.to_str()) {
+        Some("up") => Command::Up(Box::new(commands::up::Flags::parse(&words[2..])?)),
+        Some("join") => Command::Join(Box::new(commands::join::Flags::parse(&words[2..])?)),
+        _ => {
+            Cli::from_arg_matches(&commands::reference::grouped(Cli::command()).try_get_matches_from(words)?)?
+                .command
+        }
+    };
+    match command {
         Command::Up(flags) => commands::up::run(*flags),
+        Command::Stop(flags) => commands::control::stop(flags),
+        Command::Restart(flags) => commands::control::restart(flags),
+        Command::Logs(flags) => commands::logs::run(flags),
+        Command::Config(command) => commands::config::run(command),
+        Command::Version(flags) => commands::version::run(flags),
+        Command::Completion(flags) => commands::reference::completion(flags, Cli::command()),
+        Command::Man(flags) => commands::reference::man(flags, Cli::command()),
+        Command::Install(flags) => commands::install::install(flags),
+        Command::Uninstall(flags) => commands::install::uninstall(flags),
         Command::Invite(flags) => commands::invite::run(flags),
-        Command::Join(flags) => commands::join::run(flags),
+        Command::Join(flags) => commands::join::run(*flags),
         Command::Status(flags) => commands::status::run(flags),
         Command::ExplainPod(flags) => commands::explain_pod::run(flags),
         Command::Down(flags) => commands::down::run(flags),
@@ -102,13 +154,6 @@ fn main() -> ExitCode {
         Command::Kubelet(flags) => components::kubelet::run(*flags),
         Command::KubeProxy(flags) => components::kube_proxy::run(flags),
         Command::Etcd(flags) => components::etcd::run(flags),
-    };
-    match done {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("corten: {error:#}");
-            ExitCode::FAILURE
-        }
     }
 }
 

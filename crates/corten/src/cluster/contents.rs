@@ -58,7 +58,7 @@ pub fn doubtful(root: &Path) -> io::Result<Option<OsString>> {
         all => all?,
     };
     // Beside somebody's other files, `images` need not have been brought for the cluster.
-    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST], name));
+    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST, "manifests"], name));
     let is_brought = |name: &OsStr| !is_shared && among(&BROUGHT, name);
     // A disk may be mounted there beforehand, and `--detach` opens the log before its process looks.
     let unused = |name: &OsStr| {

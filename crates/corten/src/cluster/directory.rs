@@ -8,18 +8,16 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::contents;
 use super::invitation::Told;
 use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
+use super::{config_file, contents};
 use crate::certificates::store::write_file;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
-
-pub const DEFAULT: &str = "/var/lib/corten";
 
 /// A socket's path must fit into `sockaddr_un`, and containerd makes longer ones from ours.
 const LONGEST_PATH: usize = 70;
@@ -85,6 +83,12 @@ pub struct Settings {
     /// and stay off until `--enable`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created_with: Vec<Feature>,
+    /// The file of `--config`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<PathBuf>,
+    /// The keys whose values came from the configuration file at the last start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys_from_file: Vec<String>,
 }
 
 impl Settings {
@@ -114,7 +118,14 @@ pub struct Directory {
 impl Directory {
     /// Whether this is the machine's default data directory, which may use machine-wide paths such as `/var/log/pods`.
     pub fn is_default(&self) -> bool {
-        self.root == Path::new(DEFAULT) || self.is(&Directory { root: DEFAULT.into() })
+        // A broken configuration file is reported by the commands that read it.
+        let root = config_file::default_data_dir().unwrap_or_else(|_| config_file::DEFAULT_DATA_DIR.into());
+        self.is(&Directory { root })
+    }
+
+    /// What a command in a message needs to mean this directory: ` --data-dir D`, or nothing.
+    pub fn as_flag(&self) -> String {
+        if self.is_default() { String::new() } else { format!(" --data-dir {}", self.root.display()) }
     }
 
     /// Takes the path as absolute; nothing is made yet.
@@ -141,9 +152,9 @@ impl Directory {
     }
 
     /// Whether both paths lead to one directory.
-    fn is(&self, other: &Directory) -> bool {
+    pub fn is(&self, other: &Directory) -> bool {
         let place = |root: &Path| root.metadata().ok().map(|it| (it.dev(), it.ino()));
-        place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
+        self.root == other.root || place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
     /// The id that goes with this path.

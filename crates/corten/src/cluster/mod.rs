@@ -1,6 +1,7 @@
 //! What a cluster on this machine consists of: its directory, its ranges, what it needs, its kubeconfig.
 
 pub mod address;
+pub mod config_file;
 pub mod contents;
 pub mod directory;
 pub mod invitation;
@@ -9,8 +10,10 @@ pub mod options;
 pub mod preflight;
 pub mod problems;
 pub mod ranges;
+pub mod remembered;
 pub mod reserve;
 pub mod routing;
+pub mod run_record;
 pub mod settings;
 
 pub use directory::Directory;

@@ -1,8 +1,10 @@
 //! Settings of `up` and `join` that may change from start to start. Each field is a flag, a key of the configuration
 //! file and a key of `D/cluster.json`.
 
+use std::cmp::Ordering;
 use std::path::PathBuf;
 
+use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +74,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "IMAGE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_image: Option<String>,
-    /// Registry mirrors, credentials and CAs in k3s's format [default: /etc/corten/registries.yaml for the default
+    /// Registry mirrors, credentials and CAs in k3s's format [default: /etc/corten/registries.yaml; only for the default
     /// data directory]
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,6 +99,26 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kube_proxy_arg: Vec<String>,
+}
+
+impl NodeOptions {
+    /// Takes a feature that both lists name out of the one that was given with less precedence.
+    pub fn resolve_switches(&mut self, enable_over_disable: Ordering) -> Result<()> {
+        let name = |feature: &Feature| feature.to_possible_value().map(|value| value.get_name().to_owned());
+        match enable_over_disable {
+            Ordering::Greater => self.disable.retain(|feature| !self.enable.contains(feature)),
+            Ordering::Less => self.enable.retain(|feature| !self.disable.contains(feature)),
+            Ordering::Equal => {}
+        }
+        if let Some(both) = self.enable.iter().find(|feature| self.disable.contains(feature)).and_then(name) {
+            bail!("--enable and --disable both name {both}");
+        }
+        let missing = [Feature::Ingress, Feature::LoadBalancer, Feature::NetworkPolicy];
+        if let Some(missing) = self.enable.iter().find(|feature| missing.contains(feature)).and_then(name) {
+            bail!("--enable {missing}: not supported in this version");
+        }
+        Ok(())
+    }
 }
 
 /// The settings of a machine that runs the control plane.

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use super::directory::{Directory, FORMAT, Settings, default_domain};
-use super::{address, ranges, routing};
+use super::options::Feature;
+use super::{address, ranges, remembered, routing};
+use crate::commands::arguments;
 use crate::commands::up::Flags;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
@@ -46,13 +48,69 @@ pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings)
 /// What the flags make of the settings that were kept. Saves nothing.
 pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let settings = match kept {
-        Some(kept) => again(directory, kept, flags)?,
+        Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
         None => first(directory, flags)?,
     };
+    let settings = with_options(settings, flags)?;
     // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
     let id =
         if crate::wiring::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
     Ok(Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings })
+}
+
+/// The keys that the configuration file had at the last start, and that nothing sets now.
+pub fn dropped_from_file(kept: &Settings, flags: &Flags) -> Vec<String> {
+    kept.keys_from_file.iter().filter(|key| !flags.sources.settings.contains_key(*key)).cloned().collect()
+}
+
+fn without_forgotten(kept: &Settings, flags: &Flags) -> Result<Settings> {
+    let dropped = dropped_from_file(kept, flags);
+    dropped.iter().chain(&flags.start.reset).try_fold(kept.clone(), |kept, key| remembered::forget(kept, key))
+}
+
+/// Lays the settings that may change at any start over those that are remembered.
+fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
+    let known = arguments::command::<Flags>("up");
+    for key in &flags.start.reset {
+        if !known.get_arguments().any(|flag| flag.get_long() == Some(key)) {
+            bail!("--reset {key}: unknown key; the nearest known key is {}", arguments::nearest(&known, key));
+        }
+    }
+    settings.server = flags.server.clone().or(settings.server);
+    // Enabling one part must not switch off another that was enabled before.
+    let enabled = std::mem::take(&mut settings.node.enable);
+    settings.node = remembered::overlay(&settings.node, &flags.node)?;
+    let earlier: Vec<Feature> =
+        enabled.into_iter().filter(|feature| !flags.node.enable.contains(feature)).collect();
+    if !flags.sources.is_from_file("enable") {
+        settings
+            .node
+            .enable
+            .extend(earlier.into_iter().filter(|feature| !flags.node.disable.contains(feature)));
+    }
+    settings.control_plane = remembered::overlay(&settings.control_plane, &flags.control_plane)?;
+    let node = &mut settings.node;
+    for path in [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry] {
+        *path = path.as_ref().map(std::path::absolute).transpose()?;
+    }
+    // A flag beats the file, which beats what is remembered.
+    let rank = |key, given: &[Feature]| match (given.is_empty(), flags.sources.is_from_file(key)) {
+        (true, _) => 0,
+        (false, true) => 1,
+        (false, false) => 2,
+    };
+    node.resolve_switches(rank("enable", &flags.node.enable).cmp(&rank("disable", &flags.node.disable)))?;
+    if let Some(server) = settings.server.as_ref().filter(|_| settings.control_plane != Default::default()) {
+        bail!(
+            "this machine is a node of {server}: give --tls-san and the other control plane settings there"
+        );
+    }
+    settings.config.clone_from(&flags.sources.config);
+    let keys = flags.sources.settings.keys().filter(|key| flags.sources.is_from_file(key));
+    let is_stored = |key: &&String| !["data-dir", "detach", "v"].contains(&key.as_str());
+    settings.keys_from_file =
+        keys.filter(is_stored).filter(|key| remembered::follows_the_file(key)).cloned().collect();
+    Ok(settings)
 }
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
@@ -82,9 +140,9 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         id: directory.id(),
         data_dir: None,
         kubeconfig: kubeconfig(flags)?,
-        container_runtime_endpoint: flags.container_runtime_endpoint.clone(),
+        container_runtime_endpoint: flags.runtime.container_runtime_endpoint.clone(),
         registry_mirrors: mirrors(flags)?.unwrap_or_default(),
-        allowed_unsafe_sysctls: list(&flags.allowed_unsafe_sysctls).unwrap_or_default(),
+        allowed_unsafe_sysctls: list(&flags.runtime.allowed_unsafe_sysctls).unwrap_or_default(),
         eviction: eviction(flags, EvictionFlags::default())?,
         cluster_domain: flags.cluster_domain.clone().unwrap_or_else(default_domain),
         anonymous_auth: flags.anonymous_auth.unwrap_or(true),
@@ -94,9 +152,11 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         snapshot_dir: snapshot_dir(flags)?,
         etcd: etcd(flags, None)?,
         encryption_provider_config: encryption(flags, None)?,
-        node: flags.node.clone(),
-        control_plane: flags.control_plane.clone(),
-        created_with: super::options::Feature::OPT_IN_AFTER_UPGRADE.into(),
+        node: Default::default(),
+        control_plane: Default::default(),
+        created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
+        config: None,
+        keys_from_file: Vec::new(),
     })
 }
 
@@ -160,7 +220,7 @@ fn list(given: &[String]) -> Option<Vec<String>> {
 }
 
 fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
-    let given = list(&flags.registry_mirror);
+    let given = list(&flags.runtime.registry_mirror);
     for mirror in given.iter().flatten() {
         let url = mirror.split_once('=').filter(|(registry, _)| !registry.is_empty()).map(|(_, url)| url);
         if !url.is_some_and(|url| url.starts_with("http://") || url.starts_with("https://")) {
@@ -205,18 +265,17 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
     settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
     settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
-    (settings.node, settings.control_plane) = (flags.node.clone(), flags.control_plane.clone());
     settings.eviction = eviction(flags, kept.eviction.clone())?;
     settings.etcd = etcd(flags, kept.etcd.clone())?;
     settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;
     if let Some(mirrors) = mirrors(flags)? {
         settings.registry_mirrors = mirrors;
     }
-    if let Some(sysctls) = list(&flags.allowed_unsafe_sysctls) {
+    if let Some(sysctls) = list(&flags.runtime.allowed_unsafe_sysctls) {
         settings.allowed_unsafe_sysctls = sysctls;
     }
     settings.container_runtime_endpoint =
-        flags.container_runtime_endpoint.clone().or_else(|| kept.container_runtime_endpoint.clone());
+        flags.runtime.container_runtime_endpoint.clone().or_else(|| kept.container_runtime_endpoint.clone());
     Ok(settings)
 }
 
@@ -255,9 +314,81 @@ mod tests {
 
     fn try_up(root: &Path, more: &[&str]) -> Result<Settings> {
         let fixed = ["up", "--node-name=a", "--secure-port=0", "--data-dir", root.to_str().unwrap()];
-        let flags = Up::parse_from(fixed.iter().chain(more)).flags;
+        let words: Vec<_> = fixed[1..].iter().chain(more).map(Into::into).collect();
+        let flags = Flags::parse(&words)?;
         std::fs::create_dir_all(root).unwrap();
         decide(&flags.which.directory().unwrap(), &flags)
+    }
+
+    #[test]
+    fn a_flag_is_remembered_and_a_key_follows_its_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, file) = (temporary.path().join("d"), temporary.path().join("c.yaml"));
+        let write = |text: &str| std::fs::write(&file, text).unwrap();
+        let values = |more: &[&str]| {
+            let settings = up(&root, more);
+            (settings.node.max_pods, settings.control_plane.tls_san.join(","), settings.snapshot_retention)
+        };
+        assert_eq!(values(&["--max-pods=1", "--tls-san=a"]), (Some(1), "a".into(), None));
+        assert_eq!(values(&[]), (Some(1), "a".into(), None));
+        write("max-pods: 2\nsnapshot-retention: 7\netcd-servers: http://e");
+        assert_eq!(values(&["--config", file.to_str().unwrap()]), (Some(2), "a".into(), Some(7)));
+        assert_eq!(values(&["--max-pods=3"]), (Some(3), "a".into(), Some(7)));
+        assert_eq!(values(&[]), (Some(2), "a".into(), Some(7)));
+        write("");
+        assert_eq!(values(&[]), (None, "a".into(), None));
+        assert!(up(&root, &[]).etcd.is_some(), "the data stay where they are");
+        assert_eq!(values(&["--reset=tls-san"]), (None, String::new(), None));
+
+        std::fs::remove_file(&file).unwrap();
+        for (flag, expect) in [
+            ("--v=0", "is missing: restore it, or give --reset config"),
+            ("--reset=config,max-pod", "the nearest known key is max-pods"),
+            ("--reset=config,cluster-cidr", "cannot change in an existing cluster"),
+        ] {
+            let error = try_up(&root, &[flag]).unwrap_err().to_string();
+            assert!(error.contains(expect), "{error}");
+        }
+        assert_eq!(up(&root, &["--reset=config"]).config, None);
+    }
+
+    #[test]
+    fn every_flag_is_found_again_by_its_key_and_can_be_forgotten() {
+        let flags = arguments::command::<Flags>("up");
+        let settings: Settings =
+            serde_json::from_str(include_str!("../../tests/golden/cluster-all.json")).unwrap();
+        for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
+            if ["detach", "reset", "v"].contains(&key) {
+                continue;
+            }
+            assert!(remembered::values(&settings, key).is_some(), "{key} is not in the golden sample");
+            if remembered::follows_the_file(key) && key != "data-dir" {
+                assert_ne!(remembered::forget(settings.clone(), key).unwrap(), settings, "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_later_switch_wins_and_an_upgraded_cluster_opts_in() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        let on = |more: &[&str]| {
+            let settings = up(root, more);
+            [Feature::Dns, Feature::Manifests].map(|feature| settings.is_enabled(feature))
+        };
+        assert_eq!(on(&["--disable=coredns,traefik"]), [false, true]);
+        let directory = Directory::new(root).unwrap();
+        directory.save(&Settings { created_with: Vec::new(), ..up(root, &[]) }).unwrap();
+        assert_eq!(on(&[]), [false, false]);
+        assert_eq!(on(&["--enable=manifests"]), [false, true]);
+        assert_eq!(on(&["--enable=dns"]), [true, true]);
+        assert_eq!(on(&["--disable=manifests"]), [true, false]);
+        for (flags, expect) in [
+            (["--enable=dns", "--disable=dns"], "both name dns"),
+            (["--enable=traefik", "--v=0"], "not supported"),
+        ] {
+            assert!(try_up(root, &flags).unwrap_err().to_string().contains(expect));
+        }
     }
 
     #[test]

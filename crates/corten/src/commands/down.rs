@@ -1,41 +1,63 @@
-//! `corten down`: the process first, then its containers, then what it laid on the machine.
+//! `corten down`: stops the process, then its pods, and then removes what it has set up on the machine.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
-use super::{Which, process};
+use super::{Which, control, process, require_root};
 use crate::cluster::{Directory, contents};
+use crate::service::Service;
 use crate::wiring;
-
-/// How long the process may take to stop by itself.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
     which: Which,
-    /// Also delete every object, image and volume of this cluster, and the data directory if nothing else is in it
+    /// Also delete the cluster's objects, images, volumes and service, and the data directory if nothing else is in it
     #[arg(long)]
     purge: bool,
+    #[command(flatten)]
+    grace: GracePeriod,
+}
+
+#[derive(Args)]
+pub struct GracePeriod {
+    /// Give pods at most this long to stop; 0 kills them [default: each pod's terminationGracePeriodSeconds]
+    #[arg(long, value_name = "SECONDS")]
+    grace_period: Option<u32>,
+}
+
+impl GracePeriod {
+    pub fn limit(&self) -> Option<Duration> {
+        self.grace_period.map(|seconds| Duration::from_secs(seconds.into()))
+    }
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    let directory = flags.which.directory()?;
-    let Some(settings) = directory.settings()? else {
-        println!("no cluster in {}", directory.root.display());
-        return Ok(ExitCode::SUCCESS);
-    };
-    if !nix::unistd::geteuid().is_root() {
-        bail!("stopping containers needs root; run it with sudo");
+    take_down(&flags.which, flags.purge, flags.grace.limit())?;
+    if Service::of(&flags.which.directory()?).is_some() {
+        println!("the service starts it again at the next boot, or with corten restart");
     }
-    stop(&directory)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// With `delete`, the service goes too: at the next boot it would create an empty cluster.
+pub fn take_down(which: &Which, delete: bool, _max_grace: Option<Duration>) -> Result<()> {
+    let directory = which.directory()?;
+    let (settings, service) = (directory.settings()?, Service::of(&directory));
+    if settings.is_some() || service.is_some() {
+        require_root("stopping containers")?;
+        control::stop_process(&directory)?;
+    }
+    let remove_its_service = || service.as_ref().filter(|_| delete).map_or(Ok(()), remove_service);
+    let Some(settings) = settings else {
+        println!("no cluster in {}", directory.root.display());
+        return remove_its_service();
+    };
     crate::cluster::reserve::spend_if_needed(&directory);
     let _claim = match process::claim(&directory.pid_file())? {
         Ok(claim) => claim,
@@ -43,10 +65,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(wiring::teardown::run(&directory, &settings))?;
+    // Releasing it removes one that a crash or an older version has left.
+    drop(process::turn(process::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");
-    if flags.purge {
+    remove_its_service()?;
+    if delete {
         // As it was given: the path that the cluster knows may be a link.
-        let directory = Directory::new(&flags.which.data_dir)?;
+        let directory = Directory::new(&which.path()?)?;
         purge(&directory).with_context(|| format!("deleting {}", directory.root.display()))?;
         let root = directory.root.display();
         if directory.root.exists() {
@@ -55,7 +80,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             println!("deleted {root}");
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
+}
+
+pub fn remove_service(service: &Service) -> Result<()> {
+    service.uninstall()?;
+    println!("removed {}", service.manager.file().display());
+    Ok(())
 }
 
 /// Deletes what is the cluster's, and the directory if that was all. No link is followed, not even if it is one.
@@ -67,6 +98,8 @@ fn purge(directory: &Directory) -> Result<()> {
         bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
+    // Only an empty one goes.
+    let _ = std::fs::remove_dir(directory.manifests());
     for file in remove_all_but_the_last(directory)? {
         std::fs::remove_file(file)?;
     }
@@ -104,23 +137,6 @@ fn nothing_mounted_in(root: &Path) -> Result<()> {
         Some(mount) => bail!("{} is a mount: unmount it first; nothing was deleted", mount.display()),
         None => Ok(()),
     }
-}
-
-fn stop(directory: &Directory) -> Result<()> {
-    let Some(pid) = process::running(&directory.pid_file())? else { return Ok(()) };
-    kill(Pid::from_raw(pid), Signal::SIGTERM).with_context(|| format!("stopping process {pid}"))?;
-    let begin = Instant::now();
-    while process::running(&directory.pid_file())?.is_some() {
-        if begin.elapsed() > STOP_WITHIN {
-            bail!(
-                "process {pid} has not stopped within {} s; its log is {}",
-                STOP_WITHIN.as_secs(),
-                directory.log_file().display()
-            );
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

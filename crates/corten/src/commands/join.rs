@@ -1,39 +1,51 @@
-//! `corten join`: notes who this machine is to be, and starts it as `corten up` does from then on.
+//! `corten join`: saves this machine's invitation, and starts it as `corten up` does from then on.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{Which, process, up};
+use super::arguments::{self, Sources};
+use super::up_flags::{REMEMBERED, RuntimeFlags, StartFlags};
+use super::{Which, detach, process, up};
 use crate::certificates::store::{signed_by, write_file};
+use crate::cluster::directory::Settings;
+use crate::cluster::options::NodeOptions;
 use crate::cluster::{Directory, invitation, settings};
 use crate::components::kubelet_eviction::EvictionFlags;
 
-#[derive(Args)]
+pub const ABOUT: &str = "Make this machine a node of the cluster that has invited it";
+
+#[derive(Args, Default)]
 pub struct Flags {
     #[command(flatten)]
     which: Which,
-    /// What `corten invite` wrote
+    /// The file that `corten invite` wrote
     invitation: PathBuf,
     /// Return once the node is Ready, and leave it running
     #[arg(long)]
     detach: bool,
-    /// Use this container runtime instead of starting a containerd: unix:///run/containerd/containerd.sock
-    #[arg(long, value_name = "URL")]
-    container_runtime_endpoint: Option<String>,
-    /// Pull images of a registry from here, as with `corten up`
-    #[arg(long, value_name = "REGISTRY=URL")]
-    registry_mirror: Vec<String>,
-    /// Sysctls that pods on this node may set beside the safe ones, as with `corten up`
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    allowed_unsafe_sysctls: Vec<String>,
-    /// Log more: 0 to 5
-    #[arg(short, long, value_name = "N", default_value_t = 0)]
-    v: u8,
-    #[command(flatten, next_help_heading = "Eviction, kept once given")]
+    #[command(flatten)]
+    start: StartFlags,
+    #[command(flatten, next_help_heading = "Node")]
+    node: NodeOptions,
+    #[command(flatten)]
+    runtime: RuntimeFlags,
+    #[command(flatten, next_help_heading = "Eviction")]
     eviction: EvictionFlags,
+    #[arg(skip)]
+    sources: Sources,
+}
+
+impl Flags {
+    /// From the words after `join`, and the configuration file.
+    pub fn parse(words: &[OsString]) -> Result<Flags> {
+        let command = arguments::command::<Flags>("corten join").about(ABOUT).after_help(REMEMBERED);
+        let (flags, sources) = arguments::parse(command, words)?;
+        Ok(Flags { sources, ..flags })
+    }
 }
 
 /// Where the invitation is read. A pipe gives it once, so the process that `--detach` starts takes the copy.
@@ -43,15 +55,31 @@ fn source(given: PathBuf, directory: &Directory, detached: bool) -> PathBuf {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
-    let file = source(flags.invitation, &directory, up::is_detached());
-    let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+    let (flags, membership) = prepare(flags)?;
+    if let Some(pid) = process::running(&directory.pid_file())? {
+        bail!("the node in {} runs already, as process {pid}", directory.root.display());
+    }
+    membership.save(&directory)?;
+    up::run(flags)
+}
+
+/// What makes a data directory a node of a cluster.
+pub struct Membership {
+    invitation: String,
+    authority: String,
+    kept: Option<Settings>,
+    settings: Settings,
+}
+
+/// Checks the invitation and the flags, and writes nothing: a refused invitation must not replace the node's own.
+pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
+    let directory = flags.which.directory()?;
+    let file = source(flags.invitation, &directory, detach::is_detached());
+    let text = crate::text::read(&file)?;
     let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
     let kept = directory.settings()?;
     if kept.as_ref().is_some_and(|kept| kept.server.is_none()) {
-        bail!("{} holds a cluster of its own; another --data-dir is wanted", directory.root.display());
-    }
-    if let Some(pid) = process::running(&directory.pid_file())? {
-        bail!("the node in {} runs already, as process {pid}", directory.root.display());
+        bail!("{} holds a cluster of its own; give another --data-dir", directory.root.display());
     }
     // By the key: addresses change, and an authority's certificate is renewed.
     let authority = directory.authority();
@@ -74,44 +102,37 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         cluster_cidr: Some(told.ranges.pods),
         service_cluster_ip_range: Some(told.ranges.services),
         cluster_domain: Some(told.cluster_domain),
-        detach: flags.detach,
-        container_runtime_endpoint: flags.container_runtime_endpoint,
-        registry_mirror: flags.registry_mirror,
-        allowed_unsafe_sysctls: flags.allowed_unsafe_sysctls,
-        eviction: flags.eviction,
-        v: flags.v,
-        which: flags.which,
         // Nothing listens there: the API server is elsewhere.
         secure_port: Some(0),
-        write_kubeconfig: None,
-        anonymous_auth: None,
-        certificate_validity_period: None,
-        snapshot_schedule: None,
-        snapshot_retention: None,
-        snapshot_dir: None,
-        encryption_provider_config: None,
-        etcd: Default::default(),
-        moved: false,
-        node: Default::default(),
-        control_plane: Default::default(),
+        which: flags.which,
+        detach: flags.detach,
+        start: flags.start,
+        node: flags.node,
+        runtime: flags.runtime,
+        eviction: flags.eviction,
+        sources: flags.sources,
+        server: Some(invited.server),
+        ..up::Flags::default()
     };
-    // Before anything is written: an invitation that is refused must not take the place of the node's own.
-    let mut settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
-    settings.server = Some(invited.server);
-    crate::cluster::reserve::spend_if_needed(&directory);
-    directory.create()?;
-    settings::keep(&directory, kept.as_ref(), &settings)?;
-    std::fs::create_dir_all(directory.pki()).context("making the certificate directory")?;
-    write_file(&directory.node_conf(), text.as_bytes(), 0o600)?;
-    write_file(&authority, invited.authority.as_bytes(), 0o644)?;
-    up::run(flags)
+    let settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    Ok((flags, Membership { invitation: text, authority: invited.authority, kept, settings }))
+}
+
+impl Membership {
+    pub fn save(&self, directory: &Directory) -> Result<()> {
+        crate::cluster::reserve::spend_if_needed(directory);
+        directory.create()?;
+        settings::keep(directory, self.kept.as_ref(), &self.settings)?;
+        std::fs::create_dir_all(directory.pki()).context("creating the certificate directory")?;
+        write_file(&directory.node_conf(), self.invitation.as_bytes(), 0o600)?;
+        write_file(&directory.authority(), self.authority.as_bytes(), 0o644)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::certificates::issue::{Authority, Subject};
-    use crate::cluster::directory::Settings;
 
     fn authority(key: Option<&str>) -> Authority {
         Authority::new("kubernetes", key, now()).unwrap()
@@ -124,7 +145,7 @@ mod tests {
     /// Why the node `a` of the cluster `own` does not take an invitation for `name`. It has changed nothing.
     fn refusal(own: &Authority, inviting: &Authority, name: &str) -> String {
         let temporary = tempfile::tempdir().unwrap();
-        let which = Which { data_dir: temporary.path().to_owned() };
+        let which = Which { data_dir: Some(temporary.path().to_owned()) };
         let directory = which.directory().unwrap();
         let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
         let settings: Settings = tree::from_value(tree::json!({
@@ -143,16 +164,7 @@ mod tests {
         let file = temporary.path().join("b.conf");
         std::fs::write(&file, invitation::render(&settings, &told, &inviting.pair.certificate, &pair))
             .unwrap();
-        let flags = Flags {
-            which,
-            invitation: file,
-            detach: false,
-            container_runtime_endpoint: None,
-            registry_mirror: Vec::new(),
-            allowed_unsafe_sysctls: Vec::new(),
-            v: 0,
-            eviction: EvictionFlags::default(),
-        };
+        let flags = Flags { which, invitation: file, ..Flags::default() };
         let said = run(flags).unwrap_err().to_string();
         assert_eq!(std::fs::read_to_string(directory.node_conf()).unwrap(), "own");
         said

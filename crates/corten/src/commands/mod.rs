@@ -1,31 +1,88 @@
 //! What a user of a cluster types.
 
+pub mod arguments;
+pub mod config;
+pub mod control;
+mod detach;
 pub mod down;
 pub mod etcdctl;
 pub mod etcdutl;
 pub mod explain_pod;
 pub mod image;
+pub mod install;
 pub mod invite;
 pub mod join;
+pub mod logs;
 pub mod process;
+mod progress;
+pub mod reference;
 pub mod snapshot;
 pub mod status;
 pub mod up;
+pub mod up_flags;
+pub mod version;
 
 use std::path::PathBuf;
 
-use clap::Args;
+use anyhow::{Result, bail};
+use clap::{Args, ValueEnum};
+
+use crate::cluster::{Directory, config_file};
+use crate::service::Service;
 
 /// Which cluster is meant.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Which {
-    /// Where everything of this cluster lies; several clusters have several directories
-    #[arg(long, value_name = "D", default_value = "/var/lib/corten", env = "CORTEN_DATA_DIR")]
-    pub data_dir: PathBuf,
+    /// The cluster's data directory; several clusters have several [default: /var/lib/corten; or the configuration
+    /// file's data-dir]
+    #[arg(long, value_name = "D", env = "CORTEN_DATA_DIR", hide_env_values = true)]
+    pub data_dir: Option<PathBuf>,
 }
 
 impl Which {
-    pub fn directory(&self) -> anyhow::Result<crate::cluster::Directory> {
-        Ok(crate::cluster::Directory::new(&self.data_dir)?.under_known_path())
+    /// The path as it was given, which may be a link.
+    pub fn path(&self) -> Result<PathBuf> {
+        self.data_dir.clone().map_or_else(config_file::default_data_dir, Ok)
     }
+
+    pub fn directory(&self) -> Result<Directory> {
+        Ok(Directory::new(&self.path()?)?.under_known_path())
+    }
+
+    /// The installed service's cluster, unless one is named.
+    pub fn or_service(self) -> Result<Which> {
+        match Service::installed() {
+            Some(service) if self.data_dir.is_none() => {
+                Ok(Which { data_dir: Some(service.directory()?.root) })
+            }
+            _ => Ok(self),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+/// How a command prints a state.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Output {
+    /// The output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+}
+
+impl Output {
+    pub fn is_json(self) -> bool {
+        self.output == Format::Json
+    }
+}
+
+fn require_root(command: &str) -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        bail!("{command} needs root; run it with sudo");
+    }
+    Ok(())
 }

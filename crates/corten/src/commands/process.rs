@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -66,18 +66,38 @@ pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
     Ok(Ok(Claim { _lock: lock }))
 }
 
+/// Clusters of one machine start one after the other: two that look for free ports and CIDRs at the same moment would
+/// find the same ones.
+pub const START_LOCK: &str = "/run/corten-start.lock";
+
+/// A lock whose file exists only while it is held.
+pub struct Turn {
+    path: PathBuf,
+    _lock: Flock<File>,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
 /// Waits for a turn that one process of the machine has at a time, and goes on without it after a while or where
 /// there is no place for the lock.
-pub fn turn(path: &str, within: Duration) -> Option<Flock<File>> {
-    let begin = Instant::now();
-    let mut file = open(Path::new(path)).ok()?;
+pub fn turn(path: impl AsRef<Path>, within: Duration) -> Option<Turn> {
+    let (path, begin) = (path.as_ref(), Instant::now());
     loop {
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => return Some(lock),
-            Err((back, Errno::EWOULDBLOCK)) if begin.elapsed() < within => file = back,
+        match Flock::lock(open(path).ok()?, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) if lock.metadata().ok()?.nlink() > 0 => {
+                return Some(Turn { path: path.to_owned(), _lock: lock });
+            }
+            // Its last holder has removed this file.
+            Ok(_) => {}
+            Err((_, Errno::EWOULDBLOCK)) if begin.elapsed() < within => {
+                std::thread::sleep(Duration::from_millis(20))
+            }
             Err(_) => return None,
         }
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -103,6 +123,16 @@ mod tests {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         drop(claim(&path).unwrap().unwrap());
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_turn_is_exclusive_and_leaves_no_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("start.lock");
+        let first = turn(&path, Duration::ZERO).unwrap();
+        assert!(turn(&path, Duration::ZERO).is_none() && path.exists());
+        drop(first);
+        assert!(!path.exists() && turn(&path, Duration::ZERO).is_some());
     }
 
     /// As a script does that calls `corten status` until `corten up` has started.

@@ -1,5 +1,6 @@
-//! `corten status`: what runs, whether it is ready, and what is wrong if it is not.
+//! `corten status`: what runs, whether it is ready, and what is wrong.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -7,100 +8,244 @@ use anyhow::{Context, Result};
 use api::core::v1::{Node, Pod};
 use clap::Args;
 use client::{Access, Client, HttpTransport, ListParams};
+use serde::Serialize;
 
-use super::{Which, process};
+use super::{Output, Which, logs, process, require_root};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::problems::{Problem, Problems};
+use crate::cluster::run_record::{Log, RunRecord};
+use crate::service::Service;
+use crate::snapshots;
 use crate::wiring::{self, World};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
     which: Which,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum State {
+    #[default]
+    Absent,
+    Stopped,
+    Running,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    state: State,
+    /// The cluster runs and all its nodes are Ready.
+    ready: bool,
+    data_dir: PathBuf,
+    /// The unit or script that starts it at boot.
+    service: Option<PathBuf>,
+    pid: Option<i32>,
+    resident_bytes: Option<u64>,
+    /// Of the running process, which after an upgrade may be older than this program.
+    version: Option<String>,
+    kubernetes_version: Option<String>,
+    server: Option<String>,
+    kubeconfig: Option<PathBuf>,
+    log: Option<String>,
+    store: Option<StoreStatus>,
+    last_snapshot: Option<Snapshot>,
+    nodes: Vec<NodeStatus>,
+    pods: Option<PodCounts>,
+    problems: Vec<Problem>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StoreStatus {
+    healthy: bool,
+    /// Why it is not.
+    message: Option<String>,
+    /// `None` for an external etcd.
+    size_bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Snapshot {
+    file: PathBuf,
+    time: jiff::Timestamp,
+}
+
+#[derive(Serialize)]
+struct NodeStatus {
+    name: String,
+    ready: bool,
+    message: String,
+    pressures: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct PodCounts {
+    running: usize,
+    total: usize,
 }
 
 /// Exit code 0 when the cluster runs and its nodes are Ready, 1 when not.
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
-    let Some(settings) = directory.settings()? else {
-        println!("no cluster in {} (corten up makes one)", directory.root.display());
-        return Ok(ExitCode::FAILURE);
-    };
-    let Some(pid) = process::running(&directory.pid_file())? else {
-        println!("stopped; corten up --data-dir {} starts it", directory.root.display());
-        return Ok(ExitCode::FAILURE);
-    };
-    println!("process     {pid}, {} resident", resident(pid));
-    match &settings.server {
-        Some(server) => println!("API server  {server}"),
-        None => {
-            println!("API server  https://127.0.0.1:{}", settings.secure_port);
-            let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
-            println!("kubeconfig  {}", kubeconfig.display());
-        }
+    let status = observe(&directory)?;
+    if flags.output.is_json() {
+        println!("{}", serde_json::to_string_pretty(&status)?);
+    } else {
+        print(&status, &directory);
     }
-    println!("log         {}", directory.log_file().display());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ready = runtime.block_on(async {
-        tokio::time::timeout(Duration::from_secs(5), ask(&directory, &settings))
-            .await
-            .context("the API server does not answer within 5 s")?
-    })?;
-    Ok(if ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if status.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn ask(directory: &Directory, settings: &Settings) -> Result<bool> {
-    // A joined node may see itself only.
-    let joined = settings.server.is_some();
-    let (access, which) = if joined {
-        let own = ListParams::fields(format!("metadata.name={}", settings.node_name));
-        (wiring::node::access(directory, settings, &World::real())?, own)
-    } else {
-        (Access::from_kubeconfig(&directory.admin_conf(), None)?, ListParams::default())
-    };
-    let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
-    let nodes = client.list::<Node>("", &which).await.context("listing nodes")?;
-    let mut ready = !nodes.items.is_empty();
-    for node in &nodes.items {
-        let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let condition = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        match condition {
-            Some(condition) if condition.status == "True" => {
-                println!("node        {name}: Ready");
-                for pressure in wiring::cluster::pressures(node) {
-                    println!("            {pressure}");
-                }
-            }
-            Some(condition) => {
-                ready = false;
-                let message = condition.message.as_deref().unwrap_or_default();
-                println!("node        {name}: not ready: {message}");
-            }
-            None => {
-                ready = false;
-                println!("node        {name}: not ready: its kubelet has not reported yet");
-            }
+fn observe(directory: &Directory) -> Result<Status> {
+    let service = Service::of(directory).map(|service| service.manager.file().to_owned());
+    let mut status = Status { data_dir: directory.root.clone(), service, ..Status::default() };
+    let Some(settings) = directory.settings()? else { return Ok(status) };
+    require_root("corten status")?;
+    status.last_snapshot = last_snapshot(directory, &settings);
+    status.pid = process::running(&directory.pid_file())?;
+    let Some(pid) = status.pid else { return Ok(Status { state: State::Stopped, ..status }) };
+    status.state = State::Running;
+    status.resident_bytes = resident_bytes(pid);
+    let record = RunRecord::read(directory).filter(|record| i32::try_from(record.pid) == Ok(pid));
+    status.version = record.map(|record| record.version);
+    status.server = settings.server.clone();
+    if settings.server.is_none() {
+        status.server = Some(format!("https://127.0.0.1:{}", settings.secure_port));
+        status.kubeconfig = Some(settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf()));
+    }
+    status.log = Some(match logs::location(directory, Some(pid)) {
+        Log::File => directory.log_file().display().to_string(),
+        Log::Journal(unit) => format!("journalctl -u {unit}"),
+        Log::StandardError => "the process's standard error".to_owned(),
+    });
+    status.problems = Problems::of(directory).list();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let asked = runtime.block_on(async {
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, ask(directory, &settings, &mut status)).await;
+        answer.with_context(|| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?
+    });
+    match asked {
+        Ok(()) => status.ready = !status.nodes.is_empty() && status.nodes.iter().all(|node| node.ready),
+        Err(error) => {
+            let remedy = format!("see corten logs{}", directory.as_flag());
+            status.problems.insert(0, Problem::error("API server", format!("{error:#}"), remedy));
         }
     }
-    let which = match joined {
-        true => ListParams::fields(format!("spec.nodeName={}", settings.node_name)),
+    Ok(status)
+}
+
+async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) -> Result<()> {
+    // A joined node may see only itself.
+    let joined = settings.server.is_some();
+    let own = |field: &str| match joined {
+        true => ListParams::fields(format!("{field}={}", settings.node_name)),
         false => ListParams::default(),
     };
-    let pods = client.list::<Pod>("", &which).await.context("listing pods")?;
-    let running = pods.items.iter().filter(|pod| phase(pod) == "Running").count();
-    println!("pods        {running} of {} running", pods.items.len());
-    Ok(ready)
+    let access = match joined {
+        true => wiring::node::access(directory, settings, &World::real())?,
+        false => Access::from_kubeconfig(&directory.admin_conf(), None)?,
+    };
+    let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
+    let version: tree::Value = client.get_path("/version").await.context("asking for the version")?;
+    status.kubernetes_version = version["gitVersion"].as_str().map(str::to_owned);
+    if !joined {
+        let health = client.raw(http::Request::get("/readyz/etcd").body(Default::default())?).await;
+        let message = match health {
+            Ok(response) => (!response.status().is_success()).then(|| response.status().to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+        let files = std::fs::read_dir(directory.store()).into_iter().flatten().flatten();
+        let size = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+        let size_bytes = settings.etcd.is_none().then_some(size);
+        status.store = Some(StoreStatus { healthy: message.is_none(), message, size_bytes });
+    }
+    let nodes = client.list::<Node>("", &own("metadata.name")).await.context("listing nodes")?;
+    status.nodes = nodes.items.iter().map(node_status).collect();
+    let pods = client.list::<Pod>("", &own("spec.nodeName")).await.context("listing pods")?.items;
+    let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    status.pods = Some(PodCounts { running: pods.iter().filter(runs).count(), total: pods.len() });
+    Ok(())
 }
 
-fn phase(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+fn node_status(node: &Node) -> NodeStatus {
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+    let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
+    NodeStatus {
+        name: node.metadata.name.clone().unwrap_or_default(),
+        ready: ready.is_some_and(|ready| ready.status == "True"),
+        message: match ready {
+            Some(ready) => ready.message.clone().unwrap_or_default(),
+            None => "its kubelet has not reported yet".to_owned(),
+        },
+        pressures: wiring::cluster::pressures(node),
+    }
 }
 
-/// VmRSS as the kernel prints it.
-fn resident(pid: i32) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib: u64 = line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0);
-    format!("{} MiB", kib / 1024)
+fn last_snapshot(directory: &Directory, settings: &Settings) -> Option<Snapshot> {
+    let (folder, mark) = (directory.snapshots(Some(settings)), snapshots::mark(settings));
+    let names = snapshots::list(&folder).ok()?;
+    let (time, name) =
+        names.iter().filter_map(|name| Some((snapshots::plan::taken(name, &mark)?, name))).max()?;
+    Some(Snapshot { file: folder.join(name), time })
+}
+
+fn resident_bytes(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    line.trim().trim_end_matches(" kB").parse::<u64>().ok().map(|kib| kib << 10)
+}
+
+fn print(status: &Status, directory: &Directory) {
+    let which = directory.as_flag();
+    match status.state {
+        State::Absent => {
+            return println!("no cluster in {} (corten up creates one)", directory.root.display());
+        }
+        State::Stopped if status.service.is_some() => {
+            return println!("stopped; corten restart starts the service, and corten logs shows its log");
+        }
+        State::Stopped => return println!("stopped; corten up{which} starts it"),
+        State::Running => {}
+    }
+    let row = |name: &str, value: Option<String>| {
+        value.inspect(|value| println!("{name:<11} {value}")).map_or((), drop)
+    };
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let mut version = format!("corten {}", status.version.as_deref().unwrap_or("of an earlier release"));
+    version.extend(status.kubernetes_version.iter().map(|kubernetes| format!(", Kubernetes {kubernetes}")));
+    if status.version.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
+        version.push_str(&format!("; corten restart{which} runs {}", env!("CARGO_PKG_VERSION")));
+    }
+    row("version", Some(version));
+    row(
+        "process",
+        status.pid.map(|pid| format!("{pid}, {} MiB resident", status.resident_bytes.unwrap_or(0) >> 20)),
+    );
+    row("service", path(&status.service));
+    row("API server", status.server.clone());
+    row("kubeconfig", path(&status.kubeconfig));
+    row("log", status.log.clone());
+    if let Some(store) = &status.store {
+        let health = store.message.as_ref().map_or("healthy".to_owned(), |why| format!("not healthy: {why}"));
+        let size = store.size_bytes.map(|bytes| format!("{:.1} MB on disk", bytes as f64 / 1e6));
+        row("store", Some(format!("{health}, {}", size.as_deref().unwrap_or("external etcd"))));
+        let snapshot =
+            status.last_snapshot.as_ref().map(|last| format!("{}, {}", last.time, last.file.display()));
+        row("snapshot", snapshot.or(Some(format!("none yet; corten snapshot save{which} takes one"))));
+    }
+    for node in &status.nodes {
+        let state = if node.ready { "Ready".to_owned() } else { format!("not ready: {}", node.message) };
+        row("node", Some(format!("{}: {state}", node.name)));
+        node.pressures.iter().for_each(|pressure| row("", Some(pressure.clone())));
+    }
+    row("pods", status.pods.as_ref().map(|pods| format!("{} of {} running", pods.running, pods.total)));
+    status.problems.iter().for_each(|problem| println!("{problem}"));
 }

@@ -344,9 +344,12 @@ impl Cluster {
         Some(Cluster { _temporary: temporary, dir, home, port: free_port(), flags })
     }
 
-    /// `corten COMMAND --data-dir D ARGS`.
+    /// `corten COMMAND --data-dir D ARGS`. `down` kills the pods, most of which ignore SIGTERM, unless it is given a
+    /// grace period.
     pub fn corten(&self, command: &[&str], args: &[&str]) -> Said {
-        run(Command::new(CORTEN).args(command).arg("--data-dir").arg(&self.dir).args(args), "")
+        let at_once = command == ["down"] && !args.iter().any(|arg| arg.starts_with("--grace-period"));
+        let at_once = at_once.then_some("--grace-period=0");
+        run(Command::new(CORTEN).args(command).arg("--data-dir").arg(&self.dir).args(args).args(at_once), "")
     }
 
     pub fn up(&self) -> Said {

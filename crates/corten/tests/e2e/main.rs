@@ -23,6 +23,7 @@ mod ports;
 mod registry;
 mod runtime;
 mod scaling;
+mod service;
 mod shutdown;
 mod streaming;
 mod volumes;

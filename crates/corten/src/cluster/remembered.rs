@@ -1,0 +1,93 @@
+//! What `D/cluster.json` remembers, by the names of the flags: looking a value up, and forgetting it.
+
+use anyhow::{Result, bail};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::directory::Settings;
+use super::settings::SECURE_PORT;
+
+/// Chosen at the first start, for the life of the cluster.
+pub const FIXED: [&str; 4] = ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];
+
+/// These say where the cluster's data and pods are, so they outlast their line in the configuration file.
+const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
+
+/// Whether a key returns to its default when it leaves the configuration file.
+pub fn follows_the_file(key: &str) -> bool {
+    !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start))
+}
+
+/// Where a flag's value is in the JSON of [`Settings`].
+fn pointer(key: &str) -> String {
+    let mut words = key.split('-');
+    let mut name = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut letters = word.chars();
+        name.extend(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters));
+    }
+    match key {
+        "node-ip" => "/advertiseAddress".to_owned(),
+        "cluster-cidr" => "/ranges/pods".to_owned(),
+        "service-cluster-ip-range" => "/ranges/services".to_owned(),
+        "write-kubeconfig" => "/kubeconfig".to_owned(),
+        "registry-mirror" => "/registryMirrors".to_owned(),
+        "certificate-validity-period" => "/certificateValidity".to_owned(),
+        _ if key.starts_with("eviction-") => format!("/eviction/{name}"),
+        _ if key.starts_with("etcd-") => format!("/etcd/{name}"),
+        _ => format!("/{name}"),
+    }
+}
+
+/// The remembered values of a flag, as they would be typed.
+pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
+    let text = |value: &Value| match value {
+        Value::String(text) => text.clone(),
+        Value::Object(duration) => format!("{}s", duration.get("secs").unwrap_or(&Value::Null)),
+        _ if key == "certificate-validity-period" => format!("{value}s"),
+        _ => value.to_string(),
+    };
+    match serde_json::to_value(settings).ok()?.pointer(&pointer(key))? {
+        Value::Null => None,
+        Value::Array(items) => Some(items.iter().map(text).collect()),
+        value => Some(vec![text(value)]),
+    }
+}
+
+/// The settings with this flag back at its default.
+pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
+    match key {
+        _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
+        "secure-port" if settings.server.is_none() => settings.secure_port = SECURE_PORT,
+        "node-ip" if settings.server.is_none() => settings.address_given = false,
+        "secure-port" | "node-ip" | "data-dir" => {}
+        "etcd-servers" => settings.etcd = None,
+        _ if key.starts_with("etcd-") => bail!("--reset {key}: give --etcd-servers again, without it"),
+        _ => {
+            let (mut json, pointer) = (serde_json::to_value(&settings)?, pointer(key));
+            if let Some((parent, name)) = pointer.rsplit_once('/')
+                && let Some(Value::Object(fields)) = json.pointer_mut(parent)
+            {
+                fields.remove(name);
+            }
+            settings = serde_json::from_value(json)?;
+        }
+    }
+    Ok(settings)
+}
+
+/// The fields of `given` that are set, and those of `kept` for the rest. An empty text unsets a field.
+pub fn overlay<T: Serialize + DeserializeOwned>(kept: &T, given: &T) -> Result<T> {
+    let mut all = serde_json::Map::new();
+    for layer in [kept, given] {
+        if let Value::Object(fields) = serde_json::to_value(layer)? {
+            all.extend(fields);
+        }
+    }
+    all.retain(|_, value| *value != "");
+    for list in all.values_mut().filter_map(Value::as_array_mut) {
+        list.retain(|item| *item != "");
+    }
+    Ok(serde_json::from_value(Value::Object(all))?)
+}

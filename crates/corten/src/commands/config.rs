@@ -1,0 +1,112 @@
+//! `corten config show`: the settings that the next start would use, and where each comes from.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Arg, Args, Subcommand};
+use serde::Serialize;
+
+use super::arguments::{self, NOT_KEYS, Source, Sources};
+use super::{Output, Which, up};
+use crate::cluster::directory::Settings;
+use crate::cluster::{remembered, settings};
+use crate::service::Service;
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Print each setting with its value and where that comes from
+    Show(Flags),
+}
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    which: Which,
+    /// Use this configuration file, as `corten up --config` would
+    #[arg(long, value_name = "FILE")]
+    config: Option<String>,
+    #[command(flatten)]
+    output: Output,
+    /// Flags of `corten up`, to see what they would change
+    #[arg(value_name = "FLAGS", allow_hyphen_values = true, trailing_var_arg = true)]
+    flags: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Row {
+    key: String,
+    values: Vec<String>,
+    source: String,
+}
+
+pub fn run(Command::Show(own): Command) -> Result<ExitCode> {
+    let directory = own.which.directory()?;
+    let mut words: Vec<String> = own.config.iter().map(|file| format!("--config={file}")).collect();
+    words.extend(own.flags);
+    let service = Service::of(&directory).filter(|_| words.is_empty());
+    match &service {
+        Some(service) => words.clone_from(&service.arguments),
+        None => words.extend(own.which.data_dir.iter().map(|root| format!("--data-dir={}", root.display()))),
+    }
+    let flags = up::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
+    let directory = flags.which.directory()?;
+    let kept = directory.settings()?;
+    // Refuses what a start would refuse.
+    let wanted = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    let flag = if service.is_some() { "flag of the service" } else { "flag" };
+    let mut rows = rows(&flags.sources, kept.is_some(), &wanted, flag);
+    if let Some(row) = rows.iter_mut().find(|row| row.key == "data-dir") {
+        row.values = vec![directory.root.display().to_string()];
+    }
+    if own.output.is_json() {
+        println!("{}", serde_json::to_string_pretty(&rows)?);
+        return Ok(ExitCode::SUCCESS);
+    }
+    let keys = rows.iter().map(|row| row.key.len()).max().unwrap_or(0);
+    let values = rows.iter().map(|row| row.values.join(",").len()).max().unwrap_or(0).min(40);
+    println!("{:keys$}  {:values$}  SOURCE", "KEY", "VALUE");
+    for row in &rows {
+        let value = if row.values.is_empty() { "-".to_owned() } else { row.values.join(",") };
+        println!("{:keys$}  {value:values$}  {}", row.key, row.source);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `flag` is how a value from the command line is labelled.
+fn rows(sources: &Sources, exists: bool, wanted: &Settings, flag: &str) -> Vec<Row> {
+    let command = arguments::command::<up::Flags>("up");
+    let row = |arg: &Arg| {
+        let key = arg.get_long().filter(|key| *key == "config" || !NOT_KEYS.contains(key))?;
+        let (effective, default) = (remembered::values(wanted, key), default_of(arg));
+        let (values, source) = match (sources.settings.get(key), effective) {
+            (Some(setting), effective) => {
+                let source = match &setting.source {
+                    Source::Flag => flag,
+                    Source::Environment => "environment",
+                    Source::File(place) => place,
+                };
+                // `--enable` can take an item out of the file's `disable`, and the other way round.
+                let is_switch = ["enable", "disable"].contains(&key);
+                (if is_switch { effective.unwrap_or_default() } else { setting.values.clone() }, source)
+            }
+            (None, Some(values)) if exists && values != default => (values, "data directory"),
+            (None, effective) => (effective.unwrap_or(default), "default"),
+        };
+        Some(Row { key: key.to_owned(), values, source: source.to_owned() })
+    };
+    let mut rows: Vec<Row> = command.get_arguments().filter_map(row).collect();
+    rows.sort_by(|a, b| a.key.cmp(&b.key));
+    rows
+}
+
+/// The flag's default, or what its help says of it.
+fn default_of(arg: &Arg) -> Vec<String> {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    match help.split_once("[default: ") {
+        Some((_, rest)) => {
+            vec![rest.split([']', ';']).next().unwrap_or_default().trim_matches('"').to_owned()]
+        }
+        None => arg.get_default_values().iter().map(|value| value.to_string_lossy().into_owned()).collect(),
+    }
+}

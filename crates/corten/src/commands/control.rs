@@ -1,0 +1,124 @@
+//! `corten stop` and `corten restart`: the cluster's process, through its service manager if it has one. Containers
+//! keep running.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::{Which, detach, process, require_root, up};
+use crate::cluster::run_record::{Outcome, RunRecord};
+use crate::cluster::{Directory, settings};
+use crate::service::{Service, units};
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    which: Which,
+}
+
+pub fn stop(flags: Flags) -> Result<ExitCode> {
+    require_root("corten stop")?;
+    let directory = flags.which.or_service()?.directory()?;
+    if !directory.settings_path().exists() && Service::of(&directory).is_none() {
+        println!("no cluster in {}", directory.root.display());
+        return Ok(ExitCode::SUCCESS);
+    }
+    stop_process(&directory)?;
+    let which = directory.as_flag();
+    println!(
+        "stopped; containers keep running (corten restart{which} starts it, corten down{which} stops them)"
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn restart(flags: Flags) -> Result<ExitCode> {
+    require_root("corten restart")?;
+    let directory = flags.which.or_service()?.directory()?;
+    let service = Service::of(&directory);
+    if service.is_none()
+        && let Some(unit) = process::running(&directory.pid_file())?.and_then(units::supervising)
+    {
+        units::control("restart", &unit)?;
+        println!("restarted {unit}");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let kept = directory.settings()?;
+    let words: Vec<OsString> = match &service {
+        Some(service) => service.arguments.iter().map(OsString::from).collect(),
+        None if kept.is_none() => bail!("no cluster in {}: corten up creates one", directory.root.display()),
+        None => vec!["--data-dir".into(), directory.root.clone().into()],
+    };
+    // A mistake in the configuration must not take a running cluster down.
+    let check =
+        || up::check_machine(&settings::wanted(&directory, kept.as_ref(), &up::Flags::parse(&words)?)?);
+    check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
+    stop_process(&directory)?;
+    match service {
+        Some(service) => start_service(&service, &directory)?,
+        None => detach::run(&directory, std::iter::once("up".into()).chain(words))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Stops the process of a data directory, so that no service manager starts it again.
+pub fn stop_process(directory: &Directory) -> Result<()> {
+    let running = || process::running(&directory.pid_file());
+    // Also while it is waiting for its next attempt.
+    if let Some(service) = Service::of(directory) {
+        service.stop()?;
+    }
+    if let Some(unit) = running()?.and_then(units::supervising) {
+        units::control("stop", &unit)?;
+        println!("stopped {unit}; if it is enabled, it starts again at the next boot");
+    }
+    let Some(pid) = running()? else { return Ok(()) };
+    kill(Pid::from_raw(pid), Signal::SIGTERM).with_context(|| format!("stopping process {pid}"))?;
+    let begin = Instant::now();
+    while running()?.is_some() {
+        if begin.elapsed() > STOP_TIMEOUT {
+            let (seconds, which) = (STOP_TIMEOUT.as_secs(), directory.as_flag());
+            bail!("process {pid} has not stopped within {seconds} s; see corten logs{which}");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Starts the stopped service, and prints what its start says until the node is Ready.
+pub fn start_service(service: &Service, directory: &Directory) -> Result<()> {
+    RunRecord::remove(directory);
+    let manager = service.clone();
+    let mut starting = Some(std::thread::spawn(move || manager.start()));
+    let (begin, mut printed) = (Instant::now(), 0);
+    let advice = "(the service keeps trying: corten logs shows its log, corten stop stops it)";
+    loop {
+        // Before the record is read, which has the better reason.
+        let started = starting.take_if(|thread| thread.is_finished()).and_then(|thread| thread.join().ok());
+        if let Some(record) = RunRecord::read(directory) {
+            record.lines.iter().skip(printed).for_each(|line| println!("{line}"));
+            printed = record.lines.len();
+            match record.outcome {
+                Outcome::Starting => {}
+                Outcome::Started => break,
+                Outcome::Failed(reason) => bail!("{reason}\n{advice}"),
+            }
+        }
+        if let Some(Err(error)) = started {
+            bail!("{error:#}\n{advice}");
+        }
+        if begin.elapsed() > detach::READY_TIMEOUT {
+            bail!("the node is not Ready after {} s\n{advice}", detach::READY_TIMEOUT.as_secs());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    // Only then does the manager call it active.
+    starting.and_then(|thread| thread.join().ok()).unwrap_or(Ok(()))
+}

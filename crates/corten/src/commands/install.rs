@@ -1,0 +1,111 @@
+//! `corten install` and `corten uninstall`: the service that starts the cluster or node at boot.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+
+use super::down::{self, GracePeriod};
+use super::{Which, control, join, require_root, up};
+use crate::cluster::{Directory, settings};
+use crate::service::{Manager, Service, files};
+
+#[derive(Args)]
+pub struct Flags {
+    /// The flags of `corten up`, or `join` with its file and flags
+    #[arg(value_name = "FLAGS", allow_hyphen_values = true, trailing_var_arg = true)]
+    words: Vec<OsString>,
+}
+
+#[derive(Args)]
+pub struct UninstallFlags {
+    #[command(flatten)]
+    which: Which,
+    /// Also delete the cluster's objects, images and volumes
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    grace: GracePeriod,
+}
+
+/// Everything is checked before anything is written or stopped.
+pub fn install(own: Flags) -> Result<ExitCode> {
+    let (flags, invitation) = match own.words.split_first() {
+        Some((first, rest)) if first == "join" => {
+            let (flags, invitation) = join::prepare(join::Flags::parse(rest)?)?;
+            (flags, Some(invitation))
+        }
+        Some((first, rest)) if first == "up" => (up::Flags::parse(rest)?, None),
+        _ => (up::Flags::parse(&own.words)?, None),
+    };
+    let manager = Manager::detect().context(
+        "this machine runs neither systemd nor OpenRC, so no service can be installed; use corten up --detach",
+    )?;
+    let directory = flags.which.directory()?;
+    let kept = directory.settings()?;
+    let wanted = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    up::check_machine(&wanted)?;
+    refuse_another_service(manager, &directory)?;
+
+    let mut arguments = flags.sources.command_line();
+    if flags.sources.config.is_some() && flags.sources.is_from_file("data-dir") {
+        // Other commands find the service's directory without reading that file.
+        arguments.push(format!("--data-dir={}", directory.root.display()));
+    }
+    let service = Service { manager, arguments };
+    let text = service.render()?;
+    let text_of = |text: OsString| text.to_string_lossy().into_owned();
+    let proxies =
+        files::proxy_file(std::env::vars_os().map(|(name, value)| (text_of(name), text_of(value))))?;
+    directory.create()?;
+
+    control::stop_process(&directory)?;
+    match invitation {
+        Some(invitation) => invitation.save(&directory)?,
+        // The service's own command line has no `--reset`.
+        None => drop(settings::decide(&directory, &flags)?),
+    }
+    service.install(&text, &proxies)?;
+    println!("installed {}", manager.file().display());
+    if !proxies.is_empty() {
+        println!("saved this shell's proxy variables in {}", files::PROXY_FILE);
+    }
+    control::start_service(&service, &directory)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn refuse_another_service(manager: Manager, directory: &Directory) -> Result<()> {
+    match Service::installed() {
+        Some(service) if Service::of(directory).is_none() => bail!(
+            "the installed service runs the cluster in {}: give that --data-dir, or run corten uninstall first",
+            service.directory()?.root.display()
+        ),
+        None if manager.file().symlink_metadata().is_ok() => bail!(
+            "{} was not written by corten install: stop that service and remove the file first",
+            manager.file().display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+pub fn uninstall(flags: UninstallFlags) -> Result<ExitCode> {
+    require_root("corten uninstall")?;
+    let which = flags.which.or_service()?;
+    let service = Service::of(&which.directory()?);
+    if service.is_none() && !flags.purge {
+        println!("no service is installed for {}; nothing was changed", which.directory()?.root.display());
+        return Ok(ExitCode::SUCCESS);
+    }
+    down::take_down(&which, flags.purge, flags.grace.limit())?;
+    // A purge has removed it already.
+    if let Some(service) = service.filter(|_| !flags.purge) {
+        down::remove_service(&service)?;
+        let root = which.directory()?.root;
+        println!(
+            "objects, images and volumes stay in {}; corten uninstall --purge deletes them",
+            root.display()
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
