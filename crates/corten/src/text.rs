@@ -1,4 +1,5 @@
-//! Reads text files as editors save them: UTF-8 or UTF-16, with or without a byte order mark, with LF or CRLF.
+//! Users' text: files as editors save them (UTF-8 or UTF-16, with or without a byte order mark, with LF or CRLF), and
+//! words in shell commands.
 
 use std::path::Path;
 
@@ -29,6 +30,12 @@ pub fn decode(bytes: &[u8]) -> Result<String> {
         bail!("it is not text in UTF-8 or UTF-16; save the file as UTF-8");
     }
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// One word of a shell command.
+pub fn shell_quote(word: &str) -> String {
+    let plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=/.,:".contains(c));
+    if plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {

@@ -91,6 +91,11 @@ pub fn default_data_dir() -> Result<PathBuf> {
 /// A key without a value is not set, as in a template.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<Entry>> {
     let name = file.display();
+    // They come with text that was copied from a web page, and YAML takes them for letters.
+    let has_odd_space = |line: &str| line.split('#').next().is_some_and(|text| text.contains('\u{a0}'));
+    if let Some(index) = text.lines().position(has_odd_space) {
+        bail!("{name}:{}: replace the no-break space (U+00A0) with a plain one", index + 1);
+    }
     let mut events =
         Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false });
     let mut next = || match events.next() {
@@ -183,6 +188,7 @@ mod tests {
             ("a:\n- b: c\n", "f:2: a: expected a value or a list"),
             ("a: &x 1\nb: *x\n", "f:2: b: YAML aliases are not supported"),
             ("max-pods=3\n", "f:1: expected `key: value`"),
+            ("a: 1\nb:\u{a0}2\n", "f:2: replace the no-break space"),
             ("- a\n", "f:1: expected `key: value`"),
             ("a: [1\n", "f: not valid YAML"),
         ] {

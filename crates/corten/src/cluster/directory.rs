@@ -125,7 +125,11 @@ impl Directory {
 
     /// What a command in a message needs to mean this directory: ` --data-dir D`, or nothing.
     pub fn as_flag(&self) -> String {
-        if self.is_default() { String::new() } else { format!(" --data-dir {}", self.root.display()) }
+        if self.is_default() {
+            String::new()
+        } else {
+            format!(" --data-dir {}", crate::text::shell_quote(&self.root.to_string_lossy()))
+        }
     }
 
     /// Takes the path as absolute; nothing is made yet.

@@ -99,6 +99,10 @@ impl Progress {
             record.write(&self.directory);
         }
         for line in lines {
+            // The journal gets standard output too; the file does not.
+            if record.log == Log::File {
+                tracing::info!("{}", line.trim_start());
+            }
             // The reader may have left.
             let _ = writeln!(std::io::stdout(), "{line}");
         }

@@ -17,6 +17,7 @@ use crate::cluster::problems::Problems;
 use crate::cluster::run_record::Log;
 use crate::cluster::{Directory, address, preflight, reserve, routing, settings};
 use crate::service::{Manager, notify, units};
+use crate::text::shell_quote;
 use crate::{logging, wiring};
 
 /// A cluster that cannot become Ready does not keep the starts of others waiting for longer.
@@ -138,7 +139,7 @@ fn usage(directory: &Directory, settings: &Settings) -> String {
     let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
     match &settings.server {
         Some(server) => format!("a node of {server}"),
-        None => format!("use it with: export KUBECONFIG={}", kubeconfig.display()),
+        None => format!("use it with: export KUBECONFIG={}", shell_quote(&kubeconfig.to_string_lossy())),
     }
 }
 

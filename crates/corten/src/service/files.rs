@@ -2,6 +2,8 @@
 
 use anyhow::{Result, bail};
 
+use crate::text::shell_quote;
+
 /// Begins the comment that holds the arguments of `corten up` as JSON. It also marks a file as ours.
 const MARK: &str = "# corten up ";
 
@@ -30,20 +32,12 @@ fn mark(program: &str, arguments: &[String]) -> Result<String> {
     Ok(format!("{HEADER}\n{MARK}{}", serde_json::to_string(arguments)?))
 }
 
-fn is_plain(word: &str) -> bool {
-    !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=/.,:".contains(c))
-}
-
 /// systemd expands `%` everywhere, and `$` in arguments but not in the program's path.
 fn systemd_quote(word: &str) -> String {
-    if is_plain(word) {
+    if shell_quote(word) == word {
         return word.to_owned();
     }
     format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
-}
-
-fn shell_quote(word: &str) -> String {
-    if is_plain(word) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 pub fn systemd_unit(program: &str, data_dir: &str, arguments: &[String]) -> Result<String> {
