@@ -4,13 +4,17 @@
 //! that is one directory per controller, in version 2 a single one. [`Cgroups::plan`] says which directories
 //! and files a group with its limits takes, without touching any; [`Cgroups::create`] carries it out.
 //!
+//! The version is that of the file system at `/sys/fs/cgroup`, as for runc.
 //! Version 1 next to a version 2 hierarchy without controllers ("hybrid", usually at
 //! `/sys/fs/cgroup/unified`) is treated as version 1; the extra hierarchy gets the directories too, because
 //! container runtimes use it for bookkeeping.
 
+mod host;
+
 use crate::mount::{self, Mount};
 use crate::{Error, Result};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -96,19 +100,25 @@ pub struct Cgroups {
     roots: BTreeMap<String, PathBuf>,
 }
 
+const MOUNT_POINT: &str = "/sys/fs/cgroup";
 const UNIFIED: &str = "unified";
 const DEFAULT_PERIOD_US: u64 = 100_000;
 
 impl Cgroups {
-    /// Finds the hierarchies in this process's mount table. An error when none is mounted.
+    /// Finds the hierarchies that the container runtime uses. An error when none is mounted.
     pub fn discover() -> Result<Self> {
+        // Version 1 mounts elsewhere, such as the `net_cls` of some VPN clients, do not count then.
+        if statfs(MOUNT_POINT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC) {
+            let roots = BTreeMap::from([(UNIFIED.to_owned(), PathBuf::from(MOUNT_POINT))]);
+            return Ok(Cgroups { version: Version::V2, roots });
+        }
         let mut mounts = mount::list_mounts()?;
         // The table also has what a later mount covers.
         mounts.retain(|m| m.fs_type.starts_with("cgroup") && m.target.join("cgroup.procs").exists());
-        Self::from_mounts(&mounts).ok_or_else(|| {
+        Self::from_mounts(&mounts).filter(|found| found.version == Version::V1).ok_or_else(|| {
             Error::new(
                 "looking for control groups",
-                io::Error::new(io::ErrorKind::NotFound, "no cgroup or cgroup2 file system is mounted"),
+                io::Error::new(io::ErrorKind::NotFound, "no cgroup file system is mounted at /sys/fs/cgroup"),
             )
         })
     }
@@ -167,9 +177,13 @@ impl Cgroups {
         self.roots.values().map(|root| below(root, group)).collect()
     }
 
-    /// What it takes to make `group` and to give it `resources`. Pure. A limit whose controller this machine
-    /// does not have is left out; [`Cgroups::controllers`] tells.
+    /// What it takes to make `group` and to give it `resources`. Pure. A limit whose hierarchy is not
+    /// mounted is left out.
     pub fn plan(&self, group: &str, resources: &Resources) -> Plan {
+        self.plan_for(group, resources, |_| true)
+    }
+
+    fn plan_for(&self, group: &str, resources: &Resources, has_controller: impl Fn(&str) -> bool) -> Plan {
         let writes = match self.version {
             Version::V1 => v1_writes(resources),
             Version::V2 => v2_writes(resources),
@@ -178,6 +192,7 @@ impl Cgroups {
             directories: self.directories(group).into_iter().collect(),
             writes: writes
                 .into_iter()
+                .filter(|w| has_controller(w.controller))
                 .filter_map(|w| Some((self.directory(w.controller, group).ok()?.join(w.file), w.value)))
                 .collect(),
         }
@@ -203,9 +218,11 @@ impl Cgroups {
         self.set(group, resources)
     }
 
-    /// Sets limits of an existing group.
+    /// Sets limits of an existing group, except those of [`Cgroups::missing_controllers`].
     pub fn set(&self, group: &str, resources: &Resources) -> Result<()> {
-        for (file, value) in self.plan(group, resources).writes {
+        let controllers = self.controllers()?;
+        let has_controller = |name: &str| controllers.iter().any(|found| found == name);
+        for (file, value) in self.plan_for(group, resources, has_controller).writes {
             write(&file, &value)?;
         }
         Ok(())
@@ -214,11 +231,13 @@ impl Cgroups {
     /// Whether `group` exists in every hierarchy that has limits.
     pub fn exists(&self, group: &str) -> bool {
         let needed = ["cpu", "memory", "pids", UNIFIED];
-        self.roots
+        let mut roots = self
+            .roots
             .iter()
             .filter(|(name, _)| needed.contains(&name.as_str()))
             .filter(|(name, _)| self.version == Version::V2 || *name != UNIFIED)
-            .all(|(_, root)| below(root, group).is_dir())
+            .peekable();
+        roots.peek().is_some() && roots.all(|(_, root)| below(root, group).is_dir())
     }
 
     /// The names of the groups directly below `group`, sorted; of any hierarchy.

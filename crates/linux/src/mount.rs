@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// One line of `/proc/PID/mountinfo` (proc_pid_mountinfo(5)).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,7 +192,28 @@ pub fn mount(source: &str, target: &Path, fs_type: &str, flags: MsFlags, data: &
 /// Mounts a new tmpfs on an existing directory. `size` in bytes, `None` for the kernel's half of memory;
 /// `mode` is the root directory's, such as `0o777`.
 pub fn tmpfs(target: &Path, size: Option<u64>, mode: u32) -> Result<()> {
-    let mut data = format!("mode={mode:04o}");
+    tmpfs_with(target, size, mode, "")
+}
+
+/// As [`tmpfs`], and never swapped out where the kernel can promise that: from Linux 6.4, outside user namespaces.
+pub fn tmpfs_noswap(target: &Path, size: Option<u64>, mode: u32) -> Result<()> {
+    // Each refusal is a line in the kernel's log.
+    static REFUSED: AtomicBool = AtomicBool::new(false);
+    if !REFUSED.load(Ordering::Relaxed) {
+        match tmpfs_with(target, size, mode, ",noswap") {
+            Err(error) if error.errno() == Some(nix::libc::EINVAL) => {}
+            mounted => return mounted,
+        }
+    }
+    tmpfs(target, size, mode)?;
+    if !REFUSED.swap(true, Ordering::Relaxed) && crate::sysinfo::memory().is_ok_and(|it| it.swap_total > 0) {
+        tracing::warn!("this kernel has no tmpfs option noswap: volumes in memory may be written to swap");
+    }
+    Ok(())
+}
+
+fn tmpfs_with(target: &Path, size: Option<u64>, mode: u32, more_options: &str) -> Result<()> {
+    let mut data = format!("mode={mode:04o}{more_options}");
     if let Some(size) = size {
         data.push_str(&format!(",size={size}"));
     }
@@ -383,7 +405,7 @@ nonsense
             let (a, b) = (dir.path().join("a"), dir.path().join("b"));
             fs::create_dir(&a).unwrap();
             fs::create_dir(&b).unwrap();
-            tmpfs(&a, Some(1 << 20), 0o777).unwrap();
+            tmpfs_noswap(&a, Some(1 << 20), 0o777).unwrap();
             fs::write(a.join("f"), "x").unwrap();
             assert_eq!(usage(&a).unwrap().capacity, 1 << 20);
             bind(&a, &b, Bind { read_only: true, recursive: false, propagation: Some(Propagation::Slave) })

@@ -133,6 +133,51 @@ fn version_2_on_plain_files() {
     assert!(error.to_string().ends_with("/k/cpu.weight"), "{error}");
 }
 
+/// As on Raspberry Pi OS.
+#[test]
+fn limits_of_a_missing_controller_are_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!("41 31 0:38 / {} rw - cgroup2 cgroup2 rw\n", dir.path().display());
+    let cgroups = Cgroups::from_mounts(&mount::parse(&text)).unwrap();
+    fs::write(dir.path().join("cgroup.controllers"), "cpuset cpu io pids\n").unwrap();
+    fs::write(dir.path().join("pids.max"), "").unwrap();
+    assert_eq!(cgroups.missing_controllers().unwrap(), ["memory"]);
+    assert!(!cgroups.can_limit_swap());
+    cgroups
+        .set("/", &Resources { memory_limit: Some(1), pids_limit: Some(9), ..Default::default() })
+        .unwrap();
+    assert_eq!(fs::read_to_string(dir.path().join("pids.max")).unwrap(), "9");
+
+    let version_1 = Cgroups::from_mounts(&mount::parse(V1)).unwrap();
+    assert_eq!(version_1.missing_controllers().unwrap(), ["devices"]);
+}
+
+#[test]
+fn a_stray_version_1_mount_changes_nothing() {
+    use nix::mount::MsFlags;
+    use nix::sched::CloneFlags;
+    if !crate::testing::root_or_skip("mounts") {
+        return;
+    }
+    std::thread::spawn(|| {
+        // Outside a cgroup namespace, mounting cgroup2 would reset the machine's mount options.
+        nix::sched::unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWCGROUP).unwrap();
+        mount::set_propagation(Path::new("/"), mount::Propagation::Private, true).unwrap();
+        let stray = tempfile::tempdir().unwrap();
+        if let Some(version_1) = mount::list_mounts().unwrap().iter().rfind(|m| m.fs_type == "cgroup") {
+            mount::bind(&version_1.target, stray.path(), mount::Bind::default()).unwrap();
+        }
+        mount::mount("none", Path::new(MOUNT_POINT), "tmpfs", MsFlags::empty(), "").unwrap();
+        mount::mount("none", Path::new(MOUNT_POINT), "cgroup2", MsFlags::empty(), "").unwrap();
+        let found = Cgroups::discover().unwrap();
+        mount::unmount_below(stray.path()).unwrap();
+        assert_eq!(found.version(), Version::V2);
+        assert_eq!(found.directories("k"), BTreeSet::from(["/sys/fs/cgroup/k".into()]));
+    })
+    .join()
+    .unwrap();
+}
+
 /// On the machine's own hierarchies.
 #[test]
 fn real_group() {

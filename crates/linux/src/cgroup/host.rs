@@ -1,0 +1,75 @@
+//! What the cgroups of this machine can do, and the set-up that they need inside a container.
+
+use std::io;
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use super::{Cgroups, UNIFIED, Version, enable_controllers, read, subdirectories, write};
+use crate::{Error, Result};
+
+/// Where the processes of a container's root cgroup go, as under k3s and kind.
+const INIT_GROUP: &str = "init";
+/// Processes may fork while they are moved.
+const MOVE_ATTEMPTS: usize = 20;
+
+impl Cgroups {
+    /// The controllers that containers and their limits need, and this machine lacks.
+    pub fn missing_controllers(&self) -> Result<Vec<&'static str>> {
+        let needed: &[&'static str] = match self.version {
+            Version::V1 => &["cpu", "cpuacct", "devices", "memory", "pids"],
+            Version::V2 => &["cpu", "memory", "pids"],
+        };
+        let found = self.controllers()?;
+        Ok(needed.iter().copied().filter(|name| !found.iter().any(|it| it == name)).collect())
+    }
+
+    /// Whether no group can be created, as in a container that is not privileged.
+    pub fn is_read_only(&self) -> bool {
+        self.root("cpu")
+            .is_ok_and(|root| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY)))
+    }
+
+    /// Whether the kernel accounts swap to groups, so that it can be limited.
+    pub fn can_limit_swap(&self) -> bool {
+        let Ok(root) = self.root("memory") else { return false };
+        match self.version {
+            Version::V1 => root.join("memory.memsw.limit_in_bytes").exists(),
+            // The root has no limits.
+            Version::V2 => subdirectories(root)
+                .unwrap_or_default()
+                .iter()
+                .any(|dir| dir.join("memory.swap.max").exists()),
+        }
+    }
+
+    /// Makes the root of a cgroup namespace usable: version 2 passes controllers on only from groups without
+    /// processes. Moves them to a child group and enables the controllers. Does nothing outside such a namespace.
+    pub fn evacuate_namespace_root(&self) -> Result<()> {
+        if self.version == Version::V1 {
+            return Ok(());
+        }
+        let root = self.root(UNIFIED)?;
+        // The machine's own root, which may keep its processes, has no such file.
+        if !root.join("cgroup.type").exists() {
+            return Ok(());
+        }
+        let init = root.join(INIT_GROUP);
+        for _ in 0..MOVE_ATTEMPTS {
+            let pids = read(&root.join("cgroup.procs"))?;
+            if pids.trim().is_empty() {
+                return enable_controllers(root);
+            }
+            std::fs::create_dir_all(&init)
+                .map_err(|e| Error::new(format!("creating the cgroup {}", init.display()), e))?;
+            // A process of another PID namespace is listed as 0, which would mean this one.
+            for pid in pids.lines().filter(|pid| *pid != "0") {
+                match write(&init.join("cgroup.procs"), pid) {
+                    Err(error) if error.errno() != Some(nix::libc::ESRCH) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        let doing = format!("moving the processes of {} to {}", root.display(), init.display());
+        Err(Error::new(doing, io::Error::other("some of them cannot be moved")))
+    }
+}
