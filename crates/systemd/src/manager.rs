@@ -1,0 +1,125 @@
+//! Slices, through org.freedesktop.systemd1(5).
+
+use std::time::Duration;
+
+use zbus::{Connection, OwnedObjectPath, Variant};
+
+use crate::Result;
+use crate::bus::{self, request};
+
+const SERVICE: &str = "org.freedesktop.systemd1";
+const PATH: &str = "/org/freedesktop/systemd1";
+const INTERFACE: &str = "org.freedesktop.systemd1.Manager";
+const SIGHUP: i32 = 1;
+
+/// A property of systemd.resource-control(5) under its D-Bus name, such as `MemoryMax`. `u64::MAX` is no limit.
+pub type SliceLimit = (&'static str, u64);
+
+type Properties = Vec<(&'static str, Variant<'static>)>;
+
+/// A connection to systemd.
+pub struct Manager {
+    pub(crate) connection: Connection,
+}
+
+impl Manager {
+    pub async fn connect() -> Result<Manager> {
+        Ok(Manager { connection: bus::connect().await? })
+    }
+
+    /// systemd's version. Shows that it replies.
+    pub async fn version(&self) -> Result<String> {
+        request("asking systemd for its version", async {
+            String::try_from(&*bus::property(&self.connection, SERVICE, PATH, INTERFACE, "Version").await?)
+        })
+        .await
+    }
+
+    /// Starts a transient slice, or updates the one that exists. systemd keeps it until it is stopped or the machine
+    /// reboots.
+    pub async fn start_slice(&self, name: &str, limits: &[SliceLimit]) -> Result<()> {
+        let action = format!("starting {name}");
+        let mut all = properties(limits);
+        all.extend([
+            ("Description", Variant::from("Kubernetes pods")),
+            // Otherwise a shutdown would stop the containers at once, without hooks and grace periods.
+            ("DefaultDependencies", Variant::from(false)),
+            ("MemoryAccounting", Variant::from(true)),
+            ("CPUAccounting", Variant::from(true)),
+            ("TasksAccounting", Variant::from(true)),
+        ]);
+        let body = (name, "replace", all, Vec::<(&str, Properties)>::new());
+        let call =
+            self.connection.call_method(Some(SERVICE), PATH, Some(INTERFACE), "StartTransientUnit", &body);
+        match request(&action, async { self.wait_for_job(call.await?).await }).await {
+            Err(error) if error.is_reply("org.freedesktop.systemd1.UnitExists") => {
+                self.set_limits(name, limits).await?;
+                request(&action, self.run_job("StartUnit", name)).await
+            }
+            started => started,
+        }
+    }
+
+    /// Changes the limits of a slice until the next reboot.
+    pub async fn set_limits(&self, name: &str, limits: &[SliceLimit]) -> Result<()> {
+        if limits.is_empty() {
+            return Ok(());
+        }
+        let body = (name, true, properties(limits));
+        let call =
+            self.connection.call_method(Some(SERVICE), PATH, Some(INTERFACE), "SetUnitProperties", &body);
+        request(&format!("setting the limits of {name}"), call).await.map(drop)
+    }
+
+    /// Stops a slice with all units in it. One that does not exist is success.
+    pub async fn stop_slice(&self, name: &str) -> Result<()> {
+        match request(&format!("stopping {name}"), self.run_job("StopUnit", name)).await {
+            Err(error) if error.is_reply("org.freedesktop.systemd1.NoSuchUnit") => Ok(()),
+            stopped => stopped,
+        }
+    }
+
+    /// Makes logind read its configuration again. Older versions have no `ExecReload`.
+    pub(crate) async fn reload_logind(&self) -> Result<()> {
+        let body = ("systemd-logind.service", "main", SIGHUP);
+        let call = self.connection.call_method(Some(SERVICE), PATH, Some(INTERFACE), "KillUnit", &body);
+        request("reloading logind", call).await.map(drop)
+    }
+
+    async fn run_job(&self, method: &str, unit: &str) -> zbus::Result<()> {
+        let body = (unit, "replace");
+        self.wait_for_job(
+            self.connection.call_method(Some(SERVICE), PATH, Some(INTERFACE), method, &body).await?,
+        )
+        .await
+    }
+
+    /// A job's object is removed when it is done, for a slice nearly always before the first request. Subscribing to
+    /// `JobRemoved` would make systemd broadcast every change of every unit.
+    async fn wait_for_job(&self, reply: zbus::Message) -> zbus::Result<()> {
+        let job: OwnedObjectPath = reply.body().deserialize()?;
+        let mut pause = Duration::from_millis(2);
+        loop {
+            match bus::property(
+                &self.connection,
+                SERVICE,
+                job.as_str(),
+                "org.freedesktop.systemd1.Job",
+                "State",
+            )
+            .await
+            {
+                Ok(_) => tokio::time::sleep(pause).await,
+                Err(zbus::Error::MethodError(name, ..)) if name.as_str().contains(".Unknown") => {
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            }
+            pause = (pause * 2).min(Duration::from_millis(250));
+        }
+    }
+}
+
+fn properties(limits: &[SliceLimit]) -> Properties {
+    limits.iter().map(|(name, value)| (*name, Variant::from(*value))).collect()
+}
