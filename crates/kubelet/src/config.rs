@@ -9,10 +9,13 @@ use std::time::Duration;
 use api::core::v1::Taint;
 use client::handshake::Agreement;
 
+pub use crate::cm::CgroupDriver;
+pub use crate::cm::swap::SwapBehavior;
 pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
 pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
+pub use crate::shutdown::settings::{GracefulShutdown, PriorityGroup};
 
 /// Everything about one kubelet.
 #[derive(Debug, Clone)]
@@ -59,6 +62,10 @@ pub struct Config {
     pub max_pods: u32,
     /// The group below which all of this kubelet's pods live (`cgroupRoot`).
     pub cgroup_root: String,
+    /// Counts only if the container runtime does not name its own (`cgroupDriver`).
+    pub cgroup_driver: CgroupDriver,
+    pub swap_behavior: SwapBehavior,
+    pub shutdown: GracefulShutdown,
     /// Whether pods get groups of their own (`cgroupsPerQOS`).
     pub cgroups_per_qos: bool,
     pub cpu_cfs_quota: bool,
@@ -128,6 +135,9 @@ impl Config {
             authorization: Authorization::Webhook,
             max_pods: 110,
             cgroup_root: "/".into(),
+            cgroup_driver: CgroupDriver::default(),
+            swap_behavior: SwapBehavior::default(),
+            shutdown: GracefulShutdown::default(),
             cgroups_per_qos: true,
             cpu_cfs_quota: true,
             single_process_oom_kill: false,

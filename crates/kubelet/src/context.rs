@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api::core::v1::{Pod, Service};
+use api::core::v1::{Container, Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Informer};
-use linux::cgroup::Cgroups;
+use cri::v1::LinuxContainerResources;
 use tokio::sync::watch;
 
 use crate::allocations::Allocations;
+use crate::cm::{CgroupManager, swap};
 use crate::config::Config;
 use crate::events::Events;
 use crate::images::Images;
 use crate::objects::Objects;
-use crate::pod::cgroups::Tree;
 use crate::pod::fields::Facts;
 use crate::pod::{dns, spec};
 use crate::probe::Probes;
@@ -61,8 +61,7 @@ pub struct Context {
     pub probes: Arc<Probes>,
     pub events: Events,
     pub terminations: Terminations,
-    pub cgroups: Option<Cgroups>,
-    pub tree: Tree,
+    pub cgroups: CgroupManager,
     pub services: Informer<Service>,
     pub node: crate::node::Own,
     pub machine: Machine,
@@ -75,6 +74,8 @@ pub struct Context {
     pub host_ips: Vec<String>,
     pub readiness: watch::Receiver<Readiness>,
     pub eviction: crate::eviction::State,
+    /// Whether logind has announced a shutdown.
+    pub shutting_down: watch::Sender<bool>,
     /// See [`crate::Sandboxes::cut_off`].
     pub cut_off: watch::Sender<BTreeSet<String>>,
 }
@@ -86,6 +87,17 @@ impl Context {
 
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         crate::volumes::pod_dir(&self.config.root_dir, uid)
+    }
+
+    /// Fits a container's limits to this node's cgroup controllers, and restricts its swap.
+    pub fn fit_resources(&self, pod: &Pod, container: &Container, limits: &mut LinuxContainerResources) {
+        self.cgroups.drop_unsupported(limits);
+        if let Some(version) = self.cgroups.swap_accounting() {
+            let total = linux::sysinfo::memory().map_or(0, |memory| memory.swap_total);
+            let allowance =
+                swap::allowance(self.config.swap_behavior, pod, container, self.machine.memory, total);
+            swap::restrict(limits, version, allowance);
+        }
     }
 
     /// Where a pod's logs go.

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::log_rotation::files;
-use crate::pod::cgroups;
 use crate::pods::Pods;
 
 const PERIOD: Duration = Duration::from_secs(60);
@@ -87,7 +86,7 @@ async fn once(context: &Context, pods: &Pods) {
     if let Some(links) = &context.config.container_logs_dir {
         dangling(links, &context.config.pod_logs_dir);
     }
-    groups(context, orphan);
+    groups(context, pods, &alive).await;
 }
 
 async fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
@@ -122,16 +121,24 @@ fn dangling(links: &Path, logs: &Path) {
     }
 }
 
-fn groups(context: &Context, orphan: impl Fn(&str) -> bool) {
-    let Some(all) = &context.cgroups else { return };
-    for class in context.tree.classes() {
-        for name in all.children(&class).unwrap_or_default() {
-            if cgroups::uid_of(&name).is_some_and(&orphan) {
-                let group = format!("{class}/{name}");
-                let _ = all.kill(&group);
-                if let Err(error) = all.remove(&group) {
-                    tracing::debug!(group, "removing a group: {}", error.chain());
-                }
+/// `alive`: pods without a worker that still have sandboxes.
+async fn groups(context: &Context, pods: &Pods, alive: &BTreeSet<&String>) {
+    let manager = &context.cgroups;
+    let Some(files) = manager.files() else { return };
+    if manager.confirm_driver(&context.runtime.client).await.is_err() {
+        return;
+    }
+    let tree = manager.tree();
+    for class in tree.classes() {
+        for name in files.children(&class).unwrap_or_default() {
+            let Some(escaped) = tree.escaped_uid_in(&name) else { continue };
+            let is_owner = |uid: &str| tree.escaped_uid(uid) == escaped;
+            if pods.uids().iter().any(|uid| is_owner(uid)) || alive.iter().any(|uid| is_owner(uid)) {
+                continue;
+            }
+            let group = format!("{class}/{name}");
+            if let Err(error) = manager.remove(&group).await {
+                tracing::debug!(group, "removing a cgroup: {error}");
             }
         }
     }

@@ -9,19 +9,18 @@ use std::time::Duration;
 use api::core::v1::{Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, Informer, ListParams, Recorder};
-use linux::cgroup::{Cgroups, Resources};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, Signal};
+use crate::cm::CgroupManager;
+use crate::config::Config;
 use crate::context::{Context, Machine, Readiness};
 use crate::events::Events;
 use crate::images::Images;
 use crate::node;
 use crate::objects::Objects;
-use crate::pod::cgroups::Tree;
-use crate::pod::{resources, spec};
+use crate::pod::spec;
 use crate::pods::Pods;
 use crate::probe::Probes;
 use crate::runtime::Runtime;
@@ -93,8 +92,7 @@ impl Kubelet {
         std::fs::create_dir_all(&private)
             .and_then(|()| std::fs::set_permissions(&private, std::fs::Permissions::from_mode(0o750)))
             .map_err(|source| Error::Directory { path: private.display().to_string(), source })?;
-        let cgroups =
-            if config.cgroups_per_qos { Some(Cgroups::discover().map_err(machine_error)?) } else { None };
+        let cgroups = CgroupManager::new(&config).map_err(machine_error)?;
         let disk = linux::mount::usage(&config.root_dir).map_err(machine_error)?;
         let machine = Machine {
             milli_cpu: linux::sysinfo::cpu_count() as i64 * 1000,
@@ -126,14 +124,13 @@ impl Kubelet {
         let (readiness, ready) = watch::channel(Readiness { runtime: unknown.clone(), network: unknown });
         let allocatable = node::allocatable(&config, &machine);
         let context = Arc::new(Context {
-            runtime: Runtime::new(cri.clone(), config.pod_logs_dir.clone()),
+            runtime: Runtime::new(cri.clone(), &config),
             images: Images::new(cri.clone(), clock.clone(), events.clone(), &config),
             objects: Objects::new(client.clone(), entropy.clone()),
             tokens: Tokens::new(client.clone(), clock.clone()),
             probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),
             services: Informer::<Service>::new(client.clone(), "", ListParams::default(), entropy.clone()),
             node: node::Own::new(&config, client.clone(), entropy.clone()),
-            tree: Tree::new(&config.cgroup_root),
             events,
             terminations: Default::default(),
             cgroups,
@@ -144,6 +141,7 @@ impl Kubelet {
             host_ips,
             readiness: ready,
             eviction: Default::default(),
+            shutting_down: Default::default(),
             cut_off: Default::default(),
             client,
             clock,
@@ -168,10 +166,8 @@ impl Kubelet {
         let port = server.address().port();
         context.events.node(false, "Starting", "Starting kubelet.");
         let mut tasks = tokio::task::JoinSet::new();
-        if let Err(error) = ensure_tree(&context) {
-            tracing::error!("making the control groups of pods; this is tried again: {error}");
-            tasks.spawn(retry_tree(context.clone(), pods.clone(), stop.clone()));
-        }
+        tasks.spawn(crate::cm::qos::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::shutdown::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(runtime_health::run(context.clone(), readiness, stop.clone()));
         tasks.spawn(node::run(context.clone(), port, stop.clone()));
@@ -239,54 +235,6 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
                 let run = housekeeping::run(context.clone(), pods.clone(), manifests_listed.clone(), stop.clone());
                 cleaning = Some(tokio::spawn(run));
             },
-            () = pods.changed.notified() => class_shares(&context, &pods),
         }
-    }
-}
-
-/// The groups above the pods' own, with the share of the machine that pods may have.
-fn ensure_tree(context: &Context) -> Result<(), String> {
-    let Some(cgroups) = &context.cgroups else { return Ok(()) };
-    let [cpu, memory, _] = context.allocatable;
-    // Between allocatable and this limit, pods are evicted before the kernel kills any.
-    let memory = memory + context.config.eviction.held(Signal::Memory, context.machine.memory);
-    // An earlier start may have left a limit. Version 2 has no such file without the controller.
-    let unlimited =
-        cgroups.controllers().is_ok_and(|all| all.iter().any(|name| name == "pids")).then_some(-1);
-    let tasks = linux::sysinfo::most_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));
-    let all = Resources {
-        cpu_shares: Some(resources::shares(cpu)),
-        memory_limit: Some(memory),
-        pids_limit: tasks.or(unlimited),
-        ..Resources::default()
-    };
-    cgroups.create(&context.tree.kubepods(), &all).map_err(|e| e.chain())?;
-    for class in ["Burstable", "BestEffort"] {
-        let least = Resources { cpu_shares: Some(resources::shares(0)), ..Resources::default() };
-        cgroups.create(&context.tree.class(class), &least).map_err(|e| e.chain())?;
-    }
-    Ok(())
-}
-
-/// Version 1 refuses a limit of memory below what pods use, so a larger reservation has to wait for them.
-async fn retry_tree(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(context.config.eviction.period)).await.is_some() {
-        if ensure_tree(&context).is_ok() {
-            class_shares(&context, &pods);
-            tracing::info!("the control groups of pods have their limits now");
-            return;
-        }
-    }
-}
-
-/// What burstable pods ask for together is their class's share.
-fn class_shares(context: &Context, pods: &Pods) {
-    let Some(cgroups) = &context.cgroups else { return };
-    let all: Vec<Arc<Pod>> = pods.list().iter().map(|h| h.pod()).collect();
-    let active = all.iter().filter(|p| !spec::is_terminal(spec::status(p).phase.as_deref())).map(|p| &**p);
-    let shares = crate::pod::cgroups::class_shares("Burstable", active);
-    let limits = Resources { cpu_shares: Some(shares), ..Resources::default() };
-    if let Err(error) = cgroups.set(&context.tree.class("Burstable"), &limits) {
-        tracing::debug!("setting the share of burstable pods: {}", error.chain());
     }
 }

@@ -10,6 +10,7 @@
 //! What it does not do yet: CSI, preemption for critical pods, device plugins, and user namespaces.
 
 mod allocations;
+mod cm;
 pub mod config;
 mod context;
 mod events;
@@ -31,6 +32,7 @@ mod probe;
 mod runtime;
 mod runtime_health;
 mod server;
+mod shutdown;
 #[cfg(test)]
 mod slow_server;
 mod static_pods;
@@ -38,7 +40,9 @@ mod terminations;
 pub mod volumes;
 mod worker;
 
+pub use cm::runtime_cgroup_driver;
 pub use config::Config;
 pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use server::{TlsError, log_options, query};
+pub use shutdown::offline::stop_pods;

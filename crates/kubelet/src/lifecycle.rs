@@ -18,11 +18,28 @@ pub async fn run(
     container: &Container,
     handler: &LifecycleHandler,
 ) -> Result<(), String> {
+    let fell_back = || {
+        let message = "the hook asks for HTTPS, but the server speaks only HTTP; it was called by that";
+        context.events.container(pod, &container.name, true, "LifecycleHTTPFallback", message);
+    };
+    run_handler(&context.runtime.client, fell_back, id, ip, pod, container, handler).await
+}
+
+/// As [`run`], without a kubelet. `fell_back` is called if an HTTPS hook had to use plain HTTP.
+pub async fn run_handler(
+    runtime: &cri::Client,
+    fell_back: impl FnOnce(),
+    id: &str,
+    ip: &str,
+    pod: &Pod,
+    container: &Container,
+    handler: &LifecycleHandler,
+) -> Result<(), String> {
     let whose = format!("for Container {:?} in Pod {:?} failed - error: ", container.name, spec::full(pod));
     if let Some(exec) = &handler.exec {
         let command = exec.command.clone().unwrap_or_default();
         let shown = command.join(" ");
-        let answer = context.runtime.client.exec_sync(id, &command, Duration::ZERO).await;
+        let answer = runtime.exec_sync(id, &command, Duration::ZERO).await;
         let answer = answer
             .map_err(|e| format!("Exec lifecycle hook ([{shown}]) {whose}{}, message: \"\"", describe(&e)))?;
         if answer.exit_code != 0 {
@@ -38,10 +55,6 @@ pub async fn run(
         let path = action.path.as_deref().unwrap_or_default();
         let failed = |e: String| format!("HTTP lifecycle hook ({path}) {whose}{e}");
         let target = http_get::target(action, container, ip, "lifecycle").map_err(failed)?;
-        let fell_back = || {
-            let message = "the hook asks for HTTPS, but the server speaks only HTTP; it was called by that";
-            context.events.container(pod, &container.name, true, "LifecycleHTTPFallback", message);
-        };
         // Any answer will do, however late: a proxy gives it when it has drained.
         http_get::get_or_plain(target, fell_back).await.map(drop).map_err(|e| failed(e.to_string()))
     } else if let Some(sleep) = &handler.sleep {

@@ -141,7 +141,7 @@ mod tests {
             let mut pod = Pod::default();
             pod.metadata.deletion_timestamp =
                 deleted.then_some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
-            how_far_gone(&Desired { pod: Arc::new(pod), removed, evicted: None })
+            how_far_gone(&Desired { pod: Arc::new(pod), removed, evicted: None, shutdown: None })
         };
         assert!(rank(false, false) < rank(false, true));
         assert!(rank(false, true) < rank(true, false));

@@ -8,9 +8,11 @@ use std::time::Duration;
 use cri::v1;
 use tokio::time::Instant;
 
+use crate::config::Config;
 use crate::logs;
 use crate::pod::labels;
 use crate::pod::observed::{self, Container, Observed, State};
+use crate::shutdown::interrupted;
 
 /// The longest termination message, and the longest one taken from a log (upstream's limits).
 const MAX_MESSAGE: usize = 4096;
@@ -20,6 +22,7 @@ const MAX_LINES_FROM_LOG: usize = 80;
 /// Observes pods. What cannot change any more is asked for only once.
 pub struct Runtime {
     pub client: cri::Client,
+    root_dir: PathBuf,
     pod_logs_dir: PathBuf,
     known: Mutex<BTreeMap<String, Known>>,
     /// When the first overview was asked for that has not come.
@@ -44,8 +47,9 @@ pub struct Overview {
 }
 
 impl Runtime {
-    pub fn new(client: cri::Client, pod_logs_dir: PathBuf) -> Runtime {
-        Runtime { client, pod_logs_dir, known: Mutex::default(), unlisted: Mutex::default() }
+    pub fn new(client: cri::Client, config: &Config) -> Runtime {
+        let (root_dir, pod_logs_dir) = (config.root_dir.clone(), config.pod_logs_dir.clone());
+        Runtime { client, root_dir, pod_logs_dir, known: Mutex::default(), unlisted: Mutex::default() }
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
@@ -85,7 +89,7 @@ impl Runtime {
             let seen = match cached {
                 Some(seen) => seen,
                 None => match self.client.container_status(&c.id).await {
-                    Ok(status) => self.seen(&status, &c.pod_sandbox_id),
+                    Ok(status) => self.seen(uid, &status, &c.pod_sandbox_id),
                     Err(e) if e.is_not_found() => continue,
                     Err(e) => return Err(e),
                 },
@@ -103,13 +107,14 @@ impl Runtime {
         self.known().remove(uid);
     }
 
-    fn seen(&self, status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
+    fn seen(&self, uid: &str, status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
         let mut out = observed::container(status, sandbox_id);
         if out.state == State::Exited {
             if out.reason.is_empty() {
                 out.reason = if out.exit_code == 0 { "Completed" } else { "Error" }.into();
             }
-            let message = termination_message(status, out.exit_code, &self.pod_logs_dir);
+            interrupted::correct_exit(&crate::volumes::pod_dir(&self.root_dir, uid), &mut out);
+            let message = termination_message(status, status.exit_code, &self.pod_logs_dir);
             if !message.is_empty() {
                 // What the container says comes before what the runtime says.
                 out.message = message;

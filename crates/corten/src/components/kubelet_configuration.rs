@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
-use kubelet::config::{Authorization, LogRotation, Verification};
+use kubelet::config::{
+    Authorization, CgroupDriver, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior, Verification,
+};
 use serde::Deserialize;
 
 use super::configuration::decode_with;
@@ -98,6 +100,23 @@ struct File {
     kube_reserved: Option<BTreeMap<String, String>>,
     system_reserved: Option<BTreeMap<String, String>>,
     enforce_node_allocatable: Option<Vec<String>>,
+    memory_swap: Option<MemorySwap>,
+    shutdown_grace_period: Option<String>,
+    shutdown_grace_period_critical_pods: Option<String>,
+    shutdown_grace_period_by_pod_priority: Option<Vec<PeriodByPriority>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct MemorySwap {
+    swap_behavior: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct PeriodByPriority {
+    priority: i32,
+    shutdown_grace_period_seconds: u32,
 }
 
 #[derive(Default, Deserialize)]
@@ -168,14 +187,35 @@ fn set_duration(field: &mut Duration, given: Option<&str>, name: &str) -> Result
     Ok(())
 }
 
+/// A period of zero counts as set: it turns off what `up` would turn on.
+fn set_shutdown(file: &File, shutdown: &mut GracefulShutdown) -> Result<()> {
+    if let Some(text) = file.shutdown_grace_period.as_deref() {
+        set_duration(shutdown.period.insert(Duration::ZERO), Some(text), "shutdownGracePeriod")?;
+    }
+    let critical = file.shutdown_grace_period_critical_pods.as_deref();
+    set_duration(&mut shutdown.critical_period, critical, "shutdownGracePeriodCriticalPods")?;
+    let group = |given: &PeriodByPriority| PriorityGroup {
+        priority: given.priority,
+        period: Duration::from_secs(given.shutdown_grace_period_seconds.into()),
+    };
+    shutdown.by_priority = file.shutdown_grace_period_by_pod_priority.iter().flatten().map(group).collect();
+    shutdown.check().map_err(anyhow::Error::msg)
+}
+
 fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     let file: File =
         decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY, IDLE)?;
-    let systemd = match file.cgroup_driver.as_deref() {
-        None | Some("" | "cgroupfs") => false,
-        Some("systemd") => true,
-        Some(other) => bail!("cgroupDriver {other:?}: cgroupfs or systemd is wanted"),
-    };
+    if let Some(name) = file.cgroup_driver.as_deref().filter(|name| !name.is_empty()) {
+        config.cgroup_driver =
+            name.parse().map_err(|error| anyhow::anyhow!("cgroupDriver {name:?}: {error}"))?;
+    }
+    match file.memory_swap.as_ref().and_then(|swap| swap.swap_behavior.as_deref()) {
+        None | Some("") => {}
+        Some("NoSwap") => config.swap_behavior = SwapBehavior::NoSwap,
+        Some("LimitedSwap") => config.swap_behavior = SwapBehavior::LimitedSwap,
+        Some(other) => bail!("memorySwap.swapBehavior {other:?}: give NoSwap or LimitedSwap"),
+    }
+    set_shutdown(&file, &mut config.shutdown)?;
     let times = [
         file.authentication.webhook.cache_ttl.as_deref(),
         file.authorization.webhook.cache_authorized_ttl.as_deref(),
@@ -323,7 +363,7 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     )?;
     Ok(Asked {
         rotate_certificates: file.rotate_certificates.unwrap_or(false),
-        systemd,
+        systemd: config.cgroup_driver == CgroupDriver::Systemd,
         protect_kernel_defaults: file.protect_kernel_defaults.unwrap_or(false),
         fail_swap_on: file.fail_swap_on.unwrap_or(false),
         oom_score_adj: file.oom_score_adj,
@@ -437,7 +477,38 @@ volumeStatsAggPeriod: 0s
         ] {
             check(body, Ok(|_| true));
         }
-        check("shutdownGracePeriod: 30s", Err("shutdownGracePeriod is not built"));
+    }
+
+    #[test]
+    fn graceful_shutdown() {
+        let by_priority = "shutdownGracePeriodByPodPriority: [{priority: 5, shutdownGracePeriodSeconds: 7}]";
+        check("", Ok(|c| c.shutdown.period.is_none() && c.shutdown.groups().is_empty()));
+        check(
+            "shutdownGracePeriod: 0s",
+            Ok(|c| c.shutdown.period.is_some() && c.shutdown.groups().is_empty()),
+        );
+        check(
+            "shutdownGracePeriod: 30s\nshutdownGracePeriodCriticalPods: 10s",
+            Ok(|c| c.shutdown.groups().iter().map(|group| group.period.as_secs()).eq([20, 10])),
+        );
+        check(
+            by_priority,
+            Ok(|c| c.shutdown.groups() == [PriorityGroup { priority: 5, period: Duration::from_secs(7) }]),
+        );
+        check(&format!("shutdownGracePeriod: 1m\n{by_priority}"), Err("not both"));
+        check("shutdownGracePeriodCriticalPods: 10s", Err("must not be longer"));
+        check("shutdownGracePeriod: 500ms", Err("at least 1s"));
+        check("shutdownGracePeriod: -1s", Err("shutdownGracePeriod \"-1s\""));
+    }
+
+    #[test]
+    fn cgroup_driver_and_swap() {
+        check("cgroupDriver: systemd", Ok(|c| c.cgroup_driver == CgroupDriver::Systemd));
+        check(
+            "memorySwap: {swapBehavior: LimitedSwap}",
+            Ok(|c| c.swap_behavior == SwapBehavior::LimitedSwap),
+        );
+        check("memorySwap: {swapBehavior: UnlimitedSwap}", Err("give NoSwap or LimitedSwap"));
     }
 
     #[test]

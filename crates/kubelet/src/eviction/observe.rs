@@ -51,7 +51,7 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
             Reading { available: memory.available, capacity: memory.total }
         }
         Signal::PodsMemory => {
-            let stats = stats(context, &context.tree.kubepods())?;
+            let stats = context.cgroups.stats(&context.cgroups.tree().kubepods())?;
             // With nothing reserved, the machine's reading says it better.
             let limit = stats.memory_limit.filter(|limit| *limit < context.machine.memory as u64)?;
             left(limit, stats.memory_working_set)
@@ -76,15 +76,11 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
     (found.capacity > 0).then_some(found)
 }
 
-fn stats(context: &Context, group: &str) -> Option<linux::cgroup::Stats> {
-    context.cgroups.as_ref()?.stats(group).ok()
-}
-
 /// What a pod has of what is short. `apart`: see [`ImageDisk`].
 pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart: bool) -> Candidate {
     let pod = handle.pod();
     let mut containers = Vec::new();
-    let group = context.tree.pod(&pod);
+    let group = context.cgroups.tree().pod(&pod);
     let used = if signal.is_disk() {
         let written = written(context, handle, Instant::now() + RANKED_WITHIN).await;
         let size = match (apart, signal.is_of_images()) {
@@ -97,13 +93,15 @@ pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart
         }
         Some(if signal.is_bytes() { size.bytes } else { size.inodes })
     } else if signal.is_memory() {
-        let of = |group: &str| stats(context, group).map(|s| s.memory_working_set);
+        let of = |group: &str| context.cgroups.stats(group).map(|s| s.memory_working_set);
         for (container, id) in spec::running(&handle.status()) {
-            containers.extend(of(&format!("{group}/{id}")).map(|used| (container.name.clone(), used)));
+            containers.extend(
+                of(&context.cgroups.container(&group, id)).map(|used| (container.name.clone(), used)),
+            );
         }
         of(&group)
     } else {
-        stats(context, &group).map(|s| s.pids)
+        context.cgroups.stats(&group).map(|s| s.pids)
     };
     Candidate { pod, used, containers }
 }

@@ -103,6 +103,7 @@ pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) ->
 pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
     let mut readiness = context.readiness.clone();
     let mut pressure = context.eviction.changes();
+    let mut shutting_down = context.shutting_down.subscribe();
     let mut identity = status::Identity::read(&context, port);
     if context.config.register_node {
         // The runtime usually answers at once, and then the node begins its life ready.
@@ -138,6 +139,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
             // A change of readiness or pressure is told at once.
             changed = readiness.changed() => if changed.is_err() { return },
             _ = pressure.changed() => {}
+            _ = shutting_down.changed() => {}
             () = tokio::time::sleep(context.config.node_status_update_frequency) => {}
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::core::v1::{
     ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use api::resource::Quantity;
 use jiff::Timestamp;
@@ -42,6 +42,7 @@ impl Identity {
     /// Reads what the machine says of itself; what it does not say stays empty.
     pub fn read(context: &Context, port: u16) -> Identity {
         let system = linux::sysinfo::system().ok();
+        let swap = linux::sysinfo::memory().ok().map(|memory| memory.swap_total).filter(|bytes| *bytes > 0);
         let info = NodeSystemInfo {
             architecture: architecture().into(),
             operating_system: "linux".into(),
@@ -53,7 +54,7 @@ impl Identity {
             container_runtime_version: "containerd://Unknown".into(),
             kubelet_version: context.config.version.clone(),
             kube_proxy_version: String::new(),
-            swap: None,
+            swap: swap.map(|bytes| NodeSwapStatus { capacity: i64::try_from(bytes).ok() }),
         };
         Identity { port, info, ..Identity::default() }
     }
@@ -151,6 +152,7 @@ fn ready(context: &Context) -> Vec<String> {
     let mut why: Vec<String> =
         [readiness.runtime, readiness.network].into_iter().filter_map(Result::err).collect();
     why.dedup();
+    why.extend(context.shutting_down.borrow().then(|| "node is shutting down".to_owned()));
     why
 }
 

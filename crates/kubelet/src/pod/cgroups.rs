@@ -1,53 +1,114 @@
 //! The control groups of pods: `kubepods`, below it one group per class, below that one per pod. Guaranteed pods
-//! lie directly in `kubepods`. Names are the cgroupfs driver's.
+//! lie directly in `kubepods`. Names are upstream's, for either cgroup driver.
 
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
 
 use super::resources::{self, Total};
 use super::spec;
+use crate::config::CgroupDriver;
 
 const PREFIX: &str = "pod";
+const SLICE: &str = ".slice";
 
-/// Where the pods of one kubelet live.
+/// Where the pods of one kubelet live. A group is a path below the cgroup root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
-    /// Of the whole tree: `/` or a group per cluster, e.g. `/corten-a`.
-    root: String,
+    /// The components of `cgroupRoot`: none, or a group per cluster, e.g. `corten-a`.
+    root: Vec<String>,
+    driver: CgroupDriver,
 }
 
 impl Tree {
-    pub fn new(root: &str) -> Tree {
-        Tree { root: root.trim_end_matches('/').to_owned() }
+    pub fn new(root: &str, driver: CgroupDriver) -> Tree {
+        Tree { root: root.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect(), driver }
     }
 
-    /// `<root>/kubepods`.
+    pub fn with_driver(&self, driver: CgroupDriver) -> Tree {
+        Tree { root: self.root.clone(), driver }
+    }
+
+    pub fn driver(&self) -> CgroupDriver {
+        self.driver
+    }
+
+    /// A slice's name repeats those of its parents, with `-` between them: `/a.slice/a-b.slice`.
+    fn path(&self, below_root: &[&str]) -> String {
+        let mut parts: Vec<&str> = self.root.iter().map(String::as_str).collect();
+        if self.driver == CgroupDriver::Cgroupfs {
+            return parts.iter().chain(below_root).flat_map(|part| ["/", *part]).collect();
+        }
+        if let Some(slice) = self.root.last().and_then(|last| last.strip_suffix(SLICE)) {
+            parts = slice.split('-').filter(|part| !part.is_empty()).collect();
+        }
+        let names: Vec<String> = parts.iter().chain(below_root).map(|part| escape(part)).collect();
+        (1..=names.len()).map(|depth| format!("/{}{SLICE}", names[..depth].join("-"))).collect()
+    }
+
+    /// The group of `cgroupRoot`; empty for the root of the hierarchy.
+    pub fn root(&self) -> String {
+        self.path(&[])
+    }
+
+    /// The group of all pods.
     pub fn kubepods(&self) -> String {
-        format!("{}/kubepods", self.root)
+        self.class("Guaranteed")
     }
 
     /// The group of a class.
     pub fn class(&self, qos_class: &str) -> String {
-        match qos_class {
-            "Guaranteed" => self.kubepods(),
-            other => format!("{}/{}", self.kubepods(), other.to_ascii_lowercase()),
-        }
+        self.path(class_components(qos_class))
     }
 
     /// The group of a pod, which its sandbox names as its parent.
     pub fn pod(&self, pod: &Pod) -> String {
-        format!("{}/{PREFIX}{}", self.class(resources::qos_class(pod)), spec::uid(pod))
+        let name = format!("{PREFIX}{}", spec::uid(pod));
+        let mut components: Vec<&str> = class_components(resources::qos_class(pod)).to_vec();
+        components.push(&name);
+        self.path(&components)
     }
 
     /// Every group that has pods below it.
     pub fn classes(&self) -> [String; 3] {
         ["Guaranteed", "Burstable", "BestEffort"].map(|c| self.class(c))
     }
+
+    /// What containerd, CRI-O and cri-dockerd name a container's group.
+    pub fn container_candidates(&self, pod_group: &str, id: &str) -> Vec<String> {
+        match self.driver {
+            CgroupDriver::Cgroupfs => ["", "crio-"].map(|prefix| format!("{pod_group}/{prefix}{id}")).into(),
+            CgroupDriver::Systemd => ["cri-containerd", "crio", "docker"]
+                .map(|prefix| format!("{pod_group}/{prefix}-{id}.scope"))
+                .into(),
+        }
+    }
+
+    /// A pod's uid as the name of its group has it.
+    pub fn escaped_uid(&self, uid: &str) -> String {
+        if self.driver == CgroupDriver::Systemd { escape(uid) } else { uid.to_owned() }
+    }
+
+    /// The [`Tree::escaped_uid`] in the name of a pod's group; `None` for any other group.
+    pub fn escaped_uid_in<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let own = match self.driver {
+            CgroupDriver::Cgroupfs => name,
+            CgroupDriver::Systemd => name.strip_suffix(SLICE)?.rsplit('-').next()?,
+        };
+        own.strip_prefix(PREFIX).filter(|uid| !uid.is_empty())
+    }
 }
 
-/// The uid in a group's name.
-pub fn uid_of(name: &str) -> Option<&str> {
-    name.strip_prefix(PREFIX).filter(|uid| !uid.is_empty())
+fn class_components(qos_class: &str) -> &'static [&'static str] {
+    match qos_class {
+        "Burstable" => &["kubepods", "burstable"],
+        "BestEffort" => &["kubepods", "besteffort"],
+        _ => &["kubepods"],
+    }
+}
+
+/// In the name of a slice, `-` separates the levels.
+fn escape(component: &str) -> String {
+    component.replace('-', "_")
 }
 
 /// A pod's own limits (upstream's `ResourceConfigForPod`).
@@ -111,11 +172,29 @@ mod tests {
     fn names_are_the_drivers() {
         let mut pod = Pod::default();
         pod.metadata.uid = Some("1-2".into());
-        assert_eq!(Tree::new("/").pod(&pod), "/kubepods/besteffort/pod1-2");
+        let tree = Tree::new("/", CgroupDriver::Cgroupfs);
+        assert_eq!(tree.pod(&pod), "/kubepods/besteffort/pod1-2");
         assert_eq!(
-            Tree::new("/corten-a/").classes(),
+            Tree::new("/corten-a/", CgroupDriver::Cgroupfs).classes(),
             ["/corten-a/kubepods", "/corten-a/kubepods/burstable", "/corten-a/kubepods/besteffort"]
         );
-        assert_eq!((uid_of("pod1-2"), uid_of("burstable"), uid_of("pod")), (Some("1-2"), None, None));
+        assert_eq!(
+            ["pod1-2", "burstable", "pod"].map(|name| tree.escaped_uid_in(name)),
+            [Some("1-2"), None, None]
+        );
+
+        let tree = tree.with_driver(CgroupDriver::Systemd);
+        let slice = "kubepods-besteffort-pod1_2.slice";
+        assert_eq!(tree.pod(&pod), format!("/kubepods.slice/kubepods-besteffort.slice/{slice}"));
+        assert_eq!(tree.escaped_uid_in(slice), Some(tree.escaped_uid("1-2").as_str()));
+        assert_eq!(tree.escaped_uid_in("kubepods-burstable.slice"), None);
+        assert_eq!(tree.container_candidates("/p.slice", "7")[0], "/p.slice/cri-containerd-7.scope");
+        for (root, expect) in [
+            ("/corten-a", "/corten_a.slice/corten_a-kubepods.slice"),
+            ("/a/b", "/a.slice/a-b.slice/a-b-kubepods.slice"),
+            ("/a.slice/a-b.slice", "/a.slice/a-b.slice/a-b-kubepods.slice"),
+        ] {
+            assert_eq!(Tree::new(root, CgroupDriver::Systemd).kubepods(), expect);
+        }
     }
 }

@@ -2,8 +2,9 @@
 //! upstream's, so that either kubelet can go on with the other's pods.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use api::core::v1::{Container, Pod};
+use api::core::v1::{Container, ContainerPort, LifecycleHandler, Pod};
 use cri::v1;
 
 use super::spec;
@@ -25,6 +26,8 @@ pub const TERMINATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// Which kubelet made a sandbox: its root directory. Several kubelets may share one runtime, and each collects
 /// only what is its own.
 pub const OWNER: &str = "corten.dev/kubelet-root";
+/// Of a sidecar: its index among the init containers.
+const SIDECAR_INDEX: &str = "corten.dev/sidecar-index";
 
 type Map = BTreeMap<String, String>;
 
@@ -76,7 +79,31 @@ pub fn container_annotations(pod: &Pod, container: &Container, restart_count: i3
     if let Some(text) = ports.and_then(|p| serde_json::to_string(p).ok()) {
         map.insert(PORTS.into(), text);
     }
+    if let Some(index) =
+        spec::init_containers(pod).iter().position(|c| c.name == container.name && spec::is_sidecar(c))
+    {
+        map.insert(SIDECAR_INDEX.into(), index.to_string());
+    }
     map
+}
+
+/// The grace period of a container's pod.
+pub fn grace_of(annotations: &Map) -> Duration {
+    let seconds = |key: &str| annotations.get(key)?.parse::<u32>().ok();
+    Duration::from_secs(seconds(DELETION_GRACE).or_else(|| seconds(TERMINATION_GRACE)).unwrap_or(30).into())
+}
+
+pub fn pre_stop_of(annotations: &Map) -> Option<LifecycleHandler> {
+    serde_json::from_str(annotations.get(PRE_STOP)?).ok()
+}
+
+pub fn ports_of(annotations: &Map) -> Option<Vec<ContainerPort>> {
+    serde_json::from_str(annotations.get(PORTS)?).ok()
+}
+
+/// Lower ranks stop first: ordinary containers, then sidecars from the last to the first.
+pub fn stop_rank(annotations: &Map) -> Option<std::cmp::Reverse<usize>> {
+    annotations.get(SIDECAR_INDEX)?.parse().ok().map(std::cmp::Reverse)
 }
 
 /// The hash by which a container is compared with its specification: upstream's 32 bit FNV-1a over a printed

@@ -50,7 +50,7 @@ pub fn page(shared: &Shared) -> String {
             pod.containers.iter().map(|c| (labels(&c.usage, Some(pod), Some(c), &c.name), c.usage.stats)),
         );
         // Upstream counts it for the sandbox, which has an image and no name in the pod. Queries select by both.
-        if let Some((first, cgroups)) = pod.containers.first().zip(context.cgroups.as_ref())
+        if let Some((first, cgroups)) = pod.containers.first().zip(context.cgroups.files())
             && let Some(pid) = cgroups.pids(&pod.usage.group).unwrap_or_default().first()
         {
             interfaces

@@ -266,7 +266,7 @@ fn configz(shared: &Shared) -> Response<Body> {
         "clusterDomain": c.cluster_domain,
         "clusterDNS": c.cluster_dns,
         "maxPods": c.max_pods,
-        "cgroupDriver": "cgroupfs",
+        "cgroupDriver": shared.context.cgroups.tree().driver().to_string(),
         "cgroupRoot": c.cgroup_root,
         "cgroupsPerQOS": c.cgroups_per_qos,
         "cpuCFSQuota": c.cpu_cfs_quota,

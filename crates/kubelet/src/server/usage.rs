@@ -68,7 +68,7 @@ pub fn read(shared: &Shared) -> Snapshot {
     let context = &shared.context;
     let mut incomplete = false;
     let mut usage = |group: String| {
-        let stats = context.cgroups.as_ref().and_then(|groups| groups.stats(&group).ok());
+        let stats = context.cgroups.stats(&group);
         incomplete |= stats.is_none();
         Usage { group, stats: stats.unwrap_or_default(), rate: None }
     };
@@ -83,7 +83,7 @@ pub fn read(shared: &Shared) -> Snapshot {
     let mut pods = Vec::new();
     for handle in shared.pods.list() {
         let (pod, status) = (handle.pod(), handle.status());
-        let parent = context.tree.pod(&pod);
+        let parent = context.cgroups.tree().pod(&pod);
         let mut containers: Vec<ContainerUsage> = spec::running(&status)
             .filter_map(|(container, id)| {
                 let running = container.state.as_ref()?.running.as_ref()?;
@@ -92,7 +92,7 @@ pub fn read(shared: &Shared) -> Snapshot {
                     id: id.to_owned(),
                     image: container.image.clone(),
                     started: running.started_at.as_ref().map(|at| at.0),
-                    usage: usage(format!("{parent}/{id}")),
+                    usage: usage(context.cgroups.container(&parent, id)),
                 })
             })
             .collect();

@@ -78,7 +78,7 @@ fn mount_tmpfs(path: &Path, size: Option<u64>) -> linux::Result<bool> {
     if linux::mount::is_mount_point(path)? {
         return Ok(false);
     }
-    linux::mount::tmpfs(path, size, 0o1777).map(|()| true)
+    linux::mount::tmpfs_noswap(path, size, 0o1777).map(|()| true)
 }
 
 /// Checks what a hostPath volume says it is, and makes it where it says so.

@@ -24,7 +24,11 @@ impl Worker {
             return Ok(());
         }
         let context = self.context.clone();
-        match admission::standing(pod, !observed.sandboxes.is_empty()) {
+        let standing = admission::standing(pod, !observed.sandboxes.is_empty());
+        if standing != Standing::Apart {
+            self.admit_during_shutdown(pod, standing == Standing::New)?;
+        }
+        match standing {
             Standing::Apart => {}
             Standing::Taken => {
                 context.allocations.keep(pod);
@@ -92,7 +96,7 @@ impl Worker {
         Ok(refusal::of(pod, &node))
     }
 
-    fn reject(&mut self, pod: &Pod, reason: &str, message: &str) {
+    pub(super) fn reject(&mut self, pod: &Pod, reason: &str, message: &str) {
         self.context.events.pod(pod, true, reason, message);
         self.verdict =
             Some(Verdict { reason: reason.into(), message: format!("Pod was rejected: {message}") });

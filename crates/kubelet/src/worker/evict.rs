@@ -9,6 +9,7 @@ use super::{Desired, Handle, Worker};
 use crate::eviction::REASON;
 use crate::pod::spec;
 use crate::pod::status::{DISRUPTION_TARGET, Verdict};
+use crate::shutdown;
 
 /// An API that says nothing does not keep the disk full.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
@@ -35,9 +36,14 @@ impl Worker {
     }
 
     /// The condition comes with the last phase: a Job's rules for failures look at both.
-    pub(super) fn mark_eviction(&self, status: &mut PodStatus) {
-        let condition = self.desired.borrow().evicted.as_ref().and_then(|notice| notice.condition.clone());
-        if let Some(condition) = condition.filter(|_| is_evicted(status)) {
+    pub(super) fn mark_disruption(&self, status: &mut PodStatus) {
+        let desired = self.desired.borrow();
+        let condition = match status.reason.as_deref().filter(|_| status.phase.as_deref() == Some("Failed")) {
+            Some(REASON) => desired.evicted.as_ref().and_then(|notice| notice.condition.clone()),
+            Some(shutdown::REASON) => desired.shutdown.as_ref().and_then(|order| order.disruption.clone()),
+            _ => None,
+        };
+        if let Some(condition) = condition {
             let all = status.conditions.get_or_insert_default();
             all.retain(|c| c.type_ != DISRUPTION_TARGET);
             all.push(condition);

@@ -10,6 +10,7 @@ mod evict;
 mod readiness;
 mod resize;
 mod sandbox;
+mod shutdown;
 mod start;
 mod stop;
 mod volumes;
@@ -31,6 +32,7 @@ use crate::pod::backoff::Backoff;
 use crate::pod::observed::Observed;
 use crate::pod::status::{self, Reasons, Verdict};
 use crate::pod::{plan, resize::Resizing, restart_all, spec};
+use crate::shutdown::ShutdownOrder;
 use write::Writer;
 
 /// A sync that failed is repeated after this time.
@@ -46,6 +48,7 @@ pub struct Desired {
     /// Its source does not have it any more.
     pub removed: bool,
     pub evicted: Option<Arc<Notice>>,
+    pub shutdown: Option<Arc<ShutdownOrder>>,
 }
 
 impl Desired {
@@ -56,7 +59,9 @@ impl Desired {
     /// Seconds until SIGKILL.
     fn grace(&self) -> i64 {
         // A pod deleted by force is still given what it asks for, unless the deletion said otherwise.
-        spec::grace_seconds(&self.pod).min(self.evicted.as_ref().map_or(i64::MAX, |notice| notice.grace))
+        spec::grace_seconds(&self.pod)
+            .min(self.evicted.as_ref().map_or(i64::MAX, |notice| notice.grace))
+            .min(self.shutdown.as_ref().map_or(i64::MAX, |order| order.grace))
     }
 }
 
@@ -137,7 +142,7 @@ pub struct Worker {
 
 /// Starts a worker; `done` is called when nothing is left of the pod.
 pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 'static) -> Handle {
-    let desired = Desired { pod: pod.clone(), removed: false, evicted: None };
+    let desired = Desired { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
     let (sender, receiver) = watch::channel(desired);
     let wake = Arc::new(Notify::new());
     let shown = Arc::new(Mutex::new(spec::status(&pod).clone()));
@@ -185,11 +190,15 @@ impl Worker {
             readiness.mark_unchanged();
             let desired = self.desired.borrow_and_update().clone();
             self.heed_eviction(&desired);
+            self.heed_shutdown(&desired);
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
                 self.stage = Stage::Terminating;
             }
             let step = match self.stage {
-                Stage::Running => self.sync(&desired).await,
+                Stage::Running => match &desired.shutdown {
+                    Some(order) => self.suspend(&desired, order).await,
+                    None => self.sync(&desired).await,
+                },
                 Stage::Terminating => self.terminate(&desired).await,
                 Stage::Terminated => self.finish(&desired).await,
             };
@@ -215,7 +224,12 @@ impl Worker {
 
     /// Looks at the pod in the runtime.
     async fn observe(&self, pod: &Pod) -> Result<Observed, Step> {
-        self.context.runtime.observe(spec::uid(pod)).await.map_err(|error| {
+        let runtime = &self.context.runtime;
+        let observed = async {
+            self.context.cgroups.confirm_driver(&runtime.client).await?;
+            runtime.observe(spec::uid(pod)).await
+        };
+        observed.await.map_err(|error| {
             tracing::warn!(pod = spec::full(pod), "looking at the pod: {error}");
             Step::Wait(RETRY)
         })
@@ -239,7 +253,7 @@ impl Worker {
             now: self.context.clock.now(),
         });
         let mut shown = status::shown(pod, &old, &new, observed);
-        self.mark_eviction(&mut shown);
+        self.mark_disruption(&mut shown);
         if spec::is_terminal(shown.phase.as_deref()) {
             // Before the scheduler can hear of it, and send the next pod.
             self.context.allocations.release(spec::uid(pod));
@@ -303,7 +317,7 @@ impl Worker {
         let (mut desired, making) = (self.desired.clone(), self.making.clone());
         // Deletion waits for the runtime, but not for an image or a hook.
         let ended = async {
-            drop(desired.wait_for(Desired::is_ending).await);
+            drop(desired.wait_for(|desired| desired.is_ending() || desired.shutdown.is_some()).await);
             drop(making.lock().await);
         };
         let acted = tokio::select! {

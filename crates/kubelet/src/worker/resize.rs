@@ -76,13 +76,10 @@ impl Worker {
         let context = self.context.clone();
         let Some(resizing) = &mut self.resizing else { return Ok(()) };
         let cpu_limits = context.config.cpu_cfs_quota;
-        let group = context.tree.pod(pod);
-        let set = |total| match &context.cgroups {
-            Some(all) => all.set(&group, &cgroups::resized(total, cpu_limits)).map_err(|e| e.chain()),
-            None => Ok(()),
-        };
+        let manager = &context.cgroups;
+        let group = manager.tree().pod(pod);
         let check = |whose: &str, group: &str, limit: Option<i64>| {
-            let usage = limit.and_then(|_| context.cgroups.as_ref()?.stats(group).ok());
+            let usage = limit.and_then(|_| manager.stats(group));
             limit
                 .zip(usage)
                 .map_or(Ok(()), |(limit, stats)| resize::check_memory(whose, limit, stats.memory_usage))
@@ -90,23 +87,24 @@ impl Worker {
         let to = resources::total(pod);
         let from = resizing.group.unwrap_or(to);
         let meanwhile = cgroups::widest(from, to);
-        set(meanwhile)?;
+        manager.set(&group, &cgroups::resized(meanwhile, cpu_limits)).await?;
         resizing.group = Some(meanwhile);
         let less =
             resize::lowered(from.memory_limit.unwrap_or_default(), to.memory_limit.unwrap_or_default());
         check("pod", &group, less)?;
         for update in updates {
             let whose = format!("container {:?}", update.name);
-            check(&whose, &format!("{group}/{}", update.id), update.less_memory)?;
+            check(&whose, &manager.container(&group, &update.id), update.less_memory)?;
         }
         for update in updates {
             let Some(container) = spec::container(pod, &update.name) else { continue };
-            let limits = container::linux_resources(pod, &container, cpu_limits, context.machine.memory);
+            let mut limits = container::linux_resources(pod, &container, cpu_limits, context.machine.memory);
+            context.fit_resources(pod, &container, &mut limits);
             let client = &context.runtime.client;
             client.update_container_resources(&update.id, limits).await.map_err(|e| describe(&e))?;
             resizing.note(pod, &container);
         }
-        set(to)?;
+        manager.set(&group, &cgroups::resized(to, cpu_limits)).await?;
         resizing.note_pod(pod);
         Ok(())
     }

@@ -331,9 +331,11 @@ impl Worker {
         fs::create_dir_all(context.log_dir(pod).join(&container.name))
             .map_err(|e| format!("making the log directory: {e}"))?;
         let image_user = context.runtime.image_user(&image_ref).await.map_err(|e| describe(&e))?;
-        let memory_group =
-            context.cgroups.as_ref().and_then(|all| all.directory("memory", &context.tree.pod(pod)).ok());
-        container::config(
+        let memory_group = context
+            .cgroups
+            .files()
+            .and_then(|all| all.directory("memory", &context.cgroups.tree().pod(pod)).ok());
+        let mut config = container::config(
             pod,
             container,
             &container::Input {
@@ -354,7 +356,18 @@ impl Worker {
                 },
                 target,
             },
-        )
+        )?;
+        for name in ["cpu", "memory"] {
+            if !context.cgroups.has_controller(name) && resources::limit_in(pod, container, name) > 0 {
+                let message =
+                    format!("The {name} limit is not enforced: the node lacks that cgroup controller");
+                context.events.container(pod, &container.name, true, "LimitNotEnforced", &message);
+            }
+        }
+        if let Some(limits) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
+            context.fit_resources(pod, container, limits);
+        }
+        Ok(config)
     }
 
     fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<v1::PodSandboxConfig, String> {
@@ -369,7 +382,7 @@ impl Worker {
             pod,
             &sandbox::Input {
                 attempt,
-                cgroup_parent: if context.cgroups.is_some() { context.tree.pod(pod) } else { String::new() },
+                cgroup_parent: context.cgroups.sandbox_parent(pod),
                 dns,
                 cluster_domain: context.config.cluster_domain.clone(),
                 log_directory: context.log_dir(pod).to_string_lossy().into_owned(),
@@ -381,20 +394,14 @@ impl Worker {
     /// Control groups, directories and volumes; done again at each look, it brings files up to date.
     async fn prepare(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<(), String> {
         let context = self.context.clone();
-        if let Some(cgroups) = &context.cgroups {
-            let group = context.tree.pod(pod);
-            if !cgroups.exists(&group) {
-                let limits = cgroups::pod_resources(pod, context.config.cpu_cfs_quota);
-                let class = context.tree.class(resources::qos_class(pod));
-                let made = cgroups
-                    .create(&class, &linux::cgroup::Resources::default())
-                    .and_then(|()| cgroups.create(&group, &limits));
-                made.map_err(|e| {
-                    let message = format!("unable to ensure pod container exists: {}", e.chain());
-                    context.events.pod(pod, true, "FailedCreatePodContainer", &message);
-                    message
-                })?;
-            }
+        let group = context.cgroups.tree().pod(pod);
+        if context.cgroups.files().is_some_and(|files| !files.exists(&group)) {
+            let limits = cgroups::pod_resources(pod, context.config.cpu_cfs_quota);
+            context.cgroups.create(&group, &limits).await.map_err(|error| {
+                let message = format!("unable to ensure pod container exists: {error}");
+                context.events.pod(pod, true, "FailedCreatePodContainer", &message);
+                message
+            })?;
         }
         let dir = context.pod_dir(spec::uid(pod));
         for part in ["volumes", "containers"] {

@@ -115,9 +115,9 @@ impl Worker {
         join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
         self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
         self.stop_sandboxes(observed, |sandbox| sandbox.ready).await?;
-        if let Some(cgroups) = self.context.cgroups.as_ref().filter(|_| !observed.sandboxes.is_empty()) {
+        if !observed.sandboxes.is_empty() {
             // The runtime takes the processes of a shim that was killed for dead. They would run beside their successors.
-            let _ = cgroups.kill(&self.context.tree.pod(pod));
+            self.context.cgroups.kill(&self.context.cgroups.tree().pod(pod));
         }
         Ok(())
     }
@@ -200,6 +200,9 @@ impl Worker {
             // A store that was put back to a snapshot has forgotten the end, and nothing else would tell it again.
             self.writer.write(self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone());
         }
+        if let Some(order) = &desired.shutdown {
+            self.confirm_stopped(order).await;
+        }
         if !self.cleaned {
             if let Err(error) = self.clean(&pod).await {
                 tracing::warn!(pod = spec::full(&pod), "cleaning up: {error}");
@@ -257,12 +260,7 @@ impl Worker {
         for part in ["volume-subpaths", "volumes"] {
             self.teardown(dir.join(part)).await?;
         }
-        if let Some(cgroups) = &self.context.cgroups {
-            let group = self.context.tree.pod(pod);
-            let _ = cgroups.kill(&group);
-            cgroups.remove(&group).map_err(|e| e.chain())?;
-        }
-        Ok(())
+        self.context.cgroups.remove(&self.context.cgroups.tree().pod(pod)).await
     }
 
     /// What is left of a pod in the runtime and on disk.

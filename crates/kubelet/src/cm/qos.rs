@@ -1,0 +1,78 @@
+//! The groups above those of pods: `kubepods` with the node's allocatable resources, and one per QoS class.
+
+use std::sync::Arc;
+
+use api::core::v1::Pod;
+use linux::cgroup::Resources;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Signal;
+use crate::context::Context;
+use crate::node;
+use crate::pod::{cgroups, resources, spec};
+use crate::pods::Pods;
+
+/// Creates the groups and keeps the CPU weight of burstable pods current, until `stop`.
+pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
+    if context.cgroups.files().is_some() {
+        stop.run_until_cancelled(maintain(&context, &pods)).await;
+    }
+}
+
+async fn maintain(context: &Context, pods: &Pods) {
+    if context.readiness.clone().wait_for(|ready| ready.runtime.is_ok()).await.is_err() {
+        return;
+    }
+    let mut has_failed = false;
+    // Version 1 refuses a memory limit below what pods use, so a larger reservation has to wait for them.
+    while let Err(error) = create(context).await {
+        if !std::mem::replace(&mut has_failed, true) {
+            tracing::error!("creating the cgroups of pods; this is retried: {error}");
+        }
+        tokio::time::sleep(context.config.eviction.period).await;
+    }
+    if has_failed {
+        tracing::info!("the cgroups of pods have their limits now");
+    }
+    let mut applied = None;
+    loop {
+        let shares = burstable_shares(pods);
+        if applied != Some(shares) {
+            let limits = Resources { cpu_shares: Some(shares), ..Resources::default() };
+            let set = context.cgroups.set(&context.cgroups.tree().class("Burstable"), &limits).await;
+            let set =
+                set.inspect_err(|error| tracing::debug!("setting the weight of burstable pods: {error}"));
+            applied = set.ok().map(|()| shares);
+        }
+        pods.changed.notified().await;
+    }
+}
+
+async fn create(context: &Context) -> Result<(), String> {
+    let manager = &context.cgroups;
+    manager.confirm_driver(&context.runtime.client).await.map_err(|e| e.to_string())?;
+    let [cpu, memory, _] = context.allocatable;
+    // Between allocatable and this limit, pods are evicted before the kernel kills any.
+    let memory = memory + context.config.eviction.held(Signal::Memory, context.machine.memory);
+    let tasks = linux::sysinfo::most_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));
+    let all = Resources {
+        cpu_shares: Some(resources::shares(cpu)),
+        memory_limit: Some(memory),
+        // An earlier start may have left a limit.
+        pids_limit: tasks.or(Some(-1)),
+        ..Resources::default()
+    };
+    manager.create(&manager.tree().kubepods(), &all).await?;
+    for class in ["Burstable", "BestEffort"] {
+        let least = Resources { cpu_shares: Some(resources::shares(0)), ..Resources::default() };
+        manager.create(&manager.tree().class(class), &least).await?;
+    }
+    Ok(())
+}
+
+/// What burstable pods request together.
+fn burstable_shares(pods: &Pods) -> u64 {
+    let all: Vec<Arc<Pod>> = pods.list().iter().map(|handle| handle.pod()).collect();
+    let active = all.iter().filter(|pod| !spec::is_terminal(spec::status(pod).phase.as_deref()));
+    cgroups::class_shares("Burstable", active.map(|pod| &**pod))
+}

@@ -1,0 +1,106 @@
+//! The driver `systemd`: a group is the path of a slice, and its last component is the unit's name.
+
+use linux::cgroup::{Cgroups, Resources, Version, weight_of_shares};
+use systemd::{Manager, SliceLimit};
+
+use crate::pod::resources::CPU_PERIOD;
+
+const MICROSECONDS: u64 = 1_000_000;
+
+fn unit(group: &str) -> &str {
+    group.rsplit('/').next().unwrap_or(group)
+}
+
+pub async fn create(files: &Cgroups, group: &str, resources: &Resources) -> Result<(), String> {
+    let resources = round_quota(resources);
+    let started = async {
+        let manager = Manager::connect().await?;
+        // systemd would add missing parents by itself, but not as transient units: their limits would outlive them.
+        let parents = group.match_indices('/').skip(1).map(|(end, _)| &group[..end]);
+        for parent in parents.filter(|parent| !files.exists(parent)).collect::<Vec<_>>() {
+            manager.start_slice(unit(parent), &[]).await?;
+        }
+        manager.start_slice(unit(group), &limits(files.version(), &resources)).await
+    };
+    started.await.map_err(|e| e.to_string())?;
+    // With version 1 there are hierarchies that systemd does not manage.
+    files.create(group, &resources).map_err(|e| e.chain())
+}
+
+pub async fn set(files: &Cgroups, group: &str, resources: &Resources) -> Result<(), String> {
+    if !files.exists(group) {
+        return Err(format!("the cgroup {group} does not exist"));
+    }
+    let resources = round_quota(resources);
+    let manager = Manager::connect().await.map_err(|e| e.to_string())?;
+    manager.set_limits(unit(group), &limits(files.version(), &resources)).await.map_err(|e| e.to_string())?;
+    // systemd does not report a value that the kernel refuses.
+    files.set(group, &resources).map_err(|e| e.chain())
+}
+
+pub async fn stop(group: &str) -> systemd::Result<()> {
+    Manager::connect().await?.stop_slice(unit(group)).await
+}
+
+/// systemd stores a quota in whole percent of a CPU. runc rounds those of containers up, and version 1 refuses a
+/// child more than its parent has.
+fn round_quota(resources: &Resources) -> Resources {
+    let percent = (resources.cpu_period_us.unwrap_or(CPU_PERIOD) / 100).max(1);
+    let round = |quota: i64| match u64::try_from(quota) {
+        Ok(quota) => i64::try_from(quota.next_multiple_of(percent)).unwrap_or(i64::MAX),
+        Err(_) => quota,
+    };
+    Resources { cpu_quota_us: resources.cpu_quota_us.map(round), ..*resources }
+}
+
+/// The period is left out: the kubelet's is systemd's default.
+fn limits(version: Version, resources: &Resources) -> Vec<SliceLimit> {
+    let limit = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
+    let period = resources.cpu_period_us.unwrap_or(CPU_PERIOD);
+    let per_second = |quota: i64| match u64::try_from(quota) {
+        Ok(quota @ 1..) => quota.checked_mul(MICROSECONDS).map_or(u64::MAX, |total| total / period),
+        _ => u64::MAX,
+    };
+    let (weight, memory) = match version {
+        Version::V1 => (("CPUShares", resources.cpu_shares), "MemoryLimit"),
+        Version::V2 => (("CPUWeight", resources.cpu_shares.map(weight_of_shares)), "MemoryMax"),
+    };
+    let all = [
+        weight,
+        ("CPUQuotaPerSecUSec", resources.cpu_quota_us.map(per_second)),
+        (memory, resources.memory_limit.map(limit)),
+        ("TasksMax", resources.pids_limit.map(limit)),
+    ];
+    all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_have_systemds_names_and_units() {
+        let given = Resources {
+            cpu_shares: Some(1024),
+            cpu_quota_us: Some(1_500),
+            memory_limit: Some(4096),
+            ..Resources::default()
+        };
+        let given = round_quota(&given);
+        assert_eq!(given.cpu_quota_us, Some(2_000));
+        let quota = ("CPUQuotaPerSecUSec", 20_000);
+        assert_eq!(limits(Version::V2, &given), [("CPUWeight", 39), quota, ("MemoryMax", 4096)]);
+        assert_eq!(limits(Version::V1, &given), [("CPUShares", 1024), quota, ("MemoryLimit", 4096)]);
+
+        let unlimited = Some(-1);
+        let none = Resources {
+            cpu_quota_us: unlimited,
+            memory_limit: unlimited,
+            pids_limit: unlimited,
+            ..Resources::default()
+        };
+        let expect = ["CPUQuotaPerSecUSec", "MemoryMax", "TasksMax"].map(|name| (name, u64::MAX));
+        assert_eq!(limits(Version::V2, &round_quota(&none)), expect);
+        assert_eq!(limits(Version::V2, &Resources::default()), []);
+    }
+}

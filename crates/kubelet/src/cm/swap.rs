@@ -1,0 +1,73 @@
+//! How much swap a container may use (KEP-2400).
+
+use api::core::v1::{Container, Pod};
+use cri::v1::LinuxContainerResources;
+use linux::cgroup::Version;
+
+use crate::pod::{resources, spec};
+
+/// `memorySwap.swapBehavior`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SwapBehavior {
+    #[default]
+    NoSwap,
+    /// Containers of burstable pods get the share of the swap that they request of the memory.
+    LimitedSwap,
+}
+
+/// Bytes of swap for a container, on a node with `memory` and `swap` bytes.
+pub fn allowance(behavior: SwapBehavior, pod: &Pod, container: &Container, memory: i64, swap: u64) -> u64 {
+    let request = resources::request(container, "memory");
+    let may_swap = behavior == SwapBehavior::LimitedSwap
+        && resources::qos_class(pod) == "Burstable"
+        && !spec::is_critical(pod)
+        && request != resources::limit(container, "memory")
+        && (1..=memory).contains(&request);
+    if !may_swap {
+        return 0;
+    }
+    u64::try_from(i128::from(swap) * i128::from(request) / i128::from(memory)).unwrap_or_default()
+}
+
+/// Version 1 limits only memory and swap together, so there a container without a memory limit may swap.
+pub fn restrict(resources: &mut LinuxContainerResources, version: Version, allowance: u64) {
+    match version {
+        Version::V1 => resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes,
+        Version::V2 => drop(resources.unified.insert("memory.swap.max".into(), allowance.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::json;
+
+    #[test]
+    fn only_burstable_containers_with_headroom_swap() {
+        use SwapBehavior::{LimitedSwap, NoSwap};
+        for (behavior, priority, resources, expect) in [
+            (LimitedSwap, 0, json!({"requests": {"memory": "250"}}), 100),
+            (LimitedSwap, 0, json!({"requests": {"memory": "250"}, "limits": {"memory": "500"}}), 100),
+            (NoSwap, 0, json!({"requests": {"memory": "250"}}), 0),
+            (LimitedSwap, spec::CRITICAL, json!({"requests": {"memory": "250"}}), 0),
+            (LimitedSwap, 0, json!({"requests": {"memory": "250"}, "limits": {"memory": "250"}}), 0),
+            (LimitedSwap, 0, json!({"requests": {"memory": "1001"}}), 0),
+            (LimitedSwap, 0, json!({"requests": {"cpu": "1"}}), 0),
+            (LimitedSwap, 0, json!({}), 0),
+        ] {
+            let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
+            let pod: Pod = tree::from_value(json!({"metadata": {}, "spec": spec})).expect("a pod");
+            let container = &spec::spec(&pod).containers[0];
+            assert_eq!(allowance(behavior, &pod, container, 1000, 400), expect, "{container:?}");
+        }
+    }
+
+    #[test]
+    fn each_version_has_its_setting() {
+        let mut limits = LinuxContainerResources { memory_limit_in_bytes: 9, ..Default::default() };
+        restrict(&mut limits, Version::V2, 0);
+        assert_eq!((limits.unified["memory.swap.max"].as_str(), limits.memory_swap_limit_in_bytes), ("0", 0));
+        restrict(&mut limits, Version::V1, 5);
+        assert_eq!(limits.memory_swap_limit_in_bytes, 9);
+    }
+}
