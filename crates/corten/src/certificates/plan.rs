@@ -23,7 +23,7 @@ pub enum Due {
     Early,
     /// It lives longer than certificates are to live now.
     Long,
-    /// It lacks a name or an address that is wanted now.
+    /// Its names and addresses are not those that are wanted now.
     Names,
 }
 
@@ -104,9 +104,12 @@ pub fn due(pem: Option<&str>, signed: bool, subject: &Subject, validity: i64, no
     if life(&facts) > validity {
         return Some(Due::Long);
     }
-    let named = subject.names.iter().all(|name| facts.names.contains(name))
-        && subject.addresses.iter().all(|address| facts.addresses.contains(address));
+    let named = same(&subject.names, &facts.names) && same(&subject.addresses, &facts.addresses);
     (!named).then_some(Due::Names)
+}
+
+fn same<T: PartialEq>(some: &[T], others: &[T]) -> bool {
+    some.iter().all(|one| others.contains(one)) && others.iter().all(|other| some.contains(other))
 }
 
 /// Less than a third of the life of the certificate is left.
@@ -184,6 +187,8 @@ mod tests {
         assert_eq!(due(pem, true, &subject, YEAR - 1, at(0)), Some(Due::Long));
         subject.addresses.push("192.0.2.7".parse().unwrap());
         assert_eq!(due(pem, true, &subject, YEAR, at(0)), Some(Due::Names));
+        let without_names = Subject::server("kube-apiserver", vec![], vec![]);
+        assert_eq!(due(pem, true, &without_names, YEAR, at(0)), Some(Due::Names));
         // One that lives for seconds is renewed in time as well, whatever it was backdated by.
         let brief = authority.sign_for(&Subject::client("a", &[]), at(0), 30).unwrap();
         let after = |seconds| {

@@ -156,6 +156,16 @@ pub fn signed_by(certificate: &str, authority: &str) -> bool {
 
 /// Writes a whole file or nothing: under another name first, synced, then renamed.
 pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+    write_file_with(path, bytes, mode, |_| Ok(()))
+}
+
+/// As [`write_file`]. `prepare` gets the open file before it has its name, to set its owner or mode.
+pub fn write_file_with(
+    path: &Path,
+    bytes: &[u8],
+    mode: u32,
+    prepare: impl FnOnce(&std::fs::File) -> std::io::Result<()>,
+) -> Result<()> {
     let write = || -> std::io::Result<()> {
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
@@ -165,6 +175,7 @@ pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         let mut file =
             std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(bytes)?;
+        prepare(&file)?;
         file.sync_all()?;
         etcd::disk::rename_durably(&temporary, path)
     };

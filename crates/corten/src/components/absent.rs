@@ -7,6 +7,8 @@ use apimachinery::time::parse_duration;
 use apiserver::server::features::{Gates, boolean};
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
+use super::warnings::warn;
+
 pub enum Rule {
     /// Unless the value is empty, this is why not.
     Refused(&'static str),
@@ -59,6 +61,7 @@ pub const EMULATION: &str = "no older version is emulated";
 pub const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
 pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not built";
 const PROFILING: &str = "profiling is not built";
+const PULL_RATE: &str = "image pulls are not rate-limited";
 const CLOUD: &str = "a cloud has a controller manager of its own";
 
 const OF_BOTH: Rules = &[
@@ -85,7 +88,22 @@ const OF_CONTROLLERS: Rules = &[
 ];
 
 const OF_KUBELET: Rules = &[
+    ("authentication-token-webhook", Only(&["true"], "tokens are always checked with the API server")),
+    ("cloud-provider", Only(&[""], "cloud providers are not supported")),
+    ("cpu-manager-policy", Only(&["none"], "the CPU manager is not supported")),
+    ("enforce-node-allocatable", Only(&["pods"], "only the cgroup of all pods gets limits")),
+    ("event-burst", Idle(Integer, RATES)),
+    ("event-qps", IdleUnless(Integer, &["0"], RATES)),
+    ("kube-api-burst", Idle(Integer, RATES)),
+    ("kube-api-qps", Idle(Integer, RATES)),
+    ("make-iptables-util-chains", IdleUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
+    ("registry-burst", Idle(Integer, PULL_RATE)),
+    ("registry-qps", IdleUnless(Integer, &["0"], PULL_RATE)),
     ("runtime-cgroups", Idle(Text, "what the runtime itself uses is not measured")),
+    (
+        "streaming-connection-idle-timeout",
+        Idle(Duration, "the kubelet does not close idle streams, as upstream"),
+    ),
     ("volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
 ];
 
@@ -123,18 +141,18 @@ pub struct Absent<T> {
 }
 
 impl<T> Absent<T> {
-    /// Says so in the log.
+    /// Warns of each.
     pub fn note(&self) {
         for (flag, why) in &self.idle {
-            tracing::warn!("--{flag} has no effect: {why}");
+            warn(format!("--{flag} has no effect: {why}"));
         }
     }
 }
 
-/// Says in the log which gates have no effect.
+/// Warns of the gates that have no effect.
 pub fn note_gates(gates: &Gates) {
     for name in gates.idle() {
-        tracing::warn!("the feature gate {name} has no effect: the store itself is the watch cache");
+        warn(format!("the feature gate {name} has no effect: the store itself is the watch cache"));
     }
 }
 

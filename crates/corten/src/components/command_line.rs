@@ -24,9 +24,11 @@ const MEANT_EMPTY: &[&str] = &[
     "eviction-minimum-reclaim",
     "eviction-soft",
     "eviction-soft-grace-period",
+    "kube-reserved",
     "provider-id",
     "register-with-taints",
     "resolv-conf",
+    "system-reserved",
     "tls-min-version",
 ];
 

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use tree::Value;
 
 use super::absent::RATES;
+use super::warnings::warn;
 
 /// Decodes a file of this version and kind. `unbuilt` are upstream's other fields: tools write them without a value
 /// (`null`, `""`, `0s`, objects of nothing else), which asks for nothing; with a value they are an error, as every
@@ -50,7 +51,7 @@ pub fn decode_with<T: DeserializeOwned>(
     }
     for (field, why) in idle {
         if object.remove(*field).as_ref().is_some_and(asks) {
-            tracing::warn!("{field} has no effect: {why}");
+            warn(format!("{field} has no effect: {why}"));
         }
     }
     tree::from_value(value).context("decoding it")
@@ -95,7 +96,7 @@ impl ClientConnection {
             bail!("clientConnection.burst: Invalid value: {}: must be non-negative", self.burst);
         }
         if self.qps != 0.0 || self.burst != 0 {
-            tracing::warn!("clientConnection: qps and burst have no effect: {RATES}");
+            warn(format!("clientConnection: qps and burst have no effect: {RATES}"));
         }
         Ok(())
     }

@@ -19,8 +19,17 @@ impl Given {
         !ids.any(|id| id == field && self.0.value_source(id) == Some(ValueSource::CommandLine))
     }
 
+    /// As [`Given::by_name`], without the flags that were not given.
+    pub fn on_command_line<F: Args>(&self) -> BTreeMap<String, String> {
+        self.shown::<F>(|flag| !self.lacks(flag.get_id().as_str()))
+    }
+
     /// The flags of `F` by name, with their defaults. Lists are in brackets, as Go prints them.
     pub fn by_name<F: Args>(&self) -> BTreeMap<String, String> {
+        self.shown::<F>(|_| true)
+    }
+
+    fn shown<F: Args>(&self, is_wanted: impl Fn(&Arg) -> bool) -> BTreeMap<String, String> {
         let shown = |flag: &Arg| {
             let values = self.0.get_raw(flag.get_id().as_str()).into_iter().flatten();
             let text = values.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(",");
@@ -32,7 +41,11 @@ impl Given {
             };
             Some((flag.get_long()?.to_owned(), text))
         };
-        F::augment_args(Command::new("")).get_arguments().filter_map(shown).collect()
+        F::augment_args(Command::new(""))
+            .get_arguments()
+            .filter(|flag| is_wanted(flag))
+            .filter_map(shown)
+            .collect()
     }
 }
 

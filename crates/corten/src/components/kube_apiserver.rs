@@ -1,5 +1,7 @@
 //! `corten kube-apiserver`: the API server over a store of its own.
 
+pub mod embedded;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -7,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use apiserver::authentication::request_header;
 use apiserver::authorization::{Asked, Mode};
 use apiserver::connection::egress::{self, Egress};
 use apiserver::metrics::{Metrics, Reloads};
@@ -159,6 +162,15 @@ struct AuthenticationFlags {
 }
 
 impl AuthenticationFlags {
+    /// The longest life of a token in seconds, if there is a limit.
+    fn longest_token(&self) -> Result<Option<i64>> {
+        let longest = self.service_account_max_token_expiration.as_secs();
+        if longest != 0 && !(3600..=1 << 32).contains(&longest) {
+            bail!("--service-account-max-token-expiration must be set to a value longer or equal to 1 hour");
+        }
+        Ok((longest != 0).then_some(longest as i64))
+    }
+
     /// Whom tokens must be for.
     fn audiences(&self) -> Vec<String> {
         if self.api_audiences.is_empty() {
@@ -303,19 +315,17 @@ async fn serve(
         config.egress = egress;
         config.auditor = auditor.clone();
         config.flags = given.by_name::<Flags>();
-        tune(flags, &shown, config)
+        config.aggregator.identity = shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _);
+        tune(flags, config)
     })?;
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
     follow_authentication(flags, believed, &server, shutdown.clone());
-    let serving = api_server::start_with(server, address, certificates, &agreement).await?;
+    let serving = api_server::start(server, address, certificates, &agreement, auditor).await?;
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
     serving.stop_after(flags.load.shutdown_delay_duration).await;
-    if let Some(auditor) = auditor {
-        auditor.finish().await;
-    }
     Ok(())
 }
 
@@ -349,10 +359,20 @@ fn watched(
             Ok(server.authenticator.trust_proxies_of(texts.concat().as_bytes())?)
         }));
     }
-    if let (_, Some(file)) = who.access.files() {
-        // What the store is followed for must stay.
-        let modes: Vec<Mode> = server.authorizer.modes();
-        all.push(configuration(file, server, |metrics| &metrics.authorization_config, move |server, text| {
+    all.extend(watched_authorization(flags, server));
+    all
+}
+
+/// Follows `--authorization-config`.
+fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<Watched> {
+    let file = flags.authentication.access.files().1?;
+    // What the store is followed for must stay.
+    let modes: Vec<Mode> = server.authorizer.modes();
+    Some(configuration(
+        file,
+        server,
+        |metrics| &metrics.authorization_config,
+        move |server, text| {
             let asked = kube_apiserver_access::asked(text, &modes, &server.settings.egress.control_plane)?;
             let added = asked.iter().find_map(|one| match one {
                 Asked::Mode(mode) if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) => {
@@ -368,9 +388,8 @@ fn watched(
             }
             server.authorizer.reconfigure(asked);
             Ok(())
-        }));
-    }
-    all
+        },
+    ))
 }
 
 /// Follows `--authentication-config`. The old one stays until every issuer of the new one has given its keys: a wrong
@@ -433,8 +452,8 @@ fn egress_of(flags: &Flags) -> Result<Egress> {
     egress::read(&read(file)?, &open).map_err(anyhow::Error::msg)
 }
 
-/// What only this program can set.
-fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
+/// Applies the flags that are not in [`api_server::Options`].
+fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     super::absent::note_gates(&gates);
@@ -447,11 +466,8 @@ fn tune(flags: &Flags, shown: &Shown, config: &mut Config) -> Result<()> {
         bail!("--coordinated-leadership-*: {fault}");
     }
     config.admission = flags.admission.chain()?;
-    config.aggregator = apiserver::aggregator::Config {
-        identity: shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _),
-        to_endpoints: flags.enable_aggregator_routing,
-        forwards_redirects: !flags.aggregator_reject_forwarding_redirect,
-    };
+    config.aggregator.to_endpoints = flags.enable_aggregator_routing;
+    config.aggregator.forwards_redirects = !flags.aggregator_reject_forwarding_redirect;
     config.authorization = flags.authentication.access.asked(&config.egress.control_plane)?;
     config.allow_privileged = flags.allow_privileged;
     config.headers =
@@ -526,10 +542,6 @@ async fn options(
     world: &World,
 ) -> Result<api_server::Options> {
     let who = &flags.authentication;
-    let longest = who.service_account_max_token_expiration.as_secs();
-    if longest != 0 && !(3600..=1 << 32).contains(&longest) {
-        bail!("--service-account-max-token-expiration must be set to a value longer or equal to 1 hour");
-    }
     let (client_authority, request_header) =
         (who.client_ca_file.as_deref().map(read).transpose()?, who.proxies.verifier()?);
     if let (Some(clients), Some(proxies)) = (&client_authority, &request_header)
@@ -540,21 +552,41 @@ async fn options(
              speak for anybody: name the proxies by --requestheader-allowed-names"
         );
     }
+    who.longest_token()?;
+    let (token_keys, kubelets) = (who.keys.keys(world).await?, kubelets(shown));
+    options_with(flags, advertise, Credentials { client_authority, request_header, token_keys, kubelets })
+}
+
+/// The CAs and keys of a server: from the files that its flags name, or from `up`.
+pub struct Credentials {
+    pub client_authority: Option<String>,
+    pub request_header: Option<request_header::Verifier>,
+    pub token_keys: api_server::TokenKeys,
+    pub kubelets: api_server::Kubelets,
+}
+
+fn options_with(
+    flags: &Flags,
+    advertise: Option<IpAddr>,
+    credentials: Credentials,
+) -> Result<api_server::Options> {
+    let Credentials { client_authority, request_header, token_keys, kubelets } = credentials;
+    let who = &flags.authentication;
     Ok(api_server::Options {
         client_authority,
         request_header,
         issuers: who.service_account_issuer.clone(),
         audiences: who.audiences(),
-        token_keys: who.keys.keys(world).await?,
+        token_keys,
         service_account_lookup: who.service_account_lookup,
-        longest_token: (longest != 0).then_some(longest as i64),
+        longest_token: who.longest_token()?,
         extend_tokens: who.service_account_extend_token_expiration,
         token_file: who.token_auth_file.as_deref().map(read).transpose()?,
         bootstrap_tokens: who.enable_bootstrap_token_auth,
         anonymous: true,
         service_cidrs: flags.service_cluster_ip_range.clone(),
         advertise: advertise.map(|address| (address, flags.secure_port)),
-        kubelets: kubelets(shown),
+        kubelets,
         kubelet_address_types: flags.kubelet.kubelet_preferred_address_types.clone(),
     })
 }

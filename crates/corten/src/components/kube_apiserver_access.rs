@@ -13,6 +13,7 @@ use apiserver::authorization::{Asked, Mode, webhook::Webhook};
 use apiserver::connection::{Way, egress::Egress};
 use apiserver::remote::Endpoint;
 
+use super::warnings::warn;
 use super::{duration, read};
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -213,9 +214,7 @@ impl AccessFlags {
         let asked = self.anonymous_auth.unwrap_or(true);
         let allows_all = self.authorization_mode.iter().any(|mode| mode == "AlwaysAllow");
         if asked && allows_all {
-            tracing::warn!(
-                "with --authorization-mode AlwaysAllow, requests without a credential are refused"
-            );
+            warn("with --authorization-mode AlwaysAllow, requests without a credential are refused");
         }
         configuration::Anonymous::everywhere(asked && !allows_all)
     }

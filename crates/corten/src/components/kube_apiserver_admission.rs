@@ -9,7 +9,7 @@ use clap::builder::PossibleValuesParser;
 
 use super::read;
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub struct AdmissionFlags {
     /// Plugins that are on besides those that are by default
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]

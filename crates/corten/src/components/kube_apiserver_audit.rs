@@ -11,11 +11,12 @@ use apiserver::remote::Endpoint;
 use clap::Args;
 
 use super::audit_log::{AuditLog, Rotation};
+use super::warnings::warn;
 use super::{duration, read};
 
 const VERSION: &str = "audit.k8s.io/v1";
 
-#[derive(Args)]
+#[derive(Args, Debug)]
 pub struct AuditFlags {
     /// Which requests are recorded, and how much of them; without it none are
     #[arg(long, value_name = "FILE")]
@@ -94,16 +95,48 @@ impl AuditFlags {
         }
     }
 
-    /// The auditor, if there is a policy and somewhere for its events to go.
-    pub fn start(&self, way: &Way) -> Result<Option<Arc<Auditor>>> {
+    /// The policy, if there is one. Warns if it has no backend, or a backend has none.
+    fn policy(&self) -> Result<Option<Policy>> {
+        let has_backend = self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some();
         let Some(file) = &self.audit_policy_file else {
-            if self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some() {
-                tracing::warn!("without --audit-policy-file no events are recorded");
+            if has_backend {
+                warn("without --audit-policy-file no events are recorded");
             }
             return Ok(None);
         };
+        if !has_backend {
+            warn("without --audit-log-path or --audit-webhook-config-file no events are recorded");
+        }
         let policy = Policy::parse(&read(file)?).map_err(anyhow::Error::msg);
-        let policy = policy.with_context(|| format!("--audit-policy-file {}", file.display()))?;
+        policy.map(Some).with_context(|| format!("--audit-policy-file {}", file.display()))
+    }
+
+    fn webhook(&self, way: &Way) -> Result<Option<Endpoint>> {
+        let Some(path) = &self.audit_webhook_config_file else { return Ok(None) };
+        if self.audit_webhook_batch_max_size == 0 {
+            bail!("--audit-webhook-batch-max-size must be a positive number");
+        }
+        room("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size)?;
+        Endpoint::from_kubeconfig(path, way).map(Some).context("--audit-webhook-config-file")
+    }
+
+    /// Finds what [`AuditFlags::start`] would refuse, without creating the log.
+    pub fn check(&self, way: &Way) -> Result<()> {
+        if self.policy()?.is_none() {
+            return Ok(());
+        }
+        if let Some(path) = &self.audit_log_path {
+            room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
+            if path.is_dir() || path.ancestors().skip(1).any(|parent| parent.is_file()) {
+                bail!("--audit-log-path {}: no file can be created there", path.display());
+            }
+        }
+        self.webhook(way).map(drop)
+    }
+
+    /// The auditor, if there is a policy and somewhere for its events to go.
+    pub fn start(&self, way: &Way) -> Result<Option<Arc<Auditor>>> {
+        let Some(policy) = self.policy()? else { return Ok(None) };
         let mut sinks = Vec::new();
         if let Some(path) = &self.audit_log_path {
             let log = AuditLog::open(path, self.rotation())?;
@@ -112,15 +145,11 @@ impl AuditFlags {
             std::thread::spawn(move || log.run(entries));
             sinks.push(sink);
         }
-        if let Some(path) = &self.audit_webhook_config_file {
-            if self.audit_webhook_batch_max_size == 0 {
-                bail!("--audit-webhook-batch-max-size must be a positive number");
-            }
-            let endpoint = Endpoint::from_kubeconfig(path, way).context("--audit-webhook-config-file")?;
+        if let Some(endpoint) = self.webhook(way)? {
             let batches =
                 Batches { size: self.audit_webhook_batch_max_size, wait: self.audit_webhook_batch_max_wait };
-            let size = room("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size)?;
-            let (sink, entries) = Sink::new("webhook", self.audit_webhook_mode, size);
+            let (sink, entries) =
+                Sink::new("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size);
             tokio::spawn(deliver(
                 endpoint.retrying_after(self.audit_webhook_initial_backoff),
                 entries,

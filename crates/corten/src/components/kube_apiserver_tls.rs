@@ -1,6 +1,6 @@
 //! `kube-apiserver`'s flags about TLS: what a handshake may agree on, and which certificate whoever is asked for shows.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -65,8 +65,24 @@ impl TlsFlags {
         self.handshake.agreement()
     }
 
+    /// Reads what `--tls-sni-cert-key` names, and checks the flags of the handshake.
+    pub fn check(&self) -> Result<()> {
+        self.named()?;
+        self.agreement().map(drop)
+    }
+
+    /// The files that `--tls-sni-cert-key` names.
+    pub fn sni_files(&self) -> impl Iterator<Item = &Path> {
+        let pairs = self.tls_sni_cert_key.iter().filter_map(|text| text.split(':').next());
+        pairs.flat_map(|pair| pair.split(',')).map(Path::new)
+    }
+
     /// The certificates by the names that clients ask for.
     pub fn certificates(&self, default: Arc<Identity>) -> Result<Arc<ByName>> {
+        Ok(Arc::new(ByName { named: self.named()?, default }))
+    }
+
+    fn named(&self) -> Result<Vec<Named>> {
         let named = self.tls_sni_cert_key.iter().map(|text| {
             let wrong = || format!("--tls-sni-cert-key {text:?}: expected certificate,key:names");
             let (files, names) = text.split_once(':').unwrap_or((text, ""));
@@ -77,8 +93,7 @@ impl TlsFlags {
             let identity = Identity::new(&pair).with_context(|| format!("--tls-sni-cert-key {text:?}"))?;
             Ok(Named { names, files, identity })
         });
-        let named: Vec<Named> = named.collect::<Result<_>>()?;
-        Ok(Arc::new(ByName { named, default }))
+        named.collect()
     }
 }
 

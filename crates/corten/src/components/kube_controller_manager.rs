@@ -1,5 +1,7 @@
 //! `corten kube-controller-manager`: the controllers over HTTPS.
 
+pub mod embedded;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -88,6 +90,31 @@ fn mask_sizes(ranges: &str, one: Option<u8>, [v4, v6]: [Option<u8>; 2]) -> Resul
     Ok([one.or(v4).unwrap_or(24), one.or(v6).unwrap_or(64)])
 }
 
+impl Flags {
+    /// `authority` is what `kube-root-ca.crt` carries, in PEM.
+    fn config(&self, authority: &str) -> Result<controllers::Config> {
+        let own = [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6];
+        let mut config = controllers::Config {
+            controllers: self.controllers.clone(),
+            root_ca: controllers::RootCa::new(authority),
+            cluster_cidr: if self.allocate_node_cidrs { self.cluster_cidr.clone() } else { String::new() },
+            service_cluster_ip_range: self.service_cluster_ip_range.clone(),
+            node_cidr_mask_sizes: mask_sizes(&self.cluster_cidr, self.node_cidr_mask_size, own)?,
+            node_monitor_period: self.node_monitor_period,
+            node_monitor_grace_period: self.node_monitor_grace_period,
+            node_eviction_rate: self.node_eviction_rate,
+            enable_dynamic_provisioning: self.enable_dynamic_provisioning,
+            disable_force_detach_on_timeout: self.disable_force_detach_on_timeout,
+            terminated_pod_gc_threshold: self.terminated_pod_gc_threshold,
+            time_zone: linux::time::time_zone(),
+            ..controllers::Config::default()
+        };
+        self.signing.apply(&mut config)?;
+        self.tuning.apply(&mut config);
+        self.single.apply(config)
+    }
+}
+
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.absent.note();
@@ -96,25 +123,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             Some(file) => read(file)?,
             None => flags.kubeconfig.authority()?,
         };
-        let own = [flags.node_cidr_mask_size_ipv4, flags.node_cidr_mask_size_ipv6];
-        let mut config = controllers::Config {
-            controllers: flags.controllers.clone(),
-            root_ca: controllers::RootCa::new(&authority),
-            cluster_cidr: if flags.allocate_node_cidrs { flags.cluster_cidr.clone() } else { String::new() },
-            service_cluster_ip_range: flags.service_cluster_ip_range.clone(),
-            node_cidr_mask_sizes: mask_sizes(&flags.cluster_cidr, flags.node_cidr_mask_size, own)?,
-            node_monitor_period: flags.node_monitor_period,
-            node_monitor_grace_period: flags.node_monitor_grace_period,
-            node_eviction_rate: flags.node_eviction_rate,
-            enable_dynamic_provisioning: flags.enable_dynamic_provisioning,
-            disable_force_detach_on_timeout: flags.disable_force_detach_on_timeout,
-            terminated_pod_gc_threshold: flags.terminated_pod_gc_threshold,
-            time_zone: linux::time::time_zone(),
-            ..controllers::Config::default()
-        };
-        flags.signing.apply(&mut config)?;
-        flags.tuning.apply(&mut config);
-        let config = flags.single.apply(config)?;
+        let config = flags.config(&authority)?;
         let mut controllers =
             Controllers::build(config, client.clone(), world.clock.clone(), world.entropy.clone())
                 .context("configuring the controllers")?;

@@ -1,5 +1,7 @@
 //! `corten kube-proxy`: the Service proxy over HTTPS.
 
+pub mod embedded;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,7 +12,8 @@ use client::SharedInformers;
 use linux::netlink::Prefix;
 use network::proxy::{Config, NodePortAddresses, Proxy};
 
-use super::kube_proxy_configuration::load;
+use super::feature_gates::Features;
+use super::kube_proxy_configuration::{Said, bind_address, load};
 use super::kube_proxy_pages as pages;
 use super::{Common, client_of, execute, health, kube_proxy_checks, node_name, oom_score};
 
@@ -18,6 +21,8 @@ use super::{Common, client_of, execute, health, kube_proxy_checks, node_name, oo
 pub struct Flags {
     #[command(flatten)]
     common: Common,
+    #[command(flatten)]
+    features: Features,
     /// A KubeProxyConfiguration; flags come before what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -39,10 +44,10 @@ pub struct Flags {
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     masquerade_all: Option<bool>,
     /// Where the health pages are; port 0 for nowhere [default: 0.0.0.0:10256]
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = |text: &str| bind_address(text, pages::HEALTH.port()))]
     healthz_bind_address: Option<SocketAddr>,
     /// Where the metrics are; port 0 for nowhere [default: 127.0.0.1:10249]
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = |text: &str| bind_address(text, pages::METRICS.port()))]
     metrics_bind_address: Option<SocketAddr>,
     /// How many connections the kernel follows for each processor; 0 leaves that alone [default: 0]
     #[arg(long, value_name = "N")]
@@ -64,47 +69,73 @@ fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
     Ok(NodePortAddresses::Within(ranges.context("--nodeport-addresses, or nodePortAddresses")?))
 }
 
+impl Flags {
+    /// What `--config` says.
+    fn file(&self) -> Result<Said> {
+        Ok(self.config.as_deref().map(load).transpose()?.unwrap_or_default())
+    }
+
+    /// The settings of the file, with those of the flags in their place.
+    fn over(self, mut file: Said) -> Result<Said> {
+        self.features.check_unused("kube-proxy")?;
+        file.conntrack.max_per_core = self.conntrack_max_per_core.or(file.conntrack.max_per_core);
+        Ok(Said {
+            kubeconfig: self.kubeconfig.or(file.kubeconfig),
+            hostname_override: self.hostname_override.or(file.hostname_override),
+            cluster_cidrs: self.cluster_cidr.or(file.cluster_cidrs),
+            node_port_addresses: self.nodeport_addresses.or(file.node_port_addresses),
+            mode: self.proxy_mode.or(file.mode),
+            masquerade_all: self.masquerade_all.or(file.masquerade_all),
+            healthz: self.healthz_bind_address.or(file.healthz),
+            metrics: self.metrics_bind_address.or(file.metrics),
+            oom_score_adj: self.oom_score_adj.or(file.oom_score_adj),
+            ..file
+        })
+    }
+}
+
+/// Sets in `config` what flags and file say about the rules, and leaves the rest.
+fn apply(said: &Said, config: &mut Config) -> Result<()> {
+    if let Some(mode) = said.mode.as_ref().filter(|mode| *mode != "nftables") {
+        bail!("--proxy-mode {mode}: only nftables is built");
+    }
+    if let Some(addresses) = &said.node_port_addresses {
+        config.node_ports = node_ports(addresses)?;
+    }
+    config.masquerade_all = said.masquerade_all.unwrap_or(config.masquerade_all);
+    config.sync_period = said.sync_period.unwrap_or(config.sync_period);
+    config.min_sync_period = said.min_sync_period.unwrap_or(config.min_sync_period);
+    Ok(())
+}
+
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        let said = flags.config.as_deref().map(load).transpose()?.unwrap_or_default();
-        let mode = flags.proxy_mode.or(said.mode).unwrap_or_else(|| "nftables".to_owned());
-        if mode != "nftables" {
-            bail!("--proxy-mode {mode}: only nftables is built");
-        }
+        let (cleanup, file) = (flags.cleanup, flags.file()?);
+        let said = flags.over(file)?;
         let parse =
             |range: &String| range.parse::<Prefix>().with_context(|| format!("--cluster-cidr {range}"));
-        let ranges = flags.cluster_cidr.or(said.cluster_cidrs).unwrap_or_default();
-        let defaults =
-            Config::new(&node_name(flags.hostname_override.or(said.hostname_override).as_deref())?);
-        let config = Config {
+        let mut config = Config {
             table: "kube-proxy".to_owned(),
-            cluster_cidrs: ranges.iter().map(parse).collect::<Result<_>>()?,
-            masquerade_all: flags.masquerade_all.or(said.masquerade_all).unwrap_or(false),
+            cluster_cidrs: said.cluster_cidrs.iter().flatten().map(parse).collect::<Result<_>>()?,
             masquerade_pods: false,
-            node_ports: node_ports(
-                &flags.nodeport_addresses.or(said.node_port_addresses).unwrap_or_default(),
-            )?,
-            sync_period: said.sync_period.unwrap_or(defaults.sync_period),
-            min_sync_period: said.min_sync_period.unwrap_or(defaults.min_sync_period),
-            ..defaults
+            node_ports: NodePortAddresses::Primary,
+            ..Config::new(&node_name(said.hostname_override.as_deref())?)
         };
-        if flags.cleanup {
+        apply(&said, &mut config)?;
+        if cleanup {
             return network::proxy::cleanup(&config).await.context("removing the rules");
         }
-        let kubeconfig = flags.kubeconfig.or(said.kubeconfig);
-        let kubeconfig = kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
+        let kubeconfig = said.kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;
-        oom_score::adjust(flags.oom_score_adj.or(said.oom_score_adj))?;
-        let mut conntrack = said.conntrack;
-        conntrack.max_per_core = flags.conntrack_max_per_core.or(conntrack.max_per_core);
-        conntrack.apply().await.context("conntrack")?;
+        oom_score::adjust(said.oom_score_adj)?;
+        said.conntrack.apply().await.context("conntrack")?;
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let node = config.node_name.clone();
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
         kube_proxy_checks::start(proxy.handle(), client, &node, &world, &shutdown);
-        let at = flags.healthz_bind_address.or(said.healthz).unwrap_or(pages::HEALTH);
+        let at = said.healthz.unwrap_or(pages::HEALTH);
         health::start_plain(at, pages::health_pages(proxy.handle(), world.clock.clone()), &shutdown).await?;
-        let at = flags.metrics_bind_address.or(said.metrics).unwrap_or(pages::METRICS);
+        let at = said.metrics.unwrap_or(pages::METRICS);
         health::start_plain(at, pages::metrics_pages(proxy.handle()), &shutdown).await?;
         proxy.run(shutdown).await;
         Ok(())

@@ -92,11 +92,15 @@ fn given(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
-    let Some(text) = given(text) else { return Ok(None) };
+/// An address with a port, or without one for `port`.
+pub fn bind_address(text: &str, port: u16) -> Result<SocketAddr> {
     let at = text.parse::<SocketAddr>();
     let at = at.or_else(|_| text.parse().map(|ip: std::net::IpAddr| SocketAddr::new(ip, port)));
-    at.map(Some).with_context(|| format!("{text:?} is no address with a port"))
+    at.with_context(|| format!("{text:?} is no address with a port"))
+}
+
+fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
+    given(text).map(|text| bind_address(&text, port)).transpose()
 }
 
 fn period(text: String) -> Result<Option<std::time::Duration>> {

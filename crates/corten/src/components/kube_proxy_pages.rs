@@ -34,22 +34,28 @@ pub fn metrics_pages(proxy: Handle) -> Pages {
     })
 }
 
-/// For `up` and `join`, which have no flags for these ports: of several clusters on a machine the first has them.
+/// For `up` and `join`: of several clusters on a machine, the first has the default ports. Returns why each of the two
+/// is not served.
 pub async fn start_where_free(
     [health_at, metrics_at]: [SocketAddr; 2],
     proxy: Handle,
     clock: Arc<dyn Clock>,
     shutdown: &CancellationToken,
-) {
+) -> Vec<Option<anyhow::Error>> {
     let ports = [
         ("health", health_at, health_pages(proxy.clone(), clock)),
         ("metrics", metrics_at, metrics_pages(proxy)),
     ];
+    let mut errors = Vec::new();
     for (what, address, pages) in ports {
-        if let Err(error) = health::start_plain(address, pages, shutdown).await {
-            tracing::info!("the proxy goes without its {what} port: {error:#}");
-        }
+        let started = health::start_plain(address, pages, shutdown).await;
+        errors.push(
+            started
+                .inspect_err(|error| tracing::info!("the proxy goes without its {what} port: {error:#}"))
+                .err(),
+        );
     }
+    errors
 }
 
 /// Whether all is well, and the body. `/livez` does not ask about the node: that it goes is no reason to restart its proxy.

@@ -1,5 +1,7 @@
 //! `corten kube-scheduler`: the scheduler over HTTPS.
 
+pub mod embedded;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -42,8 +44,7 @@ pub struct Flags {
 pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.absent.note();
-        // None that can be changed is about scheduling.
-        flags.features.gates()?;
+        flags.features.check_unused(NAME)?;
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {
             let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;

@@ -1,8 +1,10 @@
 //! `corten kubelet`: the kubelet over HTTPS, beside any container runtime.
 
+pub mod embedded;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,15 +13,18 @@ use api::core::v1::Taint;
 use apimachinery::names;
 use clap::Args;
 use kinds::core::pod::TAINT_EFFECTS;
-use kubelet::config::LogRotation;
+use kubelet::config::{Authorization, LogRotation};
 use kubelet::{Config, Kubelet};
+use serde::de::DeserializeOwned;
 
 use super::absent::{Absent, OfKubelet};
+use super::feature_gates::Features;
 use super::kubelet_certificates as certificates;
 use super::kubelet_configuration::Asked;
 use super::kubelet_eviction::EvictionFlags;
 use super::{
-    Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, node_name, oom_score, tls_names,
+    Common, Kubeconfig, execute, kubelet_configuration, kubelet_kernel, kubelet_reserved, node_name,
+    oom_score, read, tls_names,
 };
 use crate::certificates::requested::{Purpose, Requested};
 
@@ -33,6 +38,8 @@ pub struct Flags {
     eviction: EvictionFlags,
     #[command(flatten)]
     absent: Absent<OfKubelet>,
+    #[command(flatten)]
+    features: Features,
     /// Who asks for the first client certificate when --kubeconfig is not there yet, or has run out
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
@@ -83,6 +90,15 @@ pub struct Flags {
     /// 0 for none [default: 10248]
     #[arg(long, value_name = "P")]
     healthz_port: Option<u16>,
+    /// [default: 127.0.0.1]
+    #[arg(long, value_name = "ADDRESS")]
+    healthz_bind_address: Option<IpAddr>,
+    /// Treat requests without credentials as system:anonymous [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    anonymous_auth: Option<bool>,
+    /// How requests are authorized [default: Webhook]
+    #[arg(long, value_name = "MODE", value_parser = ["Webhook", "AlwaysAllow"])]
+    authorization_mode: Option<String>,
     /// [default: one that is made, in --cert-dir]
     #[arg(long, value_name = "FILE")]
     tls_cert_file: Option<PathBuf>,
@@ -128,6 +144,36 @@ pub struct Flags {
     /// A younger image is not removed [default: 2m]
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     minimum_image_ttl_duration: Option<Duration>,
+    /// Resources that are reserved for the operating system: cpu=500m,memory=500Mi
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
+    system_reserved: Option<Vec<String>>,
+    /// Resources that are reserved for Kubernetes' own components
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
+    kube_reserved: Option<Vec<String>>,
+    /// Sysctls that pods may set beside the safe ones: net.core.somaxconn,kernel.msg*
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    allowed_unsafe_sysctls: Option<Vec<String>>,
+    /// Pull one image at a time [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    serialize_image_pulls: Option<bool>,
+    /// Use the RuntimeDefault seccomp profile for pods that name none [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    seccomp_default: Option<bool>,
+    /// Enforce CPU limits [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    cpu_cfs_quota: Option<bool>,
+    /// Do not start on a machine that has swap [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    fail_swap_on: Option<bool>,
+    /// How often the node's status is computed [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = super::positive_duration)]
+    node_status_update_frequency: Option<Duration>,
+    /// The longest time between two syncs of a pod [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = super::positive_duration)]
+    sync_frequency: Option<Duration>,
+    /// How often the manifests of static pods are read [default: 20s]
+    #[arg(long, value_name = "DURATION", value_parser = super::positive_duration)]
+    file_check_frequency: Option<Duration>,
 }
 
 /// Empty entries are passed over, as upstream does.
@@ -139,17 +185,18 @@ fn labels(list: &str) -> Result<BTreeMap<String, String>, &'static str> {
     list.split(',').filter(|text| !text.is_empty()).map(label).collect()
 }
 
-fn taint(text: &str) -> Result<Taint> {
-    let wanted = || format!("--register-with-taints {text:?}: KEY=VALUE:EFFECT is wanted");
+/// Reads `KEY=VALUE:EFFECT`, which was given to `flag`.
+pub fn taint(flag: &str, text: &str) -> Result<Taint> {
+    let wanted = || format!("{flag} {text:?}: KEY=VALUE:EFFECT is wanted");
     let (pair, effect) = text.split_once(':').with_context(wanted)?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     if !TAINT_EFFECTS.contains(&effect) {
-        bail!("{}", wanted());
+        bail!("{}, with one of the effects {}", wanted(), TAINT_EFFECTS.join(", "));
     }
     // The API server would refuse the node, again and again.
     let faults = [names::is_qualified_name(key), names::is_label_value(value)].concat();
     if !faults.is_empty() {
-        bail!("--register-with-taints {text:?}: {}", faults.join("; "));
+        bail!("{flag} {text:?}: {}", faults.join("; "));
     }
     Ok(Taint {
         key: key.to_owned(),
@@ -159,13 +206,57 @@ fn taint(text: &str) -> Result<Taint> {
     })
 }
 
+/// Reads `RESOURCE=AMOUNT` entries. The last amount of a resource counts.
+pub fn reservations(entries: &[String]) -> Result<BTreeMap<String, String>> {
+    let mut amounts = BTreeMap::new();
+    for entry in entries.iter().filter(|entry| !entry.is_empty()) {
+        let wrong = || format!("{entry:?}: give RESOURCE=AMOUNT, such as memory=500Mi");
+        let (name, amount) = entry.split_once('=').with_context(wrong)?;
+        amounts.insert(name.trim().to_owned(), amount.trim().to_owned());
+    }
+    kubelet_reserved::sum(amounts.into_iter())
+}
+
+/// One top-level field of a KubeletConfiguration; the default if it is absent.
+fn field_of_file<T: DeserializeOwned + Default>(file: &Path, field: &str) -> Result<T> {
+    let reading = || format!("reading {field} in {}", file.display());
+    let all = apimachinery::codec::yaml::settings(&read(file)?).with_context(reading)?;
+    all.get(field).cloned().map_or_else(|| Ok(T::default()), tree::from_value).with_context(reading)
+}
+
+/// The sum of both reservations, if a flag gives one. Each flag replaces its field of the file, and not the other.
+fn reserved(flags: &Flags) -> Result<Option<BTreeMap<String, String>>> {
+    if flags.system_reserved.is_none() && flags.kube_reserved.is_none() {
+        return Ok(None);
+    }
+    let one = |given: &Option<Vec<String>>, flag: &'static str, field: &str| match (given, &flags.config) {
+        (Some(entries), _) => reservations(entries).context(flag),
+        (None, Some(file)) => field_of_file(file, field),
+        (None, None) => Ok(BTreeMap::new()),
+    };
+    let system = one(&flags.system_reserved, "--system-reserved", "systemReserved")?;
+    let kube = one(&flags.kube_reserved, "--kube-reserved", "kubeReserved")?;
+    kubelet_reserved::sum(system.into_iter().chain(kube)).map(Some)
+}
+
 /// Flags come before the file, the file before upstream's defaults.
 fn configure(flags: Flags) -> Result<(Config, Asked)> {
     let mut config = Config::new(&node_name(flags.hostname_override.as_deref())?);
-    let mut asked = Asked::default();
-    if let Some(path) = &flags.config {
-        asked = kubelet_configuration::load(path, &mut config)?;
-    }
+    let asked = load_file(&flags, &mut config)?;
+    apply_flags(flags, config, asked)
+}
+
+fn load_file(flags: &Flags, config: &mut Config) -> Result<Asked> {
+    flags
+        .config
+        .as_ref()
+        .map_or_else(|| Ok(Asked::default()), |path| kubelet_configuration::load(path, config))
+}
+
+fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Config, Asked)> {
+    flags.features.check_unused("the kubelet")?;
+    config.reserved = reserved(&flags)?.unwrap_or(config.reserved);
+    asked.fail_swap_on = flags.fail_swap_on.unwrap_or(asked.fail_swap_on);
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
     asked.protect_kernel_defaults = flags.protect_kernel_defaults.unwrap_or(asked.protect_kernel_defaults);
     flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
@@ -202,6 +293,27 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
         let address = config.healthz.map_or(IpAddr::from([127, 0, 0, 1]), |at| at.ip());
         config.healthz = (port != 0).then(|| (address, port).into());
     }
+    match (flags.healthz_bind_address, &mut config.healthz) {
+        (Some(address), Some(healthz)) => healthz.set_ip(address),
+        (Some(_), None) => {
+            super::warnings::warn("--healthz-bind-address has no effect without --healthz-port")
+        }
+        (None, _) => {}
+    }
+    config.anonymous_auth = flags.anonymous_auth.unwrap_or(config.anonymous_auth);
+    config.authorization = match flags.authorization_mode.as_deref() {
+        Some("AlwaysAllow") => Authorization::AlwaysAllow,
+        Some(_) => Authorization::Webhook,
+        None => config.authorization,
+    };
+    config.allowed_unsafe_sysctls = flags.allowed_unsafe_sysctls.unwrap_or(config.allowed_unsafe_sysctls);
+    config.serialize_image_pulls = flags.serialize_image_pulls.unwrap_or(config.serialize_image_pulls);
+    config.seccomp_default = flags.seccomp_default.unwrap_or(config.seccomp_default);
+    config.cpu_cfs_quota = flags.cpu_cfs_quota.unwrap_or(config.cpu_cfs_quota);
+    config.node_status_update_frequency =
+        flags.node_status_update_frequency.unwrap_or(config.node_status_update_frequency);
+    config.sync_frequency = flags.sync_frequency.unwrap_or(config.sync_frequency);
+    config.file_check_frequency = flags.file_check_frequency.unwrap_or(config.file_check_frequency);
     config.client_ca_file = flags.client_ca_file.or(config.client_ca_file);
     config.cluster_dns = flags.cluster_dns.unwrap_or(config.cluster_dns);
     config.cluster_domain = flags.cluster_domain.unwrap_or(config.cluster_domain);
@@ -224,41 +336,20 @@ fn configure(flags: Flags) -> Result<(Config, Asked)> {
     config.node_labels = flags.node_labels.into_iter().flatten().collect();
     config.provider_id = flags.provider_id.unwrap_or(config.provider_id);
     if let Some(list) = &flags.register_with_taints {
+        let entries = list.split(',').filter(|text| !text.is_empty());
         config.register_with_taints =
-            list.split(',').filter(|text| !text.is_empty()).map(taint).collect::<Result<_>>()?;
+            entries.map(|text| taint("--register-with-taints", text)).collect::<Result<_>>()?;
     }
     Ok((config, asked))
 }
 
-/// Who makes the control groups of pods, kubelet and runtime must agree on. A runtime that tells (`RuntimeConfig`,
-/// containerd 2 on) decides, as with upstream's kubelet; the configuration counts for one that does not.
-///
-/// # Errors
-/// When it would be systemd: then a runtime wants names of slices for parents, which this kubelet does not make.
-async fn check_cgroup_driver(endpoint: &str, systemd: bool) -> Result<()> {
-    use cri::v1::CgroupDriver;
-    let told = match cri::Client::lazy(endpoint)?.runtime_config().await {
-        Ok(answer) => answer.linux.map(|linux| linux.cgroup_driver),
-        Err(error) => {
-            tracing::debug!("asking the container runtime for its cgroup driver: {error}");
-            None
-        }
-    };
-    let runtime = told.map(|driver| driver == CgroupDriver::Systemd as i32);
-    if runtime == Some(true) {
-        bail!(
-            "the container runtime at {endpoint} uses the systemd cgroup driver, and only cgroupfs is built: set \
-             SystemdCgroup = false in its configuration"
-        );
+/// Refuses a host that is not set up as the configuration demands.
+fn check_host(asked: &Asked) -> Result<()> {
+    if asked.protect_kernel_defaults {
+        kubelet_kernel::check(|name| Ok(linux::sysctl::read(name)?))?;
     }
-    if systemd && runtime.is_none() {
-        bail!(
-            "cgroupDriver: systemd is not built: set cgroupDriver: cgroupfs, and SystemdCgroup = false in the \
-             configuration of containerd"
-        );
-    }
-    if systemd {
-        tracing::info!("cgroupDriver: the container runtime uses cgroupfs, and so does the kubelet");
+    if asked.fail_swap_on {
+        kubelet_kernel::check_swap(linux::sysinfo::memory()?.swap_total)?;
     }
     Ok(())
 }
@@ -269,14 +360,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap = flags.bootstrap_kubeconfig.clone();
         let (mut config, asked) = configure(flags)?;
-        if asked.protect_kernel_defaults {
-            kubelet_kernel::check(|name| Ok(linux::sysctl::read(name)?))?;
-        }
-        if asked.fail_swap_on {
-            kubelet_kernel::check_swap(linux::sysinfo::memory()?.swap_total)?;
-        }
+        check_host(&asked)?;
         oom_score::adjust(asked.oom_score_adj)?;
-        check_cgroup_driver(&config.container_runtime_endpoint, asked.systemd).await?;
 
         let own = Requested::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());
         if let Some(bootstrap) = bootstrap.filter(|file| file.exists() || !kubeconfig.exists()) {

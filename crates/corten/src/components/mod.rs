@@ -5,6 +5,7 @@ mod absent;
 mod audit_log;
 pub mod command_line;
 mod configuration;
+pub mod embedding;
 pub mod etcd;
 mod feature_gates;
 pub mod given;
@@ -41,6 +42,7 @@ mod reload;
 mod request_header;
 mod service_accounts;
 mod tls_names;
+mod warnings;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -225,7 +227,7 @@ where
 }
 
 pub(crate) fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
+    crate::text::read(path)
 }
 
 /// The node's name: what was given, else the host's name in lower case.

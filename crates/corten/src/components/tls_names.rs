@@ -4,6 +4,8 @@ use anyhow::{Result, bail};
 use apiserver::server::tls::Agreement;
 use rustls::CipherSuite;
 
+use super::warnings::warn;
+
 /// Go has these too. Lists for hardened machines name some of them, and to offer fewer is within what a list allows.
 const UNBUILT: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
@@ -73,7 +75,7 @@ pub fn suites(what: &str, names: &[String]) -> Result<Vec<CipherSuite>> {
             let there: Vec<&str> = built.iter().map(|(name, ..)| name.as_str()).collect();
             bail!("{what}: {name} is not supported: there are {}", there.join(", "));
         }
-        tracing::warn!("{what}: {name} is not built, and is not offered");
+        warn(format!("{what}: {name} is not supported, and is not offered"));
     }
     Ok(found)
 }

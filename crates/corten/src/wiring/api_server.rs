@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use apiserver::audit::Auditor;
 use apiserver::authentication::signer::Signer;
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
 use apiserver::encryption::{self, Encryption};
@@ -181,6 +182,8 @@ pub struct Serving {
     pub address: SocketAddr,
     shutdown: CancellationToken,
     listening: JoinHandle<()>,
+    /// Flushed when the server has stopped.
+    auditor: Option<Arc<Auditor>>,
 }
 
 /// Binds, serves, and does what must be done before the first request (`bootstrap`).
@@ -188,16 +191,8 @@ pub async fn start(
     server: Arc<ApiServer>,
     address: SocketAddr,
     identity: Arc<dyn ResolvesServerCert>,
-) -> Result<Serving> {
-    start_with(server, address, identity, &tls::Agreement::default()).await
-}
-
-/// As [`start`], with a say in what TLS agrees on.
-pub async fn start_with(
-    server: Arc<ApiServer>,
-    address: SocketAddr,
-    identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::Agreement,
+    auditor: Option<Arc<Auditor>>,
 ) -> Result<Serving> {
     let listener = linux::tcp::bind(address).await.with_context(|| {
         format!("binding the API server to {address}; --secure-port chooses another port")
@@ -210,7 +205,7 @@ pub async fn start_with(
         .await
         .map_err(anyhow::Error::new)
         .context("laying the first objects")?;
-    Ok(Serving { server, address, shutdown, listening })
+    Ok(Serving { server, address, shutdown, listening, auditor })
 }
 
 impl Serving {
@@ -229,6 +224,9 @@ impl Serving {
         self.shutdown.cancel();
         if let Err(error) = self.listening.await {
             tracing::error!("the API server's listener: {error}");
+        }
+        if let Some(auditor) = &self.auditor {
+            auditor.finish().await;
         }
     }
 }

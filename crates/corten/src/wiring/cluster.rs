@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use api::core::v1::{Node, NodeCondition};
-use apiserver::admission::{Chain, configuration::Configuration};
 use apiserver::authentication::request_header;
 use client::{Client, Informer, ListParams, SharedInformers};
 use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
@@ -15,12 +14,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::kubeconfigs::Kubeconfigs;
-use super::{World, api_server, joined, manifests, network, node, runtime, store, transport, volumes};
+use super::{
+    World, api_server, args, joined, manifests, network, node, node_metadata, pod_logs, runtime, store,
+    transport, volumes,
+};
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
 use crate::commands::up::Progress;
+use crate::components::kube_apiserver::{Credentials, embedded as apiserver_args};
+use crate::components::kube_controller_manager::embedded as controller_args;
+use crate::components::kube_scheduler::embedded as scheduler_args;
 use crate::snapshots::{self, Snapshots, State};
 
 /// A cluster that runs. [`Cluster::run`] waits for its end and takes it apart in order.
@@ -73,60 +79,40 @@ async fn begin(
     if let Some(seconds) = settings.certificate_validity {
         pki = pki.with_validity(seconds);
     }
-    let wanted = wanted(settings);
+    let wanted = wanted(settings)?;
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
     let of_kubelets = certificates::tls::Authorities::new(&bundle.authority.certificate)?;
-    let mut kubeconfigs = Kubeconfigs::new(directory, settings, moved);
-    kubeconfigs.write(&bundle)?;
+    let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
     let opened = store::of_cluster(directory, settings, &world).await?;
-    let issuers = vec![format!("https://kubernetes.default.svc.{}", settings.cluster_domain)];
-    let options = api_server::Options {
+    let credentials = Credentials {
         client_authority: Some(bundle.authority.certificate.clone()),
         request_header: Some(front_proxy(&bundle)?),
-        audiences: issuers.clone(),
-        issuers,
         token_keys: api_server::TokenKeys::Own {
             signing: bundle.service_account_key.clone(),
             verifying: vec![bundle.service_account_public_key.clone()],
         },
-        service_account_lookup: true,
-        longest_token: None,
-        extend_tokens: true,
-        token_file: None,
-        bootstrap_tokens: true,
-        anonymous: settings.anonymous_auth,
-        service_cidrs: settings.ranges.services.to_string(),
-        advertise: Some((settings.advertise_address, settings.secure_port)),
         kubelets: api_server::Kubelets {
             authority: Some(of_kubelets.clone()),
             identity: Some(identities.api_server_kubelet_client.clone()),
         },
-        kubelet_address_types: Vec::new(),
     };
-    // For `/flagz`: what a cluster's settings decide, as a server by itself would have been told it.
-    let flags = [
-        ("advertise-address", settings.advertise_address.to_string()),
-        ("anonymous-auth", options.anonymous.to_string()),
-        ("secure-port", settings.secure_port.to_string()),
-        ("service-account-issuer", format!("[{}]", options.issuers.join(","))),
-        ("service-cluster-ip-range", options.service_cidrs.clone()),
-    ];
     let file = settings.encryption_provider_config.as_deref();
     let encryption =
         api_server::encryption(file, true, settings.etcd.as_ref(), &opened.store, &world).await?;
-    let server = api_server::build_with(options, opened.store.clone(), &world, |config| {
-        config.encryption = encryption;
-        config.whole = true;
-        config.flags = flags.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        config.admission = Chain::new(&[], &[], Configuration::default());
-        // To the endpoints: cluster IPs need not lead anywhere from where this runs.
-        config.aggregator.to_endpoints = true;
-        config.aggregator.identity = Some(identities.front_proxy_client.clone());
-        Ok(())
-    })?;
+    let built = args::configure(directory, &apiserver_args::COMPONENT, || {
+        let (arguments, identity) =
+            (apiserver_args::Arguments::parse(settings)?, identities.api_server.clone());
+        arguments.build(credentials, identity, opened.store.clone(), &world, shutdown, |config| {
+            config.encryption = encryption;
+            config.whole = true;
+            config.metrics_api = settings.is_enabled(Feature::Metrics);
+            config.aggregator.identity = Some(identities.front_proxy_client.clone());
+        })
+    });
+    let apiserver_args::Server { server, certificates, agreement, auditor } = built?;
     let root_ca = RootCa::new(&bundle.authority.certificate);
     let (trusting, published) = (server.clone(), root_ca.clone());
     let renewed = move |bundle: &Bundle| {
@@ -146,7 +132,7 @@ async fn begin(
         shutdown.clone(),
     ));
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, settings.secure_port));
-    let serving = api_server::start(server.clone(), address, identities.api_server.clone());
+    let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor);
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
 
@@ -160,8 +146,11 @@ async fn begin(
     if let Some(snapshots) = Snapshots::new(directory, settings)? {
         parts.spawn(snapshots.run(state, world.clock.clone(), shutdown.clone()));
     }
-    start_controllers(&server, settings, (&bundle, signing, root_ca), &world, parts, shutdown)?;
-    start_scheduler(&server, &world, parts, shutdown)?;
+    let config =
+        args::configure(directory, &controller_args::COMPONENT, || controller_args::config(settings))?;
+    start_controllers(&server, config, (&bundle, signing, root_ca), &world, parts, shutdown)?;
+    let config = args::configure(directory, &scheduler_args::COMPONENT, || scheduler_args::config(settings))?;
+    start_scheduler(&server, config, &world, parts, shutdown)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
     volumes::prepare(directory, settings, &admin).await?;
@@ -182,7 +171,7 @@ async fn begin(
     let cluster = Cluster { server: Some((serving, opened)), parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;
     progress.say("controllers, scheduler, kubelet, proxy and DNS");
-    cluster.ready(admin, settings, &world, progress, shutdown).await
+    cluster.ready(admin, directory, settings, &world, progress, &node_parts).await
 }
 
 /// The node's half alone, for a control plane elsewhere.
@@ -203,7 +192,7 @@ async fn join(
     let cluster = Cluster { server: None, parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;
     progress.say(&format!("kubelet and proxy for {server}"));
-    cluster.ready(client, settings, &world, progress, shutdown).await
+    cluster.ready(client, directory, settings, &world, progress, &node_parts).await
 }
 
 async fn start_node(
@@ -221,6 +210,7 @@ async fn start_node(
         progress
             .patiently("iptables", lock, None, network::open_firewall(directory, settings, parts))
             .await?;
+        pod_logs::prepare(directory, parts);
         let node = node::start(directory, settings, clients, runtime, world, parts);
         let log = || format!("its log is {}", directory.containerd().join("containerd.log").display());
         progress.patiently("the container runtime and its images", log, None, node).await?
@@ -233,20 +223,26 @@ async fn start_node(
 }
 
 impl Cluster {
-    /// Waits until the node is Ready; takes everything apart when it cannot be.
+    /// Waits until the node is Ready and has its labels and taints; takes everything apart when it cannot be.
     async fn ready(
         mut self,
         client: Client,
+        directory: &Directory,
         settings: &Settings,
         world: &World,
         progress: &Progress,
-        shutdown: &CancellationToken,
+        parts: &node::Parts,
     ) -> Result<Cluster> {
+        let shutdown = &parts.shutdown;
+        let node = async {
+            node_ready(client.clone(), &settings.node_name, world, progress, shutdown).await?;
+            node_metadata::reconcile(directory, settings, client, parts).await
+        };
         let ready = tokio::select! {
             biased;
             () = shutdown.cancelled() => Ok(()),
             error = self.failed.recv() => Err(error.unwrap_or_else(|| anyhow::anyhow!("a part ended"))),
-            ready = node_ready(client, &settings.node_name, world, progress, shutdown) => ready,
+            ready = node => ready,
         };
         match ready {
             Ok(()) => {
@@ -307,13 +303,16 @@ fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
     verifier.context("reading the front proxy's authority")
 }
 
-fn wanted(settings: &Settings) -> Wanted {
+fn wanted(settings: &Settings) -> Result<Wanted> {
+    let (more_names, more_addresses) = args::subject_alternative_names(&settings.control_plane.tls_san)?;
     let mut addresses = vec![
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
         settings.ranges.api_server_address(),
         settings.advertise_address,
     ];
+    addresses.extend(more_addresses);
+    addresses.sort();
     addresses.dedup();
     let names = [
         "kubernetes",
@@ -323,18 +322,21 @@ fn wanted(settings: &Settings) -> Wanted {
         "localhost",
     ];
     let mut names: Vec<String> = names.map(str::to_owned).into();
-    names.push(settings.node_name.clone());
-    Wanted {
+    names.extend([settings.node_name.clone(), format!("kubernetes.default.svc.{}", settings.cluster_domain)]);
+    names.extend(more_names);
+    names.sort();
+    names.dedup();
+    Ok(Wanted {
         api_server_names: names,
         api_server_addresses: addresses,
         node_name: settings.node_name.clone(),
         node_addresses: vec![settings.advertise_address, IpAddr::V4(Ipv4Addr::LOCALHOST)],
-    }
+    })
 }
 
 fn start_controllers(
     server: &Arc<apiserver::server::ApiServer>,
-    settings: &Settings,
+    config: controllers::Config,
     (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
     world: &World,
     parts: &TaskTracker,
@@ -342,24 +344,10 @@ fn start_controllers(
 ) -> Result<()> {
     let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
     let config = controllers::Config {
-        // As kubeadm has it: bootstrap tokens work, and go when they have run out.
-        controllers: ["*", "bootstrap-signer-controller", "token-cleaner-controller"]
-            .map(str::to_owned)
-            .into(),
         signers: Signers::all(&signing),
-        signing_duration: settings
-            .certificate_validity
-            .and_then(|seconds| u64::try_from(seconds).ok())
-            .map_or(controllers::Config::default().signing_duration, std::time::Duration::from_secs),
         service_account_key: Some(Arc::new(key.context("reading the key of service accounts")?)),
         root_ca,
-        cluster_cidr: settings.ranges.pods.to_string(),
-        // What the project was asked for: upstream's own program waits ten seconds longer.
-        node_monitor_grace_period: std::time::Duration::from_secs(40),
-        // One API server: nobody still admits objects into a namespace that is being deleted.
-        namespace_deletion_delay: std::time::Duration::ZERO,
-        time_zone: linux::time::time_zone(),
-        ..controllers::Config::default()
+        ..config
     };
     let client = transport::client(server, "system:kube-controller-manager", &[], "kube-controller-manager");
     let server = server.clone();
@@ -376,13 +364,13 @@ fn start_controllers(
 
 fn start_scheduler(
     server: &Arc<apiserver::server::ApiServer>,
+    config: scheduler::Config,
     world: &World,
     parts: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> Result<()> {
     let client = transport::client(server, "system:kube-scheduler", &[], "kube-scheduler");
     let informers = SharedInformers::new(client.clone(), world.entropy.clone());
-    let config = scheduler::Config::default();
     let scheduler = Scheduler::build(config, client, world.clock.clone(), world.entropy.clone(), informers)?;
     parts.spawn(scheduler.run(shutdown.clone()));
     Ok(())

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use api::rbac::v1::{ClusterRole, ClusterRoleBinding};
-use client::{Client, Event, Informer, Key, Kind, ListParams, WorkQueue, key_of};
+use client::{Client, Event, Gvr, Informer, Key, Kind, ListParams, Patch, WorkQueue, key_of};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
@@ -19,6 +19,8 @@ use crate::cluster::invitation::Told;
 const PROVISIONERS: &str = "corten:local-path-provisioner";
 /// The role of those who follow the authority's renewals; see [`crate::certificates::trusted`].
 const TRUSTING: &str = "corten:root-ca-reader";
+/// The role that lets the DNS of each node read the ConfigMap `coredns-custom`.
+const DNS_READERS: &str = "corten:dns-custom-reader";
 
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(directory: Directory, client: Client, world: World, shutdown: CancellationToken) {
@@ -54,6 +56,25 @@ async fn grant(client: &Client) -> Result<()> {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:nodes"}]});
         ensure::<ClusterRoleBinding>(client, binding).await?;
+    }
+    grant_dns(client).await
+}
+
+/// The typed client knows no Role and no RoleBinding.
+async fn grant_dns(client: &Client) -> Result<()> {
+    let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
+    let role = json!({"apiVersion": version, "kind": "Role", "metadata": {"name": DNS_READERS}, "rules": [
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"],
+            "verbs": ["get", "list", "watch"]},
+    ]});
+    let binding = json!({"apiVersion": version, "kind": "RoleBinding", "metadata": {"name": DNS_READERS},
+        "roleRef": {"apiGroup": group, "kind": "Role", "name": DNS_READERS},
+        "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:nodes"}]});
+    for (resource, object) in [("roles", role), ("rolebindings", binding)] {
+        let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
+        let objects = client.dynamic(&Gvr::new(group, "v1", resource));
+        let applied = objects.patch("kube-system", DNS_READERS, &patch, "").await;
+        applied.with_context(|| format!("applying {resource}/{DNS_READERS}"))?;
     }
     Ok(())
 }

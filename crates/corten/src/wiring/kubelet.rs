@@ -1,25 +1,120 @@
 //! The configuration of the kubelet under `up` and `join`.
 
-use anyhow::Result;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use apimachinery::names;
+use apimachinery::quantity::Quantity;
 use kubelet::config::{Signal, Threshold};
 
+use super::{node_metadata, pod_logs};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::problems::{Problem, Problems};
+use crate::components::kubelet::{embedded, reservations, taint};
 
 /// systemd-resolved listens where no pod can ask. As under kubeadm, pods get the servers that it asks itself.
 const RESOLVED_STUB: &str = "nameserver 127.0.0.53";
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
+/// The configuration for this start. Reports the warnings about it.
 pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Result<kubelet::Config> {
+    let mut warnings = Vec::new();
+    let mut config = requested(directory, settings, &mut warnings)?;
+    warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
+    config.container_runtime_endpoint = endpoint.to_owned();
+    // With any other label the Node could not register; `node_metadata` sets those.
+    config.node_labels.retain(|label, _| node_metadata::is_allowed_for_kubelet(label));
+    Ok(config)
+}
+
+/// What the settings ask for, checked. Changes nothing.
+pub fn requested(
+    directory: &Directory,
+    settings: &Settings,
+    warnings: &mut Vec<Problem>,
+) -> Result<kubelet::Config> {
+    let node = &settings.node;
+    // Before they become the kubelet's flags, so that an error names the flag that the user gave.
+    if node.max_pods == Some(0) {
+        bail!("--max-pods must be at least 1; --node-taint keeps pods off a node");
+    }
+    reservations(&node.system_reserved).context("--system-reserved")?;
+    node.resolv_conf.as_deref().map(check_resolv_conf).transpose().context("--resolv-conf")?;
+    let mut config = embedded::COMPONENT.configure(warnings, || {
+        let defaults = defaults(directory, settings);
+        let resolv_conf = defaults.resolver_config.clone();
+        let config = embedded::config(settings, defaults)?;
+        if config.resolver_config != resolv_conf && !config.resolver_config.is_empty() {
+            check_resolv_conf(Path::new(&config.resolver_config)).context("resolv-conf")?;
+        }
+        config.node_labels.iter().try_for_each(|(key, value)| check_label("label", key, value))?;
+        Ok(config)
+    })?;
+    check_reserved(&config)?;
+    for text in node.node_label.iter().filter(|text| !text.is_empty()) {
+        let (key, value) = text.split_once('=').unwrap_or((text, ""));
+        check_label("--node-label", key, value)?;
+        config.node_labels.insert(key.to_owned(), value.to_owned());
+    }
+    let own = node.node_taint.iter().filter(|text| !text.is_empty()).map(|text| taint("--node-taint", text));
+    for new in std::mem::take(&mut config.register_with_taints).into_iter().map(Ok).chain(own) {
+        let new = new?;
+        config.register_with_taints.retain(|old| !node_metadata::is_same_slot(old, &new));
+        config.register_with_taints.push(new);
+    }
+    Ok(config)
+}
+
+/// The kubelet reads the file itself, as plain UTF-8.
+fn check_resolv_conf(file: &Path) -> Result<()> {
+    let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
+    if !str::from_utf8(&bytes).is_ok_and(|text| !text.contains(['\0', '\u{feff}'])) {
+        bail!("{}: save it as UTF-8 without a byte order mark", file.display());
+    }
+    Ok(())
+}
+
+fn check_label(source: &str, key: &str, value: &str) -> Result<()> {
+    let errors = [names::is_qualified_name(key), names::is_label_value(value)].concat();
+    if !errors.is_empty() {
+        bail!("{source} {:?}: {}", format!("{key}={value}"), errors.join("; "));
+    }
+    Ok(())
+}
+
+/// The kubelet checks this too, but only after the settings are saved.
+fn check_reserved(config: &kubelet::Config) -> Result<()> {
+    if config.reserved.is_empty() {
+        return Ok(());
+    }
+    let memory = i64::try_from(linux::sysinfo::memory()?.total)?;
+    let cpus = i64::try_from(linux::sysinfo::cpu_count())?;
+    for (name, capacity) in [("cpu", cpus), ("memory", memory - config.eviction.held(Signal::Memory, memory))]
+    {
+        if let Some(text) = config.reserved.get(name)
+            && Quantity::parse(text).is_ok_and(|amount| amount.value() > capacity)
+        {
+            bail!(
+                "{name}={text} reserves more {name} than this machine has ({capacity}): lower --system-reserved"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The configuration without the user's settings.
+fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     let mut config = kubelet::Config::new(&settings.node_name);
     config.root_dir = directory.kubelet();
-    config.pod_logs_dir = directory.logs().join("pods");
-    config.container_logs_dir = None;
+    pod_logs::configure(&mut config, directory);
     let named = std::fs::read_to_string(&config.resolver_config).unwrap_or_default();
-    if named.lines().any(|line| line.trim() == RESOLVED_STUB) && std::path::Path::new(RESOLVED).exists() {
+    if named.lines().any(|line| line.trim() == RESOLVED_STUB) && Path::new(RESOLVED).exists() {
         config.resolver_config = RESOLVED.into();
     }
-    config.container_runtime_endpoint = endpoint.to_owned();
+    let own_runtime = || format!("unix://{}", directory.containerd_socket().display());
+    config.container_runtime_endpoint =
+        settings.container_runtime_endpoint.clone().unwrap_or_else(own_runtime);
     config.cluster_dns = vec![settings.ranges.dns_address()];
     config.cluster_domain = settings.cluster_domain.clone();
     config.port = settings.kubelet_port;
@@ -42,7 +137,5 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     ]);
     // A download that fills the disk is no reason to end every pod, one after the other.
     config.eviction.only_if_it_helps = true;
-    settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
-    config.allowed_unsafe_sysctls = settings.allowed_unsafe_sysctls.clone();
-    Ok(config)
+    config
 }

@@ -1,6 +1,7 @@
 //! How the components are put together: in one process for `up`, or one by one under their upstream names.
 
 pub mod api_server;
+pub mod args;
 pub mod cgroups;
 pub mod cluster;
 pub mod joined;
@@ -9,6 +10,8 @@ pub mod kubelet;
 mod manifests;
 pub mod network;
 pub mod node;
+mod node_metadata;
+pub mod pod_logs;
 mod pod_network;
 pub mod runtime;
 pub mod store;

@@ -1,0 +1,238 @@
+//! The settings of `up` and `join` that configure the Kubernetes components: checked before they are saved, and
+//! applied with their warnings reported.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use apimachinery::names;
+use bytes::Bytes;
+use client::{Body, Client, SharedInformers, Transport, TransportError};
+use controllers::Controllers;
+use futures::future::BoxFuture;
+use network::proxy;
+use scheduler::Scheduler;
+use tokio_util::sync::CancellationToken;
+
+use super::{World, kubeconfigs};
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::options::CgroupDriver;
+use crate::cluster::problems::{Problem, Problems};
+use crate::components::embedding::Component;
+use crate::components::kube_apiserver::embedded as apiserver_args;
+use crate::components::kube_controller_manager::embedded as controller_args;
+use crate::components::kube_proxy::embedded::{self as proxy_args, ProxySetup};
+use crate::components::kube_proxy_pages as pages;
+use crate::components::kube_scheduler::embedded as scheduler_args;
+use crate::components::kubelet::embedded as kubelet_args;
+
+/// Finds what a start would refuse, so that a wrong setting is never remembered. Reads the files that the settings
+/// name, and changes nothing. Warnings are left to the start.
+pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
+    let warnings = &mut Vec::new();
+    super::kubelet::requested(directory, settings, warnings)?;
+    let default = proxy::Config::new(&settings.node_name);
+    proxy_args::COMPONENT.configure(warnings, || proxy_args::setup(settings, default))?;
+    let options = &settings.control_plane;
+    subject_alternative_names(&options.tls_san)?;
+    options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports)?;
+    kubeconfigs::Permissions::of(options)?;
+    let arguments =
+        [&options.kube_apiserver_arg, &options.kube_controller_manager_arg, &options.kube_scheduler_arg];
+    if arguments.iter().all(|arguments| arguments.is_empty()) {
+        return Ok(());
+    }
+    // Some checks are made only when a component is built. This runtime never runs the tasks that they spawn.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let checked = {
+        let _context = runtime.enter();
+        build_control_plane(settings, warnings)
+    };
+    runtime.shutdown_background();
+    checked
+}
+
+fn build_control_plane(settings: &Settings, warnings: &mut Vec<Problem>) -> Result<()> {
+    let (World { clock, entropy }, client) = (World::real(), Client::new(Arc::new(NoServer), "corten"));
+    apiserver_args::COMPONENT.configure(warnings, || apiserver_args::Arguments::parse(settings)?.check())?;
+    controller_args::COMPONENT.configure(warnings, || {
+        let config = controller_args::config(settings)?;
+        Ok(Controllers::build(config, client.clone(), clock.clone(), entropy.clone()).map(drop)?)
+    })?;
+    scheduler_args::COMPONENT.configure(warnings, || {
+        let informers = SharedInformers::new(client.clone(), entropy.clone());
+        Ok(Scheduler::build(scheduler_args::config(settings)?, client, clock, entropy, informers)
+            .map(drop)?)
+    })
+}
+
+/// The transport of components that are built but never run.
+struct NoServer;
+
+impl Transport for NoServer {
+    fn send(
+        &self,
+        _: http::Request<Bytes>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// Runs `work`, which configures a component for this start, and reports its warnings.
+pub fn configure<T>(
+    directory: &Directory,
+    component: &Component,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let mut warnings = Vec::new();
+    let result = component.configure(&mut warnings, work);
+    warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
+    result
+}
+
+/// The DNS names and the IP addresses among the values of `--tls-san`.
+pub fn subject_alternative_names(values: &[String]) -> Result<(Vec<String>, Vec<IpAddr>)> {
+    let (mut dns_names, mut addresses) = (Vec::new(), Vec::new());
+    for value in values.iter().map(|value| value.trim()).filter(|value| !value.is_empty()) {
+        let bare = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value);
+        if let Ok(address) = bare.parse() {
+            addresses.push(address);
+            continue;
+        }
+        let name = value.strip_suffix('.').unwrap_or(value).to_ascii_lowercase();
+        let domain = name.strip_prefix("*.").unwrap_or(&name);
+        let is_numeric = domain.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        if is_numeric || !names::is_dns1123_subdomain_with_underscore(domain).is_empty() {
+            bail!(
+                "--tls-san {value:?}: give a host name, a wildcard such as *.example.com, or an IP address, without a \
+                 scheme or port"
+            );
+        }
+        dns_names.push(name);
+    }
+    Ok((dns_names, addresses))
+}
+
+/// The cgroup driver that the user asks for: by `--cgroup-driver`, by `--kubelet-arg cgroup-driver=`, or in the
+/// kubelet's configuration file.
+pub fn cgroup_driver(settings: &Settings) -> Option<CgroupDriver> {
+    // A start reports the error; `down` must work although the file is gone.
+    kubelet_args::cgroup_driver(settings).unwrap_or(settings.node.cgroup_driver)
+}
+
+/// Applies `--kube-proxy-arg` to the proxy's default configuration, and to the kernel's conntrack settings.
+pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::Config) -> Result<ProxySetup> {
+    let setup = configure(directory, &proxy_args::COMPONENT, || proxy_args::setup(settings, default))?;
+    setup.conntrack.apply().await.context("--kube-proxy-arg: setting up conntrack")?;
+    Ok(setup)
+}
+
+/// Serves the proxy's health endpoints and metrics, by default on the loopback address. A default port may be another
+/// cluster's; one that the user has asked for and that cannot be used is a problem.
+pub async fn serve_proxy_endpoints(
+    directory: &Directory,
+    setup: &ProxySetup,
+    proxy: proxy::Handle,
+    world: &World,
+    shutdown: &CancellationToken,
+) {
+    let endpoints = [
+        ("healthz-bind-address", setup.health, pages::HEALTH),
+        ("metrics-bind-address", setup.metrics, pages::METRICS),
+    ];
+    let loopback = |default: SocketAddr| SocketAddr::from(([127, 0, 0, 1], default.port()));
+    let addresses = endpoints.map(|(_, given, default)| given.unwrap_or(loopback(default)));
+    let results = pages::start_where_free(addresses, proxy, world.clock.clone(), shutdown).await;
+    for ((flag, given, _), error) in endpoints.into_iter().zip(results) {
+        if let Some(error) = error.filter(|_| given.is_some()) {
+            let remedy = "free the port, or choose another address";
+            let problem = Problem::error(format!("--kube-proxy-arg {flag}"), format!("{error:#}"), remedy);
+            Problems::of(directory).report(&problem);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
+    use crate::components::embedding::tests::{settings, words};
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        node: NodeOptions,
+        #[command(flatten)]
+        control_plane: ControlPlaneOptions,
+    }
+
+    #[test]
+    fn wrong_settings_are_found_and_nothing_is_written() {
+        let (data, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = Directory::new(data.path()).unwrap();
+        let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
+        let scheduler = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
+                         profiles: [{plugins: {score: {enabled: [{name: Nonsense}]}}}]\n";
+        std::fs::write(files.path().join("policy"), policy).unwrap();
+        std::fs::write(files.path().join("scheduler"), scheduler).unwrap();
+        std::fs::write(files.path().join("marked"), "\u{feff}nameserver 192.0.2.53\n").unwrap();
+        let audit = "--kube-apiserver-arg=audit-policy-file=FILES/policy --kube-apiserver-arg=audit-log-path";
+        for (line, expect) in [
+            ("", ""),
+            (
+                "--max-pods=200 --kubelet-arg=max-pods=200 --node-label=disk=ssd --node-taint=only=infra:NoSchedule \
+                 --system-reserved=memory=500Mi --service-node-port-range=80-32767 --resolv-conf=FILES/policy",
+                "",
+            ),
+            ("--node-label= --node-taint= --tls-san= --kubelet-arg= --system-reserved=", ""),
+            ("--kube-apiserver-arg=oidc-issuer-url=https://a.test --kube-apiserver-arg=oidc-client-id=a", ""),
+            (&format!("{audit}=DATA/logs/audit.log"), ""),
+            (&format!("{audit}=FILES"), "no file can be created there"),
+            ("--max-pods=0", "--max-pods"),
+            ("--node-label=a/b/c=d", "--node-label \"a/b/c=d\""),
+            ("--node-label=a=no_", "--node-label \"a=no_\""),
+            ("--kubelet-arg=node-labels=a=no_", "--kubelet-arg: label \"a=no_\""),
+            ("--node-taint=a=b", "--node-taint \"a=b\""),
+            ("--node-taint=a=b:Never", "NoSchedule, PreferNoSchedule, NoExecute"),
+            ("--system-reserved=memory", "--system-reserved: \"memory\": give RESOURCE=AMOUNT"),
+            ("--system-reserved=memory=500Pi", "more memory than this machine has"),
+            ("--system-reserved=gpu=1", "gpu cannot be reserved"),
+            ("--resolv-conf=FILES/marked", "without a byte order mark"),
+            ("--resolv-conf=FILES/none", "--resolv-conf: reading"),
+            ("--kubelet-arg=resolv-conf=FILES/none", "--kubelet-arg: resolv-conf: reading"),
+            ("--service-node-port-range=9-1", "--service-node-port-range takes FROM-TO"),
+            ("--tls-san=https://a.test", "--tls-san"),
+            ("--write-kubeconfig-mode=rw", "--write-kubeconfig-mode"),
+            ("--write-kubeconfig-group=no-such-group", "--write-kubeconfig-group"),
+            ("--kubelet-arg=node-ip=192.0.2.9", "use --node-ip"),
+            ("--kube-proxy-arg=nonsense", "kube-proxy has no flag"),
+            ("--kube-apiserver-arg=feature-gates=Nonsense=true", "unrecognized feature gate"),
+            ("--kube-controller-manager-arg=controllers=*,-nonsense", "not in the list of known controllers"),
+            ("--kube-controller-manager-arg=node-cidr-mask-size=8", "do not fit"),
+            ("--kube-scheduler-arg=config=FILES/scheduler", "Nonsense"),
+        ] {
+            let places = line.replace("FILES", files.path().to_str().unwrap());
+            let places = places.replace("DATA", data.path().to_str().unwrap());
+            let Line { node, control_plane } = Line::parse_from(words(&format!("up {places}")));
+            let result = validate(&directory, &Settings { node, control_plane, ..settings() });
+            let error = result.err().map(|error| format!("{error:#}")).unwrap_or_default();
+            assert!(error.contains(expect) && error.is_empty() == expect.is_empty(), "{line}: {error}");
+        }
+        assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn names_and_addresses_for_the_certificate() {
+        let given = words("Kube.Site.Example. *.lan my_host 192.0.2.50 [2001:db8::1] ::1");
+        let (names, addresses) = subject_alternative_names(&given).unwrap();
+        assert_eq!(names, ["kube.site.example", "*.lan", "my_host"]);
+        assert_eq!(format!("{addresses:?}"), "[192.0.2.50, 2001:db8::1, ::1]");
+        for wrong in ["a.test:6443", "192.0.2.256", "10.0.0.0/8", "*", "a.*.test", "a b", "bücher.test", "."]
+        {
+            assert!(subject_alternative_names(&[wrong.to_owned()]).is_err(), "{wrong}");
+        }
+    }
+}
