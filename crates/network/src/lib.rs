@@ -3,7 +3,7 @@
 //! Start with [`proxy::plan`]: what nftables must hold for a set of Services, as a pure function; around it,
 //! [`proxy::Proxy`] follows the API and hands the difference to the kernel as one transaction. [`dns::answer`]
 //! is the same for names. [`cni::setup`] lays what a pod needs before it starts, [`routes`] the way to pods elsewhere,
-//! [`firewall`] the way through iptables.
+//! [`firewall`] the way through the machine's firewall. Each reports to [`status`] whether it works.
 //!
 //! What is not here: NetworkPolicy, Ingress, tunnels between nodes.
 
@@ -11,8 +11,10 @@ pub mod cni;
 pub mod dns;
 mod file;
 pub mod firewall;
+mod program;
 pub mod proxy;
 pub mod routes;
+pub mod status;
 
 #[cfg(test)]
 mod testing;

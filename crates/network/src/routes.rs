@@ -12,6 +12,8 @@ use std::net::IpAddr;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::status::{Failure, Part, Status};
+
 /// How long after the kernel has told of a change the routes are looked at: changes come in bursts.
 const SETTLE: Duration = Duration::from_secs(1);
 /// How long after a failure.
@@ -83,7 +85,7 @@ fn ours(config: &Config, routes: &[Route]) -> impl Iterator<Item = (Prefix, u32)
 }
 
 /// Keeps the routes until `shutdown`, and leaves them then: pods outlive the process.
-pub async fn run(config: Config, informers: SharedInformers, shutdown: CancellationToken) {
+pub async fn run(config: Config, informers: SharedInformers, status: Status, shutdown: CancellationToken) {
     let nodes: Informer<Node> = informers.get();
     let changed = Arc::new(Notify::new());
     let (tell, of, mut known) = (changed.clone(), config.clone(), BTreeMap::new());
@@ -104,9 +106,14 @@ pub async fn run(config: Config, informers: SharedInformers, shutdown: Cancellat
     }
     loop {
         let watch = sync_and_watch(&config, &nodes.store().list()).await;
-        if let Err(error) = &watch {
-            tracing::warn!(error = %error.chain(), "pods on another node cannot be reached; trying again");
-        }
+        let failure = watch.as_ref().err().map(|error| {
+            Failure::error(
+                format!("pods on another node cannot be reached: {}", error.chain()),
+                "the node IPs must be on one network, without a router between them: see `kubectl get nodes -o wide`, \
+                 and set another with --node-ip",
+            )
+        });
+        status.report(Part::NodeRoutes, failure);
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,

@@ -1,35 +1,83 @@
 //! What must be on the machine before a cluster can start, and how to get what is missing.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use linux::program::find;
 
-/// Something that must be there, and the Debian package that brings it.
+/// A program that must be there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requirement {
     pub program: &'static str,
-    pub package: &'static str,
-    pub why: &'static str,
-}
-
-const fn requirement(program: &'static str, package: &'static str, why: &'static str) -> Requirement {
-    Requirement { program, package, why }
+    pub purpose: &'static str,
 }
 
 /// Needed on every node.
-pub const NODE: &[Requirement] = &[
-    requirement("nft", "nftables", "Service addresses and masquerading"),
-    requirement("iptables", "iptables", "host ports of pods"),
+const NODE: &[Requirement] = &[
+    Requirement { program: "nft", purpose: "sets up Services and masquerading" },
+    Requirement { program: "iptables", purpose: "sets up the host ports of pods" },
 ];
 
 /// Needed where no container runtime endpoint is given.
-pub const CONTAINERD: &[Requirement] = &[
-    requirement("containerd", "containerd", "runs the containers"),
-    requirement("ctr", "containerd", "imports images"),
-    requirement("runc", "runc", "starts each container"),
+const CONTAINERD: &[Requirement] = &[
+    Requirement { program: "containerd", purpose: "runs the containers" },
+    Requirement { program: "ctr", purpose: "imports images" },
+    Requirement { program: "runc", purpose: "starts each container" },
 ];
 
+pub fn required(own_containerd: bool) -> impl Iterator<Item = Requirement> {
+    NODE.iter().chain(if own_containerd { CONTAINERD } else { &[] }).copied()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PackageManager {
+    Apt,
+    Dnf,
+    Zypper,
+    Apk,
+    Pacman,
+}
+
+impl PackageManager {
+    pub fn of_machine() -> Option<PackageManager> {
+        use PackageManager::*;
+        // dnf last: other distributions package it to build images.
+        let all = [("zypper", Zypper), ("apk", Apk), ("pacman", Pacman), ("apt-get", Apt), ("dnf", Dnf)];
+        all.into_iter().find(|(program, _)| find(program).is_some()).map(|(_, manager)| manager)
+    }
+}
+
+/// The package that has a program, or the [`CNI`] plugins.
+fn package(manager: Option<PackageManager>, program: &'static str) -> &'static str {
+    use PackageManager::*;
+    match (program, manager) {
+        ("nft", _) => "nftables",
+        ("iptables", Some(Dnf)) => "iptables-nft",
+        ("ctr", Some(Zypper | Apk)) => "containerd-ctr",
+        ("ctr", _) => "containerd",
+        (CNI, Some(Apt | Dnf)) => "containernetworking-plugins",
+        (CNI, _) => "cni-plugins",
+        _ => program,
+    }
+}
+
+/// The command that installs programs, or the [`CNI`] plugins.
+pub fn install_command(manager: Option<PackageManager>, programs: &[&'static str]) -> String {
+    let command = match manager {
+        Some(PackageManager::Apt) => "sudo apt-get install --no-install-recommends",
+        Some(PackageManager::Dnf) => "sudo dnf install",
+        Some(PackageManager::Zypper) => "sudo zypper install",
+        Some(PackageManager::Apk) => "sudo apk add",
+        Some(PackageManager::Pacman) => "sudo pacman -S --needed",
+        None => "install your distribution's packages for",
+    };
+    let packages = BTreeSet::from_iter(programs.iter().map(|program| package(manager, program)));
+    format!("{command} {}", Vec::from_iter(packages).join(" "))
+}
+
+/// Stands for the plugins where a program is named.
+pub const CNI: &str = "CNI plugins";
 /// The CNI plugins, looked for in [`CNI_DIRECTORIES`].
 pub const CNI_PLUGINS: &[&str] = &["bridge", "host-local", "loopback", "portmap"];
 pub const CNI_DIRECTORIES: &[&str] = &["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
@@ -47,9 +95,8 @@ pub fn cni_directory() -> Option<PathBuf> {
 /// # Errors
 /// When anything is missing, or this is not root.
 pub fn check(root: bool, own_containerd: bool) -> Result<()> {
-    let wanted = NODE.iter().chain(if own_containerd { CONTAINERD } else { &[] });
-    let missing: Vec<Requirement> = wanted.copied().filter(|wanted| find(wanted.program).is_none()).collect();
-    let complaint = complaint(root, &missing, cni_directory().is_some());
+    let missing = Vec::from_iter(required(own_containerd).filter(|wanted| find(wanted.program).is_none()));
+    let complaint = complaint(root, &missing, cni_directory().is_some(), PackageManager::of_machine());
     match complaint {
         Some(text) => bail!("{text}"),
         None => Ok(()),
@@ -68,37 +115,34 @@ pub fn answers(endpoint: &str) -> Result<()> {
     }
 }
 
-fn complaint(root: bool, missing: &[Requirement], cni: bool) -> Option<String> {
-    let mut lines = Vec::new();
-    let mut packages: Vec<&str> = Vec::new();
+fn complaint(
+    root: bool,
+    missing: &[Requirement],
+    cni: bool,
+    manager: Option<PackageManager>,
+) -> Option<String> {
+    let kind = if manager == Some(PackageManager::Apt) { "Debian package" } else { "package" };
+    let (mut lines, mut programs) = (Vec::new(), Vec::new());
     if !root {
         lines.push("- root: containers, cgroups and network rules need it; run it with sudo".to_owned());
     }
-    for wanted in missing {
-        lines.push(format!("- {}: {} (Debian package {})", wanted.program, wanted.why, wanted.package));
-        packages.push(wanted.package);
+    for Requirement { program, purpose } in missing.iter().copied() {
+        lines.push(format!("- {program}: {purpose} ({kind} {})", package(manager, program)));
+        programs.push(program);
     }
     if !cni {
         lines.push(format!(
-            "- the CNI plugins {} in one of {}: pod networks (Debian package containernetworking-plugins)",
+            "- the CNI plugins {} in one of {}: pod networks ({kind} {})",
             CNI_PLUGINS.join(", "),
-            CNI_DIRECTORIES.join(", ")
+            CNI_DIRECTORIES.join(", "),
+            package(manager, CNI)
         ));
-        packages.push("containernetworking-plugins");
+        programs.push(CNI);
     }
-    if lines.is_empty() {
-        return None;
+    if !programs.is_empty() {
+        lines.push(format!("to get it: {}", install_command(manager, &programs)));
     }
-    packages.sort_unstable();
-    packages.dedup();
-    let mut text = format!("this machine lacks what a cluster needs:\n{}", lines.join("\n"));
-    if !packages.is_empty() {
-        text.push_str(&format!(
-            "\nto get it: sudo apt-get install --no-install-recommends {}",
-            packages.join(" ")
-        ));
-    }
-    Some(text)
+    (!lines.is_empty()).then(|| format!("this machine lacks what a cluster needs:\n{}", lines.join("\n")))
 }
 
 #[cfg(test)]
@@ -107,8 +151,8 @@ mod tests {
 
     #[test]
     fn everything_missing_is_said_at_once() {
-        assert_eq!(complaint(true, &[], true), None);
-        let text = complaint(false, CONTAINERD, false).unwrap();
+        assert_eq!(complaint(true, &[], true, None), None);
+        let text = complaint(false, CONTAINERD, false, Some(PackageManager::Apt)).unwrap();
         for part in [
             "- root:",
             "- containerd: runs the containers (Debian package containerd)",
@@ -117,6 +161,20 @@ mod tests {
             "sudo apt-get install --no-install-recommends containerd containernetworking-plugins runc",
         ] {
             assert!(text.contains(part), "{part} in {text}");
+        }
+    }
+
+    #[test]
+    fn each_package_manager_gets_its_own_names() {
+        use PackageManager::*;
+        for (manager, expect) in [
+            (Some(Dnf), "sudo dnf install containerd containernetworking-plugins iptables-nft"),
+            (Some(Zypper), "sudo zypper install cni-plugins containerd-ctr iptables"),
+            (Some(Apk), "sudo apk add cni-plugins containerd-ctr iptables"),
+            (Some(Pacman), "sudo pacman -S --needed cni-plugins containerd iptables"),
+            (None, "install your distribution's packages for cni-plugins containerd iptables"),
+        ] {
+            assert_eq!(install_command(manager, &["ctr", "iptables", CNI]), expect);
         }
     }
 }

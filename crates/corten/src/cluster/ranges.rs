@@ -26,6 +26,11 @@ impl Range {
         u32::from(self.address) & mask == u32::from(other.address) & mask
     }
 
+    /// Whether a route is too broad to be that of a network. VPNs override the default route with `0.0.0.0/1` and `128.0.0.0/1`.
+    pub fn is_part_of_default_route(self) -> bool {
+        self.prefix < 8
+    }
+
     /// The address that lies `offset` after the start.
     pub fn nth(self, offset: u32) -> Ipv4Addr {
         Ipv4Addr::from((u32::from(self.address) & self.mask()).wrapping_add(offset))
@@ -36,6 +41,12 @@ impl std::str::FromStr for Range {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Range> {
+        if text.contains(':') {
+            bail!("IPv6 is not supported, nor is dual-stack; give one IPv4 CIDR");
+        }
+        if text.contains(',') {
+            bail!("several CIDRs are not supported; give one IPv4 CIDR");
+        }
         let (address, prefix) =
             text.split_once('/').with_context(|| format!("{text} is not a range a.b.c.d/n"))?;
         let address = address.parse().with_context(|| format!("{text} is not an IPv4 range"))?;
@@ -87,28 +98,35 @@ impl Ranges {
     }
 }
 
-/// Picks ranges: those that were asked for, else upstream's usual ones, else the next ones that nothing in
-/// `taken` (routes of this machine) overlaps.
+/// Picks ranges: those that were asked for, else upstream's usual ones, else others that nothing in `taken` (routes of this
+/// machine) overlaps. If a VPN has routes to all private networks, the usual ones are taken all the same.
 pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Result<Ranges> {
-    let free = |range: &Range, also: Option<Range>| {
-        !taken.iter().chain(also.iter()).any(|other| range.overlaps(*other))
+    let sixteen = |first: u8, second: u8| Range { address: Ipv4Addr::new(first, second, 0, 0), prefix: 16 };
+    let choose = |within_ten: Vec<u8>, other: Option<Range>| {
+        // From the top, because Docker takes its networks from the bottom. 172.31.0.0/16 is the default VPC of AWS.
+        let outside_ten = (18..=30).rev().map(|second| sixteen(172, second));
+        let all = within_ten.into_iter().map(|second| sixteen(10, second)).chain(outside_ten);
+        let all = Vec::from_iter(all.filter(|range| !other.is_some_and(|other| other.overlaps(*range))));
+        let avoiding = |counts: fn(&Range) -> bool| {
+            let is_free = |range: &Range| !taken.iter().any(|route| counts(route) && route.overlaps(*range));
+            all.iter().copied().find(is_free)
+        };
+        avoiding(|route| !route.is_part_of_default_route()).or_else(|| avoiding(|route| route.prefix >= 16))
     };
-    let sixteen = |second: u8| Range { address: Ipv4Addr::new(10, second, 0, 0), prefix: 16 };
     let services = match services {
         Some(range) if !range.overlaps(Range { address: range.nth(DNS), prefix: 32 }) => bail!(
             "--service-cluster-ip-range {range} is too small for the cluster's DNS, at {}; a /28 is the smallest",
             range.nth(DNS)
         ),
         Some(range) => range,
-        None => (96..112).map(sixteen).find(|range| free(range, pods)).context(
-            "no range for Services is free between 10.96.0.0 and 10.111.0.0; choose one with \
-             --service-cluster-ip-range",
+        None => choose((96..112).collect(), pods).context(
+            "the machine has routes to every CIDR that is tried for Services; choose one with --service-cluster-ip-range",
         )?,
     };
     let pods = match pods {
         Some(range) => range,
-        None => (200..=244).rev().map(sixteen).find(|range| free(range, Some(services))).context(
-            "no range for pods is free between 10.200.0.0 and 10.244.0.0; choose one with --cluster-cidr",
+        None => choose((200..=244).rev().collect(), Some(services)).context(
+            "the machine has routes to every CIDR that is tried for pods; choose one with --cluster-cidr",
         )?,
     };
     if pods.overlaps(services) {
@@ -123,7 +141,11 @@ mod tests {
 
     fn check(pods: &str, services: &str, taken: &[&str], expect: &str) {
         let range = |text: &str| (!text.is_empty()).then(|| text.parse().unwrap());
-        let taken: Vec<Range> = taken.iter().map(|text| text.parse().unwrap()).collect();
+        let route = |text: &&str| {
+            let (address, prefix) = text.split_once('/').unwrap();
+            Range { address: address.parse().unwrap(), prefix: prefix.parse().unwrap() }
+        };
+        let taken: Vec<Range> = taken.iter().map(route).collect();
         let got = match plan(range(pods), range(services), &taken) {
             Ok(ranges) => format!("{} {}", ranges.pods, ranges.services),
             Err(error) => error.to_string(),
@@ -135,13 +157,38 @@ mod tests {
     fn ranges() {
         check("", "", &[], "10.244.0.0/16 10.96.0.0/16");
         check("", "", &["10.244.0.0/24", "10.96.0.0/16"], "10.243.0.0/16 10.97.0.0/16");
-        check("", "", &["10.0.0.0/8"], "no range for Services");
         check("10.96.0.0/16", "", &[], "10.96.0.0/16 10.97.0.0/16");
         check("10.1.0.0/16", "10.1.2.0/24", &[], "the ranges for pods (10.1.0.0/16) and Services");
         check("", "10.96.0.16/28", &[], "10.244.0.0/16 10.96.0.16/28");
         check("", "10.96.0.0/29", &[], "--service-cluster-ip-range 10.96.0.0/29 is too small");
         assert!("10.96.0.1/16".parse::<Range>().is_err());
         assert!("10.96.0.0/33".parse::<Range>().is_err());
-        assert!("fd00::/64".parse::<Range>().is_err());
+    }
+
+    #[test]
+    fn the_routes_of_a_vpn_do_not_block_a_start() {
+        check("", "", &["0.0.0.0/1", "128.0.0.0/1"], "10.244.0.0/16 10.96.0.0/16");
+        check("", "", &["0.0.0.0/1", "128.0.0.0/1", "10.0.0.0/8"], "172.29.0.0/16 172.30.0.0/16");
+        check("", "", &["10.0.0.0/8", "172.30.1.0/24"], "172.28.0.0/16 172.29.0.0/16");
+        check("", "", &["10.0.0.0/8", "172.16.0.0/12", "10.96.0.0/16"], "10.244.0.0/16 10.97.0.0/16");
+        let all =
+            (96..112).map(|n| format!("10.{n}.0.0/24")).chain((16..32).map(|n| format!("172.{n}.0.0/16")));
+        let all = Vec::from_iter(all);
+        check(
+            "",
+            "",
+            &Vec::from_iter(all.iter().map(String::as_str)),
+            "the machine has routes to every CIDR",
+        );
+    }
+
+    #[test]
+    fn ipv6_is_refused_by_name() {
+        for text in ["fd00::/64", "10.42.0.0/16,fd00:42::/56", "fd00:43::/112,10.43.0.0/16"] {
+            assert!(
+                text.parse::<Range>().unwrap_err().to_string().starts_with("IPv6 is not supported"),
+                "{text}"
+            );
+        }
     }
 }

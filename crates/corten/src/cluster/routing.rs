@@ -1,12 +1,15 @@
 //! Which address ranges this machine uses, by its routing table.
 
+use std::net::IpAddr;
+
 use network::cni::Names;
 
 use super::ranges::{Range, Ranges};
 
 pub struct Route {
     pub range: Range,
-    interface: String,
+    pub interface: String,
+    pub has_gateway: bool,
 }
 
 /// The kernel's IPv4 routes.
@@ -15,6 +18,15 @@ pub struct Table {
     pub routes: Vec<Route>,
     /// The interface of the default route.
     pub way_out: Option<String>,
+}
+
+impl Table {
+    /// The interface of the most specific route to an address, without the default route.
+    pub fn interface_for(&self, address: IpAddr) -> Option<&str> {
+        let IpAddr::V4(address) = address else { return None };
+        let routes = self.routes.iter().filter(|route| route.range.overlaps(Range { address, prefix: 32 }));
+        routes.min_by_key(|route| std::cmp::Reverse(route.range.prefix)).map(|route| route.interface.as_str())
+    }
 }
 
 pub fn table() -> Table {
@@ -30,21 +42,33 @@ fn parse(table: &str) -> Table {
             let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
             let (interface, address, mask) = (fields.first()?.to_string(), number(1)?, number(7)?);
             let range = Range { address: address.into(), prefix: mask.count_ones() as u8 };
-            Some(Route { range, interface })
+            Some(Route { range, interface, has_gateway: number(2)? != 0 })
         })
         .partition(|route| route.range.prefix == 0);
     // Of several the kernel lists the best first.
     Table { routes, way_out: defaults.into_iter().next().map(|route| route.interface) }
 }
 
-/// What to tell the user if another cluster has a part of these ranges. One that is made while this one is down cannot
-/// know that they are taken.
+/// The routes to parts of these ranges that are not the cluster's own.
+pub fn overlaps<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> impl Iterator<Item = &'a Route> {
+    routes.iter().filter(move |Route { range, interface, has_gateway }| {
+        let is_to_other_node =
+            *has_gateway && range.prefix > ranges.pods.prefix && range.overlaps(ranges.pods);
+        let is_foreign = *interface != own.bridge && !is_to_other_node && !range.is_part_of_default_route();
+        is_foreign && (range.overlaps(ranges.pods) || range.overlaps(ranges.services))
+    })
+}
+
+/// A route of another cluster to a part of these ranges. One that is created while this one is down cannot know that they are
+/// taken.
+pub fn of_other_cluster<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> Option<&'a Route> {
+    overlaps(ranges, own, routes)
+        .find(|route| route.interface.starts_with(own.all_bridges.trim_end_matches('*')))
+}
+
+/// What to tell the user about [`of_other_cluster`].
 pub fn clash(ranges: Ranges, own: &Names, routes: &[Route]) -> Option<String> {
-    let bridges = own.all_bridges.trim_end_matches('*');
-    let Route { range, interface } = routes
-        .iter()
-        .filter(|route| route.interface.starts_with(bridges) && route.interface != own.bridge)
-        .find(|route| route.range.overlaps(ranges.pods) || route.range.overlaps(ranges.services))?;
+    let Route { range, interface, .. } = of_other_cluster(ranges, own, routes)?;
     Some(format!(
         "another cluster on this machine uses {range} too (on its bridge {interface}), so pods and Services may not \
          be reached: end one of the two with corten down, or make one anew with another --cluster-cidr and \
@@ -65,6 +89,8 @@ mod tests {
         let got: Vec<String> =
             parse(table).routes.iter().map(|r| format!("{} {}", r.interface, r.range)).collect();
         assert_eq!(got, ["cni0 10.244.0.0/16"]);
+        let interface = |address: [u8; 4]| parse(table).interface_for(address.into()).map(str::to_owned);
+        assert_eq!([[10, 244, 0, 9], [10, 96, 0, 1]].map(interface), [Some("cni0".to_owned()), None]);
         assert_eq!(parse(table).way_out.as_deref(), Some("eth0"));
     }
 
@@ -80,7 +106,8 @@ mod tests {
             // To the pods of another node.
             ("10.244.1.0/24", "eth0", false),
         ] {
-            let route = Route { range: range.parse().unwrap(), interface: interface.to_owned() };
+            let route =
+                Route { range: range.parse().unwrap(), interface: interface.to_owned(), has_gateway: false };
             let told = clash(ranges, &own, &[route]);
             assert_eq!(told.is_some(), expect, "{range} {interface}");
             assert!(told.is_none_or(|told| told.contains(range)));

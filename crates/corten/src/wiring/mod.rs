@@ -4,6 +4,7 @@ pub mod api_server;
 pub mod args;
 pub mod cgroups;
 pub mod cluster;
+mod dns_objects;
 pub mod joined;
 mod kubeconfigs;
 pub mod kubelet;

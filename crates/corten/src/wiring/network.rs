@@ -1,8 +1,12 @@
 //! The node's network: Service proxy, routes to other nodes, firewall rules, bridge and DNS.
 
+use std::sync::OnceLock;
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
 use linux::netlink::Prefix;
+use network::status::{Failure, Part, Results, Status};
 use network::{cni, firewall, proxy, routes};
 
 use super::World;
@@ -10,11 +14,60 @@ use super::node::Parts;
 use super::pod_network::PodNetwork;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
+use crate::cluster::problems::{Problem, Problems};
+use crate::cluster::ranges::{Range, Ranges};
 use crate::components::{kube_proxy_checks, kube_proxy_pages};
 
-/// Opens the pods' way through iptables, and keeps it open from now on.
+pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
+
+/// How long [`settled`] waits.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Where the network reports: each failure is one of the cluster's [`Problems`] until it recovers.
+fn status(directory: &Directory) -> Status {
+    // A process runs one node.
+    static STATUS: OnceLock<Status> = OnceLock::new();
+    let problems = Problems::of(directory);
+    let record = move |part: Part, failure: Option<&Failure>| match failure {
+        Some(failure) => problems.report(&problem(part, failure)),
+        None => problems.clear(part.name()),
+    };
+    STATUS.get_or_init(|| Status::new(record)).clone()
+}
+
+pub fn problem(part: Part, Failure { is_error, message, remedy }: &Failure) -> Problem {
+    match is_error {
+        true => Problem::error(part.name(), message, remedy),
+        false => Problem::warning(part.name(), message, remedy),
+    }
+}
+
+/// Waits until every part of the network has worked or failed once, so that [`Problems`] tells the truth. To be called when the
+/// Node is Ready. A part that takes too long becomes a problem until it has a result.
+pub async fn settled(directory: &Directory) {
+    let status = status(directory);
+    let mut results = status.results();
+    let _ =
+        tokio::time::timeout(SETTLE_TIMEOUT, results.wait_for(|results| pending(results).is_empty())).await;
+    let late = pending(&results.borrow());
+    for part in late {
+        let message = format!("not set up after {} s", SETTLE_TIMEOUT.as_secs());
+        status.report_if_first(part, Failure::warning(message, "wait, and run `corten check`"));
+    }
+}
+
+/// The parts that a start still waits for.
+fn pending(results: &Results) -> Vec<Part> {
+    // The DNS works when its Service has rules.
+    let has_no_rules = matches!(results.get(&Part::ServiceRules), Some(Some(_)));
+    let parts = [Part::Bridge, Part::ServiceRules, Part::NodeRoutes, Part::Dns].into_iter();
+    parts.filter(|part| !(results.contains_key(part) || (*part == Part::Dns && has_no_rules))).collect()
+}
+
+/// Opens the pods' way through the firewall, and keeps it open from now on.
 pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
-    let passage = firewall::keep(firewall_config(directory, settings)).await;
+    let passage = firewall::keep(firewall_config(directory, settings.ranges), status(directory)).await;
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
 }
 
@@ -29,15 +82,22 @@ pub async fn start(
     parts: &Parts,
 ) -> Result<()> {
     let informers = SharedInformers::new(client.clone(), world.entropy.clone());
-    let proxy = proxy::Proxy::build(proxy_config(directory, settings), &informers, world.entropy.clone());
+    let status = status(directory);
+    let proxy = proxy::Proxy::build(proxy_config(directory, settings), &informers, world.entropy.clone())
+        .with_status(status.clone());
     let services = proxy.handle();
-    kube_proxy_checks::start(proxy.handle(), client.clone(), &settings.node_name, world, &parts.shutdown);
-    // Nobody has asked for a port to the outside, and there is no flag to shut it.
-    let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS]
-        .map(|at| std::net::SocketAddr::from(([127, 0, 0, 1], at.port())));
-    kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
+    // Otherwise these ports are left to the proxy that takes its place.
+    if settings.is_enabled(Feature::KubeProxy) {
+        kube_proxy_checks::start(proxy.handle(), client.clone(), &settings.node_name, world, &parts.shutdown);
+        // Nobody has asked for a port to the outside, and there is no flag to shut it.
+        let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS]
+            .map(|at| std::net::SocketAddr::from(([127, 0, 0, 1], at.port())));
+        kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
+    }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
-    parts.tracker.spawn(routes::run(routes_config(settings), informers.clone(), parts.shutdown.clone()));
+    let routes =
+        routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
+    parts.tracker.spawn(routes);
     let network = PodNetwork {
         directory: directory.clone(),
         settings: settings.clone(),
@@ -45,6 +105,7 @@ pub async fn start(
         admin,
         sandboxes,
         informers,
+        status,
         world: world.clone(),
         shutdown: parts.shutdown.clone(),
     };
@@ -52,24 +113,27 @@ pub async fn start(
     Ok(())
 }
 
-pub fn prefix(range: crate::cluster::ranges::Range) -> Option<Prefix> {
+pub fn prefix(range: Range) -> Option<Prefix> {
     range.to_string().parse().ok()
 }
 
 pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
     let names = cni::names(&directory.root);
+    // Without it the rules still masquerade pods, guard loopback and lead to the built-in DNS.
+    let all_services = settings.is_enabled(Feature::KubeProxy);
     proxy::Config {
         table: names.table,
+        all_services,
+        loopback_node_ports: all_services,
         cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
-        service_cidrs: prefix(settings.ranges.services).into_iter().collect(),
+        service_cidrs: prefix(settings.ranges.services).filter(|_| all_services).into_iter().collect(),
         bridge: Some(names.bridge),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)
     }
 }
 
-fn firewall_config(directory: &Directory, settings: &Settings) -> firewall::Config {
-    let ranges = &settings.ranges;
+pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Config {
     firewall::Config {
         bridge: cni::names(&directory.root).bridge,
         cluster_cidrs: prefix(ranges.pods).into_iter().collect(),
@@ -98,14 +162,16 @@ pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
     }
 }
 
-/// Removes the rules, the bridge and the routes. The pods are gone by now.
+/// Removes the rules, the bridge, the host ports and the routes. The pods are gone by now. A step that fails does not keep
+/// the others from being tried.
 pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
-    let pod_network = cni_config(directory, settings);
-    proxy::cleanup(&proxy_config(directory, settings))
-        .await
-        .context("removing the cluster's network rules")?;
-    cni::cleanup(&pod_network).await.context("removing the pod network")?;
-    firewall::cleanup(&pod_network.bridge).await.context("closing the way through the firewall")?;
-    routes::cleanup(&routes_config(settings)).await.context("removing the routes to other nodes")?;
+    let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
+    let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
+    let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
+    let routes = routes::cleanup(&routes_config(settings)).await;
+    rules.context("removing the cluster's network rules")?;
+    pod_network.context("removing the pod network")?;
+    firewall.context("closing the way through the firewall")?;
+    routes.context("removing the routes to other nodes")?;
     Ok(())
 }

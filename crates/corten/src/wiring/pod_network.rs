@@ -4,17 +4,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use api::core::v1::{Node, Service};
-use api::discovery::v1::EndpointSlice;
-use client::{Backoff, Client, SharedInformers};
+use api::core::v1::{ConfigMap, Node};
+use client::{Backoff, Client, Informer, SharedInformers};
+use network::status::{Failure, Part, Status};
 use network::{cni, dns, proxy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::World;
-use super::network::{cni_config, prefix};
+use super::network::{HOST_RESOLV_CONF, cni_config, prefix};
+use super::{World, dns_objects};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
 
 pub struct PodNetwork {
     pub directory: Directory,
@@ -24,6 +25,7 @@ pub struct PodNetwork {
     /// On the machine of the control plane.
     pub admin: Option<Client>,
     pub informers: SharedInformers,
+    pub status: Status,
     pub world: World,
     pub shutdown: CancellationToken,
 }
@@ -37,7 +39,26 @@ impl PodNetwork {
         let (laid, gateway) = watch::channel(None);
         let bridge =
             async { self.shutdown.run_until_cancelled(self.keep_bridge(laid)).await.unwrap_or(Ok(())) };
-        tokio::try_join!(bridge, self.keep_dns(gateway)).map(drop)
+        let dns = async {
+            if !self.settings.is_enabled(Feature::Dns) {
+                self.shutdown.run_until_cancelled(self.withdraw_dns()).await;
+                return Ok(());
+            }
+            self.keep_dns(gateway, &self.follow_custom()).await
+        };
+        tokio::try_join!(bridge, dns).map(drop)
+    }
+
+    /// Follows the ConfigMap `coredns-custom` until the shutdown.
+    fn follow_custom(&self) -> Informer<ConfigMap> {
+        let client = self.admin.as_ref().unwrap_or(self.informers.client());
+        let custom = dns_objects::custom_informer(client.clone(), &self.world);
+        if let Some(admin) = self.admin.clone() {
+            dns_objects::warn_of_unsupported(&custom, admin, &self.settings, &self.world, &self.shutdown);
+        }
+        let (informer, shutdown) = (custom.clone(), self.shutdown.clone());
+        tokio::spawn(async move { informer.run(shutdown).await });
+        custom
     }
 
     /// Tells the kubelet which pods have lost the network, and `gateway` the bridge's address.
@@ -50,7 +71,9 @@ impl PodNetwork {
         };
         let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
-        cni::keep(config, &self.settings.node_name, &nodes, tell).await.context("making the bridge for pods")
+        cni::keep(config, &self.settings.node_name, &nodes, &self.status, tell)
+            .await
+            .context("making the bridge for pods")
     }
 
     /// Only a joined node can run without its API server.
@@ -59,16 +82,20 @@ impl PodNetwork {
     }
 
     /// The DNS where the last run's was, if the bridge is still there: its pods ask, whether or not the Node can be read.
-    async fn former_dns(&self) -> Option<dns::Server> {
+    async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<dns::Server> {
         let file = self.dns_memory()?;
-        let server = self.dns(dns::Memory::read(&file)?.addresses.pop()?.ip()).await;
+        let server = self.dns(dns::Memory::read(&file)?.addresses.pop()?.ip(), custom).await;
         // Those pods are gone, and new ones are not to hear old names.
         server.inspect_err(|_| drop(std::fs::remove_file(file))).ok()
     }
 
     /// One server after the other, each at the bridge's address of its time.
-    async fn keep_dns(&self, mut gateway: watch::Receiver<Option<IpAddr>>) -> Result<()> {
-        let mut server = self.former_dns().await;
+    async fn keep_dns(
+        &self,
+        mut gateway: watch::Receiver<Option<IpAddr>>,
+        custom: &Informer<ConfigMap>,
+    ) -> Result<()> {
+        let mut server = self.former_dns(custom).await;
         loop {
             let at = server.as_ref().and_then(|server| server.addresses().first().copied());
             let over = self.shutdown.child_token();
@@ -83,20 +110,22 @@ impl PodNetwork {
                 }
             };
             let (Some(next), ()) = tokio::join!(moved, serve) else { return Ok(()) };
-            server = Some(self.dns(next).await?);
+            server = Some(self.dns(next, custom).await?);
         }
     }
 
     /// DNS on the bridge, on a port of its own.
-    async fn dns(&self, gateway: IpAddr) -> Result<dns::Server> {
+    async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<dns::Server> {
         let ranges = &self.settings.ranges;
         let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
         config.domain = self.settings.cluster_domain.clone();
         let own = vec![gateway, ranges.dns_address()];
-        config.resolv_conf = Some(dns::ResolvConf { path: "/etc/resolv.conf".into(), own });
+        let path = self.settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into());
+        config.resolv_conf = Some(dns::ResolvConf { path, own });
         config.reverse = [ranges.pods, ranges.services].into_iter().filter_map(prefix).collect();
         config.memory = self.dns_memory();
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
+        server.follow_custom(custom, vec![ranges.dns_address()]);
         // Or they would end with this server.
         self.informers.start(&self.shutdown);
         Ok(server)
@@ -108,53 +137,32 @@ impl PodNetwork {
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
         self.services.stand_in(slice.clone());
         if let Some(admin) = &self.admin {
-            self.publish(admin, &service, &slice).await;
+            self.retry(|| dns_objects::publish(admin, &service, &slice)).await;
+            self.services.stand_in_applied().await;
         }
+        self.status.report(Part::Dns, None);
+    }
+
+    /// Under `--disable dns`: removes what earlier starts have left.
+    async fn withdraw_dns(&self) {
+        if let Some(file) = self.dns_memory() {
+            // Most of the time there is none.
+            let _ = std::fs::remove_file(file);
+        }
+        if let Some(admin) = &self.admin {
+            self.retry(|| dns_objects::withdraw(admin, self.settings.ranges.dns_address())).await;
+        }
+        self.status.report(Part::Dns, None);
     }
 
     /// Writes the objects of the DNS, however long that takes: a webhook that refuses them may be a pod that is yet to start.
-    async fn publish(&self, admin: &Client, service: &Service, slice: &EndpointSlice) {
-        let write = || async {
-            ensure_service(admin, service.clone()).await.context("making the Service kube-dns")?;
-            ensure_slice(admin, slice.clone()).await.context("making the endpoints of kube-dns")
-        };
+    async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) {
         let mut backoff = Backoff::reflector();
         while let Err(error) = write().await {
-            tracing::warn!("{error:#}; this is tried again");
+            let remedy = "this is tried again; remove what refuses it, such as a webhook or another Service with its cluster \
+                          IP. To run a DNS of your own, start with --disable dns";
+            self.status.report(Part::Dns, Some(Failure::error(format!("{error:#}"), remedy)));
             tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
         }
     }
-}
-
-/// Looked for first: creating it again would fail for its address before its name.
-async fn ensure_service(admin: &Client, service: Service) -> Result<()> {
-    let meta = &service.metadata;
-    let (namespace, name) =
-        (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
-    match admin.get::<Service>(namespace, name).await {
-        Err(error) if error.is_not_found() => {
-            admin.create(&service).await?;
-            Ok(())
-        }
-        found => found.map(|_| ()).map_err(Into::into),
-    }
-}
-
-/// The port is another one at every start.
-async fn ensure_slice(admin: &Client, mut slice: EndpointSlice) -> Result<()> {
-    let (namespace, name) = (
-        slice.metadata.namespace.clone().unwrap_or_default(),
-        slice.metadata.name.clone().unwrap_or_default(),
-    );
-    match admin.get::<EndpointSlice>(&namespace, &name).await {
-        Ok(present) => {
-            slice.metadata.resource_version = present.metadata.resource_version;
-            admin.update(&slice).await?;
-        }
-        Err(error) if error.is_not_found() => {
-            admin.create(&slice).await?;
-        }
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
 }

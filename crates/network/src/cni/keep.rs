@@ -10,6 +10,7 @@ use client::Informer;
 use tokio::sync::watch;
 
 use super::{Config, Error, Leases, Setup, repair, setup};
+use crate::status::{Failure, Part, Status};
 
 /// How often it is looked whether others have changed the bridge, as the proxy does for its rules.
 const CHECK: Duration = Duration::from_secs(30);
@@ -27,11 +28,12 @@ pub struct Laid {
 /// of `config`.
 ///
 /// # Errors
-/// When the first ranges cannot be set up. Later faults are logged and tried again.
+/// When the first ranges cannot be set up. Later failures are reported and tried again.
 pub async fn keep(
     mut config: Config,
     node_name: &str,
     nodes: &Informer<Node>,
+    status: &Status,
     mut tell: impl FnMut(Laid),
 ) -> Result<(), Error> {
     let (mut wanted, mut leases) = (pod_cidrs(node_name, nodes), Leases::default());
@@ -47,15 +49,22 @@ pub async fn keep(
         };
         match lay.await {
             Ok((done, cut_off)) => {
-                report(&done, is_new);
+                report(&done, is_new, status);
                 (is_first, is_new) = (false, false);
                 tell(Laid { gateways: done.gateways, cut_off });
             }
             Err(error) if is_first => return Err(error),
-            Err(error) => tracing::warn!(
-                cause = error.source(),
-                "keeping the bridge for pods: {error}; this is tried again"
-            ),
+            Err(error) => {
+                let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+                let failure = Failure::error(
+                    format!("the pod network could not be restored: {error}{cause}"),
+                    format!(
+                        "keep other programs, such as a network manager, from changing the interface {}",
+                        config.bridge
+                    ),
+                );
+                status.report(Part::Bridge, Some(failure));
+            }
         }
         if let Ok(changed) = tokio::time::timeout(CHECK, wanted.changed()).await {
             (is_followed, is_new) = (changed.is_ok(), true);
@@ -64,12 +73,14 @@ pub async fn keep(
     Ok(())
 }
 
-/// What is made for new ranges is no repair, and what cannot be had is said once.
-fn report(done: &Setup, is_new: bool) {
-    if is_new {
-        done.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    } else if !done.made.is_empty() {
-        tracing::warn!("somebody changed the pod network; restored {}", done.made.join(", "));
+/// What is created for new ranges is no repair.
+fn report(done: &Setup, is_new: bool, status: &Status) {
+    if !is_new && !done.made.is_empty() {
+        tracing::warn!("another program changed the pod network; restored {}", done.made.join(", "));
+    }
+    for part in [Part::BridgeNetfilter, Part::ServiceRoute, Part::Bridge] {
+        let failure = done.failures.iter().find(|(failed, _)| *failed == part);
+        status.report(part, failure.map(|(_, failure)| failure.clone()));
     }
 }
 

@@ -12,6 +12,7 @@
 //! netfilter (`bridge-nf-call-iptables`, which counts for nftables too), or the answer would go straight to
 //! the pod, under an address that it never talked to.
 
+mod host_ports;
 mod keep;
 mod leases;
 mod sweep;
@@ -27,6 +28,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use tree::{Value, json};
+
+use crate::status::{Failure, Part};
 
 /// What a node's pod network is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +90,8 @@ pub enum Error {
 pub struct Setup {
     /// The node's addresses on the bridge, one per pod range: pods reach the node under them.
     pub gateways: Vec<IpAddr>,
-    /// What could not be had and what that means, for the log.
-    pub warnings: Vec<String>,
+    /// What does not work, although pods can start.
+    pub failures: Vec<(Part, Failure)>,
     /// What was not as it should be, for the log.
     pub made: Vec<String>,
 }
@@ -181,10 +184,13 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         let mut routes = netlink.routes().await?;
         routes.retain(|route| route.destination == cidr.network());
         if routes.iter().any(|route| route.index != Some(bridge.index)) {
-            done.warnings.push(format!(
-                "the machine already has another route to the service range {cidr} (another cluster's?): \
-                 from the host itself, Services may lead there"
-            ));
+            let failure = Failure::warning(
+                format!(
+                    "the machine has another route to the Service CIDR {cidr}, so the host itself may not reach Services"
+                ),
+                format!("see `ip route show {cidr}`, and stop the cluster or VPN that has added it"),
+            );
+            done.failures.push((Part::ServiceRoute, failure));
             continue;
         }
         let (index, source) = (Some(bridge.index), Some(source));
@@ -223,11 +229,11 @@ fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {
         if sysctl::exists(&name) {
             switch_on(&name)?;
         } else if family == "iptables" {
-            done.warnings.push(
-                "the kernel has no bridge netfilter (load the module br_netfilter): \
-                 pods do not reach Services whose endpoint is on the same node"
-                    .to_owned(),
+            let failure = Failure::error(
+                "the kernel has no bridge netfilter, so pods do not reach Services whose endpoint is on the same node",
+                "sudo modprobe br_netfilter (in a container: on its host)",
             );
+            done.failures.push((Part::BridgeNetfilter, failure));
         }
     }
     Ok(())
@@ -245,7 +251,8 @@ fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
         .map_err(|source| Error::Write { path, source })
 }
 
-/// Takes away the bridge (with its addresses and routes), the configuration and the list of used addresses.
+/// Takes away the bridge (with its addresses and routes), the configuration, the list of used addresses,
+/// the host ports and the plugins' cached results.
 /// To be called when no pod is left. IP forwarding stays on: others may rely on it by now.
 pub async fn cleanup(config: &Config) -> Result<(), Error> {
     Netlink::connect()?.delete_link(&config.bridge).await?;
@@ -258,7 +265,9 @@ pub async fn cleanup(config: &Config) -> Result<(), Error> {
     gone(path, removed)?;
     let path = leases::directory(config);
     let removed = fs::remove_dir_all(&path);
-    gone(path, removed)
+    gone(path, removed)?;
+    sweep::remove_results(&config.network);
+    Ok(host_ports::remove(&config.network).await?)
 }
 
 #[cfg(test)]

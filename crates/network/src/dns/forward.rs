@@ -54,8 +54,8 @@ pub enum Unanswered {
 
 /// The `nameserver` lines of a resolv.conf (resolv.conf(5)), without those that lead back to ourselves.
 /// Whatever does not parse is passed over.
-fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
-    let servers = text.lines().filter_map(|line| {
+pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
+    let servers = text.trim_start_matches('\u{feff}').lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = (words.next()? == "nameserver").then(|| words.next())??;
         // A zone index (fe80::1%eth0) names an interface; such servers cannot be told apart without it.
@@ -183,7 +183,7 @@ fn encode(message: &Message) -> io::Result<Vec<u8>> {
     message.to_vec().map_err(io::Error::other)
 }
 
-async fn ask_udp(server: SocketAddr, question: &Message) -> io::Result<Message> {
+pub(super) async fn ask_udp(server: SocketAddr, question: &Message) -> io::Result<Message> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     // A socket, and so a source port, per question; connected, so that refusals are heard at once.

@@ -4,6 +4,7 @@
 //! ```text
 //! Zone      the informers' stores, with indexes     no state of its own
 //! answer    answer(zone, question) -> Answer        pure; all rules are there
+//! Site      Nodes, and `coredns-custom`             names outside the cluster domain
 //! Server    UDP and TCP, truncation, forwarding     I/O, thin
 //! Memory    the port and the names, in a file       for a start without the API server
 //! ```
@@ -14,14 +15,20 @@
 //!
 //! Not here: caching of foreign answers, DNSSEC, zone transfers.
 
+mod corefile;
+mod custom;
 mod forward;
 mod memory;
 mod objects;
+mod probe;
 mod server;
+mod site;
 mod zone;
 
-pub use forward::{ResolvConf, Resolvers};
+pub use custom::{CUSTOM_NAME, CUSTOM_NAMESPACE, CustomConfig, Upstream};
+pub use forward::{ResolvConf, Resolvers, parse_resolv_conf};
 pub use memory::Memory;
 pub use objects::service_objects;
+pub use probe::look_up;
 pub use server::{BindError, Config, Handle, Server};
 pub use zone::{Answer, Question, Zone, answer};

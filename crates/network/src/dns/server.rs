@@ -1,18 +1,20 @@
 //! Sockets around [`answer`](super::answer).
 
+use super::custom::CustomConfig;
 use super::forward::{ResolvConf, Resolvers, Unanswered};
 use super::memory::{self, Memory};
+use super::site::{Site, Source};
 use super::zone::{Answer, Question, Zone, answer};
-use api::core::v1::Service;
+use api::core::v1::{ConfigMap, Node, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
-use client::{Informer, SharedInformers};
+use client::{Event, Informer, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use linux::netlink::Prefix;
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -82,6 +84,8 @@ pub struct Server {
     informers: SharedInformers,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
+    nodes: Informer<Node>,
+    domain: String,
     /// Over the informers.
     live: Zone,
     /// Whether the core begins with the names of the last run.
@@ -91,7 +95,7 @@ pub struct Server {
 
 struct Core {
     zone: RwLock<Zone>,
-    resolvers: Resolvers,
+    site: Site,
     /// Turns the order of several addresses from answer to answer: most clients take the first.
     turn: AtomicUsize,
     waiting: Semaphore,
@@ -152,9 +156,11 @@ impl Server {
         }
         let live = Zone::of(&config.domain, config.ttl, config.reverse, informers);
         let recalls = memory.is_some();
+        let nodes = informers.get::<Node>();
+        let resolvers = Resolvers::new(config.resolvers, config.resolv_conf, entropy.clone());
         let core = Core {
             zone: RwLock::new(memory.map_or_else(|| live.clone(), |memory| live.recall(memory))),
-            resolvers: Resolvers::new(config.resolvers, config.resolv_conf, entropy),
+            site: Site::new(nodes.store().clone(), resolvers, entropy),
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
             stats: Arc::default(),
@@ -165,6 +171,8 @@ impl Server {
             addresses,
             services: informers.get(),
             slices: informers.get(),
+            nodes,
+            domain: config.domain,
             informers: informers.clone(),
             live,
             recalls,
@@ -179,6 +187,18 @@ impl Server {
 
     pub fn handle(&self) -> Handle {
         Handle { stats: self.core.stats.clone() }
+    }
+
+    /// Serves the [`CustomConfig`] of the one ConfigMap that `informer` follows. `own` is as in [`CustomConfig::parse`].
+    pub fn follow_custom(&self, informer: &Informer<ConfigMap>, own: Vec<IpAddr>) {
+        // The informer may outlive this server.
+        let (core, domain) = (Arc::downgrade(&self.core), self.domain.clone());
+        informer.add_handler(move |event| {
+            let Some(core) = core.upgrade() else { return };
+            let data = event.object().data.as_ref().filter(|_| !matches!(event, Event::Deleted(_)));
+            core.site
+                .set_custom(data.map(|data| CustomConfig::parse(data, &domain, &own)).unwrap_or_default());
+        });
     }
 
     /// Runs until `shutdown`. Questions that come while no names are known wait in the sockets: a wrong
@@ -212,7 +232,9 @@ impl Server {
 
     /// Waits for the first lists, and answers from the informers from then on. False if `shutdown` came first.
     async fn catch_up(&self, shutdown: &CancellationToken) -> bool {
-        let synced = self.services.wait_for_sync(shutdown).await && self.slices.wait_for_sync(shutdown).await;
+        let synced = self.services.wait_for_sync(shutdown).await
+            && self.slices.wait_for_sync(shutdown).await
+            && self.nodes.wait_for_sync(shutdown).await;
         if synced {
             *self.core.zone.write().unwrap_or_else(PoisonError::into_inner) = self.live.clone();
         }
@@ -265,10 +287,10 @@ async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: Cancellati
         let Some(Ok(query)) = buffer.get(..length).map(parse) else { continue };
         match core.local(&query) {
             Reply::Done(reply) => send(&socket, from, &query, &reply).await,
-            Reply::Ask { reply, next } => {
+            Reply::Ask { reply, next, resolvers } => {
                 let (core, socket) = (core.clone(), socket.clone());
                 asking.spawn(async move {
-                    let reply = core.complete(&query, reply, next, false).await;
+                    let reply = core.complete(&query, reply, next, &resolvers, false).await;
                     send(&socket, from, &query, &reply).await;
                 });
             }
@@ -348,7 +370,9 @@ async fn serve_connection(core: &Core, mut stream: TcpStream) {
         let Ok(query) = parse(&buffer) else { return };
         let reply = match core.local(&query) {
             Reply::Done(reply) => reply,
-            Reply::Ask { reply, next } => core.complete(&query, reply, next, true).await,
+            Reply::Ask { reply, next, resolvers } => {
+                core.complete(&query, reply, next, &resolvers, true).await
+            }
         };
         let Ok(bytes) = reply.to_vec() else { return };
         let Ok(length) = u16::try_from(bytes.len()) else { return };
@@ -383,6 +407,7 @@ enum Reply {
     Ask {
         reply: Box<Message>,
         next: Question,
+        resolvers: Arc<Resolvers>,
     },
 }
 
@@ -444,7 +469,19 @@ impl Core {
                     reply.add_authority(*soa);
                     return Reply::Done(Box::new(reply));
                 }
-                Answer::Foreign => return Reply::Ask { reply: Box::new(reply), next: question },
+                Answer::Foreign => {
+                    match self.site.source(&question) {
+                        Source::Addresses(all) => {
+                            reply.add_answers(zone.address_records(&question.name, all, question.kind));
+                        }
+                        Source::NoSuchName => reply.metadata.response_code = ResponseCode::NXDomain,
+                        Source::Servers(resolvers) => {
+                            return Reply::Ask { reply: Box::new(reply), next: question, resolvers };
+                        }
+                    }
+                    reply.metadata.authoritative = true;
+                    return Reply::Done(Box::new(reply));
+                }
             }
         }
         reply.metadata.response_code = ResponseCode::ServFail;
@@ -457,6 +494,7 @@ impl Core {
         query: &Message,
         mut reply: Box<Message>,
         next: Question,
+        resolvers: &Resolvers,
         tcp: bool,
     ) -> Box<Message> {
         self.stats.forwarded.fetch_add(1, Ordering::Relaxed);
@@ -468,7 +506,7 @@ impl Core {
         for asked in &mut onward.queries {
             asked.name = next.name.clone();
         }
-        match self.resolvers.ask(&onward, tcp).await {
+        match resolvers.ask(&onward, tcp).await {
             Ok(answer) => {
                 // By this a client knows that it should ask again without EDNS (RFC 6891, section 7).
                 if answer.metadata.response_code == ResponseCode::FormErr && answer.edns.is_none() {

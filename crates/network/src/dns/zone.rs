@@ -161,7 +161,7 @@ impl Zone {
     }
 
     /// Address records of the type asked for.
-    fn address_records(
+    pub(super) fn address_records(
         &self,
         name: &Name,
         addresses: impl IntoIterator<Item = IpAddr>,

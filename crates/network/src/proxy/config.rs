@@ -8,6 +8,9 @@ pub struct Config {
     pub node_name: String,
     /// Name of our nftables tables. A cluster of its own needs one of its own.
     pub table: String,
+    /// False leaves the Services to another proxy, except the one of [`Handle::stand_in`](super::Handle::stand_in), whose
+    /// endpoint only this node knows.
+    pub all_services: bool,
     pub ipv4: bool,
     pub ipv6: bool,
     /// Ranges of all pods of the cluster. Traffic to a cluster IP from elsewhere is masqueraded, because it
@@ -56,6 +59,7 @@ impl Config {
         Config {
             node_name: node_name.to_owned(),
             table: "corten".to_owned(),
+            all_services: true,
             ipv4: true,
             ipv6: false,
             cluster_cidrs: Vec::new(),

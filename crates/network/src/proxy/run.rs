@@ -6,6 +6,7 @@ use super::services::{ServicePort, observe};
 use super::stale::Stale;
 use super::tables::{Check, Tables};
 use super::{Config, Node, NodePortAddresses, plan};
+use crate::status::{Failure, Part, Status};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
@@ -34,6 +35,7 @@ pub struct Proxy {
     slices: Informer<EndpointSlice>,
     node: Informer<ApiNode>,
     handle: Handle,
+    status: Status,
 }
 
 /// A view of a running proxy for its health and metrics pages. Cheap to clone.
@@ -48,6 +50,8 @@ struct State {
     progress: Mutex<Progress>,
     sync_period: Duration,
     own: Mutex<Option<Arc<EndpointSlice>>>,
+    /// Whether the kernel has rules for the Service of `own`.
+    serves_own: watch::Sender<bool>,
     node_eligible: AtomicBool,
     health_checks: watch::Sender<HealthChecks>,
     transactions: AtomicU64,
@@ -89,6 +93,19 @@ impl Handle {
     pub fn stand_in(&self, slice: EndpointSlice) {
         *self.state.own.lock().unwrap_or_else(|e| e.into_inner()) = Some(Arc::new(slice));
         self.note_change();
+    }
+
+    /// Waits until the kernel has rules for the Service of the slice that was given to [`Handle::stand_in`].
+    pub async fn stand_in_applied(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.state.serves_own.subscribe().wait_for(|is_served| *is_served).await;
+    }
+
+    /// The namespace and name of that Service.
+    fn own_service(&self) -> Option<(String, String)> {
+        let own = self.state.own.lock().unwrap_or_else(|e| e.into_inner()).clone()?;
+        let name = own.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+        Some((own.metadata.namespace.clone()?, name.clone()))
     }
 
     /// The cluster's slices with this node's own one in its place.
@@ -138,6 +155,7 @@ impl Proxy {
             informers: informers.clone(),
             config,
             handle: Handle { state },
+            status: Status::default(),
         };
         let handle = proxy.handle.clone();
         proxy.services.add_handler(move |_| handle.note_change());
@@ -155,6 +173,11 @@ impl Proxy {
             }
         });
         proxy
+    }
+
+    /// Reports failures there instead of the log.
+    pub fn with_status(self, status: Status) -> Self {
+        Proxy { status, ..self }
     }
 
     pub fn handle(&self) -> Handle {
@@ -245,8 +268,14 @@ impl Proxy {
     async fn sync(&self, tables: &mut Tables, flows: &mut UdpFlows) -> bool {
         let state = &self.handle.state;
         state.progress().begin(Instant::now());
+        let own = self.handle.own_service();
         let slices = self.handle.with_own(self.slices.store().list());
-        let ports = observe(&self.services.store().list(), &slices, &self.config.node_name);
+        let mut ports = observe(&self.services.store().list(), &slices, &self.config.node_name);
+        let is_own = |port: &ServicePort| {
+            own.as_ref()
+                .is_some_and(|(namespace, name)| port.namespace == *namespace && port.service == *name)
+        };
+        ports.retain(|port| self.config.all_services || is_own(port));
         let node = self.node.store().get("", &self.config.node_name);
         let node = node.map(|n| facts(&n)).unwrap_or_default();
         match tables.sync(plan(&self.config, &node, &ports)).await {
@@ -259,7 +288,10 @@ impl Proxy {
                 state.endpoints.store(endpoints as u64, Ordering::Relaxed);
                 state.progress().applied(Instant::now());
                 let told = self.tell_health_checks(&node, &ports).await;
-                flows.follow(ports, tables.take_replaced()).await;
+                let serves_own = ports.iter().any(|port| is_own(port) && !port.endpoints.is_empty());
+                flows.follow(ports, tables.take_replaced(), &self.status).await;
+                self.status.report(Part::ServiceRules, None);
+                state.serves_own.send_replace(serves_own);
                 told.inspect_err(|error| {
                     warn("the addresses for health checks could not be read; trying again", error)
                 })
@@ -267,7 +299,11 @@ impl Proxy {
             }
             Err(error) => {
                 state.failures.fetch_add(1, Ordering::Relaxed);
-                warn("the Service rules could not be applied; trying again", &error);
+                let failure = Failure::error(
+                    format!("Services and the pods' way out of the machine do not work: {}", error.chain()),
+                    "`corten check` shows what nft or the kernel lacks; after an update of the kernel, reboot",
+                );
+                self.status.report(Part::ServiceRules, Some(failure));
                 false
             }
         }
@@ -296,11 +332,12 @@ impl Proxy {
             return;
         };
         let name = format!("net/ipv4/conf/{bridge}/route_localnet");
-        if sysctl::exists(&name)
-            && let Err(error) = sysctl::ensure(&name, "1")
-        {
-            warn("node ports will not answer on 127.0.0.1", &error);
-        }
+        let opened = if sysctl::exists(&name) { sysctl::ensure(&name, "1") } else { Ok(false) };
+        let failure = opened.err().map(|error| {
+            let message = format!("node ports do not answer on 127.0.0.1: {}", error.chain());
+            Failure::warning(message, "use the node IP, or mount /proc/sys writable")
+        });
+        self.status.report(Part::LoopbackNodePorts, failure);
     }
 }
 
@@ -313,19 +350,19 @@ struct UdpFlows {
 }
 
 impl UdpFlows {
-    async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool) {
+    async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool, status: &Status) {
         let old = std::mem::replace(&mut self.ports, ports);
         let Some(stale) = Stale::plan(&old, &self.ports, replaced || self.has_failed) else { return };
         let forgotten = match own_addresses().await {
             Ok(machine) => conntrack::forget_udp(move |flow| stale.contains(flow, &machine)).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = &forgotten
-            && !self.has_failed
-        {
-            warn("UDP clients may stay with endpoints that have gone", error);
-        }
         self.has_failed = forgotten.is_err();
+        let failure = forgotten.err().map(|error| {
+            let message = format!("UDP clients may stay with endpoints that have gone: {}", error.chain());
+            Failure::warning(message, "sudo modprobe nf_conntrack_netlink")
+        });
+        status.report(Part::UdpFlows, failure);
     }
 }
 

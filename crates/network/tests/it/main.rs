@@ -2,6 +2,7 @@
 //! test makes: one for the "host", one per "pod". That needs root; without it such tests are skipped, but fail
 //! under `CI`.
 
+mod host;
 mod loopback;
 mod names;
 mod node;

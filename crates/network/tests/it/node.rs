@@ -2,6 +2,7 @@
 
 use linux::netlink::{Netlink, Prefix, Route};
 use linux::{iptables, nftables};
+use network::status::Status;
 use network::{cni, firewall, proxy, routes};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +53,7 @@ fn a_lost_route_comes_back() {
         let cluster_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
         let config = routes::Config { node_name: "here".into(), cluster_cidrs };
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(routes::run(config, informers, shutdown.clone()));
+        let running = tokio::spawn(routes::run(config, informers, Status::default(), shutdown.clone()));
         let netlink = Netlink::connect().unwrap();
         let bridge = netlink.expect_link(&world.network.bridge).await.unwrap().index;
         let range: Prefix = "10.244.4.0/24".parse().unwrap();
@@ -124,21 +125,21 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
             let before = iptables::list().await.unwrap();
             assert!(firewall::open(&config).await.unwrap() && !firewall::open(&config).await.unwrap());
             assert_eq!(reached(), [passes, true, false], "{rules}");
-            firewall::cleanup(&config.bridge).await.unwrap();
+            firewall::cleanup(&config).await.unwrap();
             assert_eq!(iptables::list().await.unwrap(), before);
         }
         iptables::apply("-F INPUT\n-F FORWARD\n").await.unwrap();
         assert!(ask(&world.pods[0].namespace, "10.96.0.1:80").is_err());
-        drop(firewall::keep(config.clone()).await);
+        drop(firewall::keep(config.clone(), Status::default()).await);
         assert_eq!(reached(), [true, true, false], "the first round is over");
-        firewall::cleanup(&config.bridge).await.unwrap();
+        firewall::cleanup(&config).await.unwrap();
         let native =
             "flush chain ip filter FORWARD\nadd rule ip filter FORWARD ct state established accept\n";
         nftables::apply(native).await.unwrap();
         // Whether it says that it has done less depends on the version of iptables.
         let _ = firewall::open(&config).await;
         assert!(ask(&world.pods[0].namespace, &pod).is_ok());
-        firewall::cleanup(&config.bridge).await.unwrap();
+        firewall::cleanup(&config).await.unwrap();
         assert!(ask(&world.pods[0].namespace, &pod).is_err());
     };
     world.host.run_async(run).unwrap();

@@ -372,7 +372,7 @@ fn setup_twice_and_cleanup() {
         .run_async(async || {
             for _ in 0..2 {
                 let done = network::cni::setup(&world.network).await.unwrap();
-                assert_eq!(done.warnings, Vec::<String>::new());
+                assert_eq!(done.failures, []);
                 assert_eq!(done.gateways, ["10.244.3.1".parse::<std::net::IpAddr>().unwrap()]);
             }
             let bridge = Netlink::connect().unwrap().expect_link(&world.network.bridge).await.unwrap();

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tree::{List, Value, json};
 
-const PLUGINS: &str = "/usr/lib/cni";
+pub const PLUGINS: &str = "/usr/lib/cni";
 
 pub fn root_or_skip(what: &str) -> bool {
     if linux::is_root() {

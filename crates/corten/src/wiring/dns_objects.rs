@@ -1,0 +1,117 @@
+//! The API objects of the cluster DNS: the Service `kube-dns` with its EndpointSlice, and the ConfigMap `coredns-custom`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context, Result};
+use api::core::v1::{ConfigMap, Service};
+use api::discovery::v1::EndpointSlice;
+use api::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
+use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
+use network::dns;
+use tokio_util::sync::CancellationToken;
+
+use super::World;
+use crate::cluster::directory::Settings;
+
+/// How many of a ConfigMap's warnings one event names.
+const MAX_WARNINGS: usize = 10;
+
+/// Creates the Service unless it exists, and points the slice to this start's port.
+pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -> Result<()> {
+    let create_service = async {
+        // Looked for first: creating it again would fail for its address before its name.
+        if find(admin, service).await?.is_none() {
+            admin.create(service).await?;
+        }
+        anyhow::Ok(())
+    };
+    create_service.await.context("creating the Service kube-system/kube-dns")?;
+    let write_slice = async {
+        let mut slice = slice.clone();
+        match find(admin, &slice).await? {
+            Some(present) => {
+                slice.metadata.resource_version = present.metadata.resource_version;
+                admin.update(&slice).await?
+            }
+            None => admin.create(&slice).await?,
+        };
+        anyhow::Ok(())
+    };
+    write_slice.await.context("writing the EndpointSlice of kube-system/kube-dns")
+}
+
+/// Deletes what [`publish`] has created, so that another DNS can take the address. A Service that has been given a selector
+/// belongs to that DNS already.
+pub async fn withdraw(admin: &Client, address: IpAddr) -> Result<()> {
+    let (service, slice) = dns::service_objects(address, SocketAddr::new(address, 0));
+    // The slice goes last: it shows that the Service is ours.
+    let Some(slice) = find(admin, &slice).await? else { return Ok(()) };
+    let has_selector = |service: &Service| service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
+    if let Some(service) = find(admin, &service).await?.filter(|service| !has_selector(service)) {
+        delete_unchanged(admin, &service).await.context("deleting the Service kube-system/kube-dns")?;
+    }
+    delete_unchanged(admin, &slice).await.context("deleting the EndpointSlice of kube-system/kube-dns")
+}
+
+fn key(metadata: &ObjectMeta) -> (&str, &str) {
+    (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
+}
+
+/// The stored object of the same name.
+async fn find<K: Kind>(admin: &Client, object: &K) -> Result<Option<K>> {
+    let (namespace, name) = key(object.metadata());
+    match admin.get(namespace, name).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+async fn delete_unchanged<K: Kind>(admin: &Client, object: &K) -> Result<()> {
+    let (namespace, name) = key(object.metadata());
+    let resource_version = object.metadata().resource_version.clone();
+    let preconditions = Some(Preconditions { resource_version, uid: None });
+    Ok(admin
+        .delete::<K>(namespace, name, &DeleteOptions { preconditions, ..DeleteOptions::default() })
+        .await?)
+}
+
+pub fn custom_informer(client: Client, world: &World) -> Informer<ConfigMap> {
+    let one = ListParams::fields(format!("metadata.name={}", dns::CUSTOM_NAME));
+    Informer::new(client, dns::CUSTOM_NAMESPACE, one, world.entropy.clone())
+}
+
+/// Gives the ConfigMap a Warning event for whatever in it has no effect.
+pub fn warn_of_unsupported(
+    custom: &Informer<ConfigMap>,
+    admin: Client,
+    settings: &Settings,
+    world: &World,
+    shutdown: &CancellationToken,
+) {
+    let (domain, own) = (settings.cluster_domain.clone(), [settings.ranges.dns_address()]);
+    let (clock, shutdown, mut recorder) = (world.clock.clone(), shutdown.clone(), None);
+    custom.add_handler(move |event| {
+        let is_new = match event {
+            Event::Added(_) => true,
+            Event::Updated { old, new } => old.data != new.data,
+            Event::Deleted(_) => false,
+        };
+        let Some(data) = event.object().data.as_ref().filter(|_| is_new) else { return };
+        let mut warnings = dns::CustomConfig::parse(data, &domain, &own).warnings;
+        if warnings.is_empty() {
+            return;
+        }
+        if warnings.len() > MAX_WARNINGS {
+            let more = warnings.split_off(MAX_WARNINGS).len();
+            warnings.push(format!("and {more} more"));
+        }
+        let message = format!(
+            "No effect: {}. The built-in DNS supports the plugins hosts and forward; for others, run CoreDNS and start \
+             with --disable dns.",
+            warnings.join("; ")
+        );
+        recorder
+            .get_or_insert_with(|| Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), shutdown.clone()))
+            .event(&**event.object(), EventType::Warning, "UnsupportedConfiguration", message);
+    });
+}

@@ -1,0 +1,81 @@
+//! Removing what the `portmap` plugin leaves in the iptables table `nat`.
+//!
+//! The plugin creates a chain `CNI-DN-…` for each pod with a host port, and three chains that all its users on the machine
+//! share. It never removes the shared ones, and removes a pod's only if the runtime deletes the sandbox's network.
+
+use std::collections::BTreeSet;
+
+use crate::program;
+
+/// Has one rule for each pod, which jumps to the pod's chain.
+const DISPATCH: &str = "CNI-HOSTPORT-DNAT";
+const SET_MARK: &str = "CNI-HOSTPORT-SETMARK";
+const SHARED: [&str; 3] = [DISPATCH, SET_MARK, "CNI-HOSTPORT-MASQ"];
+
+/// Removes the host ports of a network, and then the shared chains if no other network has a rule in them.
+pub async fn remove(network: &str) -> linux::Result<()> {
+    // The plugin cannot have written to a table that iptables cannot read.
+    let Ok(mut listing) = list().await else { return Ok(()) };
+    let own = own_removal(network, &listing);
+    if !own.is_empty() {
+        apply(&own).await?;
+        listing = list().await?;
+    }
+    let shared = shared_removal(&listing);
+    if !shared.is_empty()
+        && let Err(error) = apply(&shared).await
+        // Otherwise another network has added a host port meanwhile, or has removed the chains.
+        && list().await? == listing
+    {
+        return Err(error);
+    }
+    Ok(())
+}
+
+async fn list() -> linux::Result<String> {
+    program::output("iptables", &["-w", "5", "-t", "nat", "-S"], "").await
+}
+
+async fn apply(lines: &str) -> linux::Result<()> {
+    let script = format!("*nat\n{lines}COMMIT\n");
+    program::output("iptables-restore", &["-w", "5", "--noflush"], &script).await.map(drop)
+}
+
+/// The rules of a listing: chain, the rule without `-A`, target.
+fn rules(listing: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+    listing.lines().filter_map(|line| {
+        let rule = line.strip_prefix("-A ")?;
+        let target = rule.rsplit_once(" -j ").and_then(|(_, rest)| rest.split(' ').next());
+        Some((rule.split(' ').next()?, rule, target.unwrap_or_default()))
+    })
+}
+
+/// The lines for `iptables-restore` that delete the pod chains of one network.
+fn own_removal(network: &str, listing: &str) -> String {
+    let comment = format!(r#"--comment "dnat name: \"{network}\" id: "#);
+    let (mut lines, mut chains) = (String::new(), BTreeSet::new());
+    for (chain, rule, target) in rules(listing) {
+        if chain == DISPATCH && rule.contains(&comment) && target.starts_with("CNI-DN-") {
+            lines += &format!("-D {rule}\n");
+            chains.insert(target);
+        }
+    }
+    chains.iter().fold(lines, |lines, chain| lines + &format!("-F {chain}\n-X {chain}\n"))
+}
+
+/// The lines that delete the shared chains; none while they are in use.
+fn shared_removal(listing: &str) -> String {
+    if rules(listing).any(|(chain, _, target)| chain == DISPATCH || target == SET_MARK) {
+        return String::new();
+    }
+    let jumps = rules(listing).filter(|(_, _, target)| SHARED.contains(target));
+    let mut lines: String = jumps.map(|(_, rule, _)| format!("-D {rule}\n")).collect();
+    for chain in SHARED.iter().filter(|chain| listing.lines().any(|line| line == format!("-N {chain}"))) {
+        // Without a flush, the kernel refuses the whole change if a rule has been added since the listing.
+        if *chain != DISPATCH {
+            lines += &format!("-F {chain}\n");
+        }
+        lines += &format!("-X {chain}\n");
+    }
+    lines
+}

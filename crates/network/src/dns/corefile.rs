@@ -1,0 +1,56 @@
+//! The syntax of CoreDNS's configuration: a directive is the words of a line, and may have a block of further directives.
+
+/// Server block, plugin, option, and one to spare.
+const MAX_DEPTH: usize = 4;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Directive {
+    /// Counted from 1.
+    pub line: usize,
+    /// Never empty.
+    pub words: Vec<String>,
+    pub block: Vec<Directive>,
+}
+
+/// # Errors
+/// If the braces do not match.
+pub fn parse(text: &str) -> Result<Vec<Directive>, String> {
+    // The directives of the current block, and those of the blocks around it.
+    let (mut current, mut outer) = (Vec::<Directive>::new(), Vec::new());
+    for (content, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
+        let content = content.split('#').next().unwrap_or_default();
+        let mut is_new = true;
+        for word in content.split_whitespace().flat_map(without_brace).filter(|word| !word.is_empty()) {
+            match word {
+                "{" if current.is_empty() => return Err(format!("line {line}: a block has no name")),
+                "{" if outer.len() == MAX_DEPTH => {
+                    return Err(format!("line {line}: blocks are nested too deeply"));
+                }
+                "{" => outer.push(std::mem::take(&mut current)),
+                "}" => {
+                    let around =
+                        outer.pop().ok_or_else(|| format!("line {line}: this }} closes no block"))?;
+                    let block = std::mem::replace(&mut current, around);
+                    if let Some(owner) = current.last_mut() {
+                        owner.block.extend(block);
+                    }
+                }
+                _ => {
+                    if is_new {
+                        current.push(Directive { line, ..Directive::default() });
+                    }
+                    if let Some(directive) = current.last_mut() {
+                        directive.words.push(word.trim_matches('"').to_owned());
+                    }
+                }
+            }
+            is_new = matches!(word, "{" | "}");
+        }
+    }
+    if outer.is_empty() { Ok(current) } else { Err("a } is missing".to_owned()) }
+}
+
+/// Splits `hosts{`.
+fn without_brace(word: &str) -> [&str; 2] {
+    word.strip_suffix('{').map_or([word, ""], |name| [name, "{"])
+}

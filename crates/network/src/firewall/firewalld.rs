@@ -1,0 +1,62 @@
+//! firewalld rejects what pods send, unless their CIDR is a source of its zone `trusted`. That is what k3s asks its users to
+//! configure; we add it to the runtime configuration, which a reload forgets.
+//!
+//! The state is read from firewalld's nftables table: `firewall-cmd` takes long to start, and reaches the machine's daemon from
+//! any network namespace.
+
+use linux::netlink::Prefix;
+
+use super::listing::Table;
+use crate::program;
+use crate::status::Failure;
+
+pub const TABLE: &str = "inet firewalld";
+const ZONE: &str = "--zone=trusted";
+
+/// The CIDRs that no zone has as a source. If the administrator has chosen another zone for one, that stays.
+pub fn without_zone(table: &Table, cidrs: &[Prefix]) -> Vec<Prefix> {
+    let rules = || table.chains.iter().flat_map(|chain| &chain.rules);
+    let has_zone = |cidr: &Prefix| {
+        let dispatch = ["goto", "jump"].map(|verb| format!("ip saddr {cidr} {verb} "));
+        rules().any(|rule| dispatch.iter().any(|start| rule.starts_with(start)))
+    };
+    cidrs.iter().copied().filter(|cidr| !has_zone(cidr)).collect()
+}
+
+/// The commands that open firewalld for good.
+pub fn commands(cidrs: &[Prefix]) -> String {
+    let add = |cidr| format!("sudo firewall-cmd --permanent {ZONE} --add-source={cidr}\n");
+    cidrs.iter().map(add).collect::<String>() + "sudo firewall-cmd --reload"
+}
+
+pub async fn open(table: &Table, cidrs: &[Prefix]) -> Option<Failure> {
+    let closed = without_zone(table, cidrs);
+    for cidr in &closed {
+        if let Err(error) = firewall_cmd(&[ZONE, &format!("--add-source={cidr}")]).await {
+            let message =
+                format!("it rejects the traffic of pods, and could not be opened: {}", error.chain());
+            return Some(Failure::error(message, commands(&closed)));
+        }
+        tracing::info!("added {cidr} to the zone trusted of firewalld");
+    }
+    None
+}
+
+/// Removes what [`open`] added. A source that is in the permanent configuration is the administrator's.
+pub async fn close(table: &Table, cidrs: &[Prefix]) -> linux::Result<()> {
+    let closed = without_zone(table, cidrs);
+    for cidr in cidrs.iter().filter(|cidr| !closed.contains(cidr)) {
+        // A query fails to say "no".
+        let query = format!("--query-source={cidr}");
+        if firewall_cmd(&[ZONE, &query]).await.is_ok()
+            && firewall_cmd(&["--permanent", ZONE, &query]).await.is_err()
+        {
+            firewall_cmd(&[ZONE, &format!("--remove-source={cidr}")]).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn firewall_cmd(args: &[&str]) -> linux::Result<String> {
+    program::output("firewall-cmd", args, "").await
+}

@@ -1,0 +1,90 @@
+//! Sharing the machine's rules with others: their nftables tables, and their use of the plugin `portmap`.
+
+use linux::nftables;
+use network::{cni, firewall};
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use tree::json;
+
+use crate::world::{PLUGINS, World, ask, root_or_skip};
+
+/// Gives the first pod a host port in the name of a network, as a container runtime does.
+fn add_host_port(world: &World, network: &str, port: u16) {
+    let config = json!({
+        "cniVersion": "0.4.0", "name": network, "type": "portmap",
+        "runtimeConfig": {"portMappings": [{"hostPort": port, "containerPort": 8080, "protocol": "tcp"}]},
+        "prevResult": {
+            "cniVersion": "0.4.0",
+            "interfaces": [{"name": "eth0", "sandbox": "/pod"}],
+            "ips": [{"version": "4", "address": format!("{}/24", world.pods[0].address), "interface": 0}],
+        },
+    });
+    let mut plugin = Command::new(format!("{PLUGINS}/portmap"))
+        .envs([("CNI_COMMAND", "ADD"), ("CNI_CONTAINERID", "pod0"), ("CNI_NETNS", "/pod")])
+        .envs([("CNI_IFNAME", "eth0"), ("CNI_PATH", PLUGINS), ("PATH", "/usr/sbin:/sbin")])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    plugin.stdin.take().unwrap().write_all(config.to_string().as_bytes()).unwrap();
+    let output = plugin.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn the_chains_of_host_ports_go_with_their_last_user() {
+    if !root_or_skip("host ports") {
+        return;
+    }
+    let world = World::new(1);
+    let nat = async || {
+        let output = linux::program::command("iptables").args(["-t", "nat", "-S"]).output().await.unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let run = async || {
+        let before = nat().await;
+        add_host_port(&world, "test-other", 8001);
+        let of_other = nat().await;
+        add_host_port(&world, "test", 8002);
+        assert_eq!(ask(&world.host, "10.244.3.1:8002").unwrap(), "pod0");
+
+        cni::cleanup(&world.network).await.unwrap();
+        assert_eq!(nat().await, of_other);
+        cni::cleanup(&cni::Config { network: "test-other".into(), ..world.network.clone() }).await.unwrap();
+        assert_eq!(nat().await, before);
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn the_rules_that_are_printed_open_another_table() {
+    if !root_or_skip("a firewall of nftables") {
+        return;
+    }
+    let world = World::new(2);
+    let config = firewall::Config {
+        bridge: world.network.bridge.clone(),
+        cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+        own_services: Vec::new(),
+    };
+    let passes = || ask(&world.pods[0].namespace, &format!("{}:8080", world.pods[1].address)).is_ok();
+    let run = async || {
+        assert_eq!(firewall::inspect(&config).await, firewall::Inspection::default());
+        let rules = "table inet mine {\n\
+                     chain in { type filter hook input priority 0; policy drop; iif lo accept; }\n\
+                     chain through { type filter hook forward priority 0; ct state established accept; counter reject; }\n}\n";
+        nftables::apply(rules).await.unwrap();
+        assert!(!passes());
+        let (_, failure) = firewall::inspect(&config).await.failures.remove(0);
+        assert!(
+            failure.is_error && failure.message.ends_with("inet mine in, inet mine through"),
+            "{failure:?}"
+        );
+        for command in failure.remedy.lines().filter_map(|line| line.strip_prefix("sudo nft '")) {
+            nftables::apply(command.trim_end_matches('\'')).await.unwrap();
+        }
+        assert!(passes());
+        assert_eq!(firewall::inspect(&config).await.failures, []);
+    };
+    world.host.run_async(run).unwrap();
+}
