@@ -2,6 +2,7 @@
 //! user of a cluster types) or `components` (one upstream program each).
 
 mod certificates;
+mod check;
 mod cluster;
 mod commands;
 mod components;
@@ -46,6 +47,8 @@ enum Command {
     Restart(commands::control::Flags),
     /// Show the state of the cluster and what is wrong
     Status(commands::status::Flags),
+    /// Examine the host and the cluster, and say how to fix what is wrong
+    Check(commands::check::Flags),
     /// Print Corten's log
     Logs(commands::logs::Flags),
     /// Show the settings
@@ -132,6 +135,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Up(flags) => commands::up::run(*flags),
         Command::Stop(flags) => commands::control::stop(flags),
         Command::Restart(flags) => commands::control::restart(flags),
+        Command::Check(flags) => commands::check::run(flags),
         Command::Logs(flags) => commands::logs::run(flags),
         Command::Config(command) => commands::config::run(command),
         Command::Version(flags) => commands::version::run(flags),

@@ -1,6 +1,7 @@
 //! What a user of a cluster types.
 
 pub mod arguments;
+pub mod check;
 pub mod config;
 pub mod control;
 mod detach;

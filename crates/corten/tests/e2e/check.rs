@@ -1,1 +1,211 @@
+//! Fitting a host with a VPN, firewalld and a broken `nft`; what `corten check` says of it; the DNS's names of the site.
 
+use std::fs;
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use super::cluster::{
+    CORTEN, Cluster, IMAGE, Said, able, etcd_servers, eventually, find, ip, run, step, stop,
+};
+
+const HOST: &str = "10.203.82.2";
+/// The first CIDRs outside 10.0.0.0/8.
+const PODS: &str = "172.29.0.0/16";
+const DNS: &str = "172.30.0.10";
+
+/// What matters of firewalld's table; loading it is a reload.
+const FIREWALLD: &str = "
+table inet firewalld
+delete table inet firewalld
+table inet firewalld {
+    chain trusted { accept; }
+    chain zones { }
+    chain filter_FORWARD { type filter hook forward priority 10; ct state established accept; jump zones; reject; }
+}
+";
+
+const FIREWALL_CMD: &str = r#"#!/bin/sh
+case "$*" in
+    --zone=trusted\ --add-source=*) nft add rule inet firewalld zones ip saddr "${2#*=}" goto trusted ;;
+    --zone=trusted\ --remove-source=*) nft flush chain inet firewalld zones ;;
+    --zone=trusted\ --query-source=*) nft list chain inet firewalld zones | grep -qF "${2#*=}" ;;
+    *) exit 1 ;;
+esac
+"#;
+
+/// Refuses every change while a file exists.
+const NFT: &str = r#"#!/bin/sh
+if [ "$1" = -f ] && [ -e "$0.refuses" ]; then echo "Error: Operation not supported" >&2; exit 1; fi
+exec REAL "$@"
+"#;
+
+const CUSTOM: &str = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data:
+  site.server: |
+    site.example {
+      hosts {
+        192.0.2.40 nas.site.example
+      }
+    }
+    corp.example:53 {
+      forward . 10.203.82.2:5300
+      rewrite name a.corp.example b.corp.example
+    }
+";
+
+/// A name server that gives one address for every name.
+fn serve_names(port: u16, address: [u8; 4]) {
+    let socket = UdpSocket::bind((HOST, port)).unwrap();
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut query) {
+            // One question and one answer, whose name points to the question's.
+            let (header, answer) =
+                ([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0], [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
+            let response = [&query[..2], &header[..], &query[12..length], &answer[..], &address[..]].concat();
+            socket.send_to(&response, client).unwrap();
+        }
+    });
+}
+
+fn nft(script: &str) -> String {
+    run(Command::new(find("nft").unwrap()).args(["-f", "-"]), script).ok().out
+}
+
+/// For [`eventually`].
+fn saying(said: Said, words: &str) -> Result<Said, Said> {
+    if said.out.contains(words) { Ok(said) } else { Err(said) }
+}
+
+#[test]
+fn a_cluster_fits_its_host_and_says_what_does_not_work() {
+    // From a network of its own no etcd is reached.
+    if !able() || etcd_servers().is_some() {
+        return;
+    }
+    linux::netns::Namespace::new().unwrap().run(in_a_network_of_its_own).unwrap();
+}
+
+fn in_a_network_of_its_own() {
+    let c = Cluster::prepare(&[]).unwrap();
+    let real_nft = NFT.replace("REAL", find("nft").unwrap().to_str().unwrap());
+    for (name, script) in [("nft", real_nft.as_str()), ("firewall-cmd", FIREWALL_CMD)] {
+        fs::write(c.home.join(name), script).unwrap();
+        fs::set_permissions(c.home.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", c.home.display());
+    let corten = |args: &[&str]| {
+        run(Command::new(CORTEN).env("PATH", &path).args(args).arg("--data-dir").arg(&c.dir), "")
+    };
+    let check = || corten(&["check"]);
+    let look_up = |name: &str| c.sh("default", "p", &format!("nslookup -type=a {name}."));
+
+    step("before the first start, behind a VPN");
+    ip("link set lo up");
+    check().ok().has(&["warning: routes: there is no IPv4 default route", "ok: kernel", "ok: containerd"]);
+    ip("link add tun0 up type bridge");
+    ip(&format!("addr add {HOST}/8 dev tun0"));
+    for half in ["0.0.0.0/1", "128.0.0.0/1"] {
+        ip(&format!("route add {half} dev tun0"));
+    }
+    nft(FIREWALLD);
+    let rules_before = nft("list ruleset");
+    check().ok().has(&[
+        &format!("ok: CIDRs: pods {PODS}"),
+        "ok: firewalld: a start adds",
+        "skipped: cluster",
+    ]);
+    let taken = TcpListener::bind("0.0.0.0:6443").unwrap();
+    let report = corten(&["check", "-o", "json"]).fails().json();
+    let last = report["findings"].as_array().unwrap().iter().last().unwrap();
+    assert_eq!((report["errors"].as_u64(), last["subject"].as_str()), (Some(1), Some("ports")), "{report}");
+    assert!(last["remedy"].as_str().unwrap().contains("--secure-port"), "{report}");
+    drop(taken);
+    assert_eq!(nft("list ruleset"), rules_before);
+    assert_eq!(fs::read_dir(&c.dir).unwrap().count(), 1, "only the images");
+    corten(&["up", "--detach", "--cluster-cidr", "10.42.0.0/16,fd00:42::/56"])
+        .fails()
+        .has(&["IPv6 is not supported"]);
+
+    step("nft refuses the rules, and then takes them");
+    let (refuses, resolv_conf) = (c.home.join("nft.refuses"), c.home.join("resolv.conf"));
+    fs::write(&refuses, "").unwrap();
+    fs::write(&resolv_conf, format!("nameserver {HOST}\n")).unwrap();
+    let up = |more: &[&str]| {
+        let always = ["up", "--detach", "--node-name", "box", "--resolv-conf", resolv_conf.to_str().unwrap()];
+        corten(&[&always[..], more].concat()).ok()
+    };
+    up(&[]);
+    eventually("the refusal is reported", || saying(check(), "error: Service rules")).fails().has(&[
+        "Operation not supported",
+        "error: Service kube-dns",
+        "error: Service kubernetes",
+    ]);
+    fs::remove_file(&refuses).unwrap();
+    eventually("all is well", || check().done()).has(&[
+        "ok: API server",
+        "ok: node box: Ready",
+        "ok: Service kube-dns",
+        "ok: Service kubernetes",
+        "ok: firewalld: the pod CIDR has a zone",
+        "ok: cluster: reports no problem",
+    ]);
+
+    step("firewalld is reloaded");
+    nft(FIREWALLD);
+    eventually("it is opened again", || {
+        nft("list table inet firewalld").contains(PODS).then_some(()).ok_or("closed")
+    });
+
+    step("names of nodes, of the site, and of the servers of --resolv-conf");
+    serve_names(53, [192, 0, 2, 53]);
+    serve_names(5300, [192, 0, 2, 54]);
+    c.apply(CUSTOM);
+    c.apply(&format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec:\n  terminationGracePeriodSeconds: 0\n  containers:\n  \
+         - {{name: c, image: '{IMAGE}', command: [sleep, '100000'], ports: [{{containerPort: 80, hostPort: 8080}}]}}\n"
+    ));
+    c.until_field("default", "pod/p", "{.status.phase}", "Running");
+    for (name, address) in [
+        ("box", HOST),
+        ("nas.site.example", "192.0.2.40"),
+        ("www.corp.example", "192.0.2.54"),
+        ("www.example", "192.0.2.53"),
+    ] {
+        eventually(name, || saying(look_up(name), &format!("Address: {address}")));
+    }
+    look_up("other.site.example").has(&["NXDOMAIN"]);
+    eventually("a warning about the rest", || {
+        let events = c.kubectl(&["get", "events", "-n", "kube-system", "--field-selector=type=Warning"]);
+        saying(events, "site.server, line 8: the plugin rewrite is not supported")
+    });
+    c.kubectl(&["delete", "configmap", "-n", "kube-system", "coredns-custom"]).ok();
+    eventually("the site's name is gone", || saying(look_up("nas.site.example"), "192.0.2.53"));
+
+    step("--disable kube-proxy");
+    stop(&c.dir);
+    up(&["--disable", "kube-proxy"]);
+    eventually("the DNS works", || saying(look_up("box"), HOST));
+    let rules = nft(&format!("list table ip {}", network::cni::names(&c.dir).table));
+    assert!(!rules.contains("default/kubernetes") && rules.contains("ip saddr 172.29.0.0/24"), "{rules}");
+
+    step("--disable dns");
+    stop(&c.dir);
+    up(&["--disable", "dns"]);
+    eventually("the objects of the DNS are gone", || {
+        c.kubectl(&["get", "services,endpointslices", "-n", "kube-system", "-o", "name"]).is("")
+    });
+    c.kubectl(&["create", "service", "clusterip", "mine", "--tcp=53", "--clusterip", DNS]).ok();
+
+    step("down leaves no rule");
+    let nat = || run(Command::new(find("iptables").unwrap()).args(["-t", "nat", "-S"]), "").ok().out;
+    assert!(nat().contains("CNI-DN-"), "{}", nat());
+    corten(&["down"]).ok();
+    assert!(!nat().contains("CNI-"), "{}", nat());
+    let rules = nft("list ruleset");
+    assert!(!rules.contains("corten") && !rules.contains(PODS), "{rules}");
+}

@@ -1,0 +1,181 @@
+//! The features of the kernel. Most are modules that it loads at their first use, so one that is not loaded is not missing.
+
+use std::cell::LazyCell;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use super::Finding;
+
+struct Feature {
+    module: &'static str,
+    /// Without `CONFIG_`.
+    option: &'static str,
+    /// Whether the cluster cannot work without it.
+    is_required: bool,
+}
+
+const fn required(module: &'static str, option: &'static str) -> Feature {
+    Feature { module, option, is_required: true }
+}
+
+const FEATURES: [Feature; 14] = [
+    // Without it, images are copied for each container.
+    Feature { module: "overlay", option: "OVERLAY_FS", is_required: false },
+    required("bridge", "BRIDGE"),
+    required("br_netfilter", "BRIDGE_NETFILTER"),
+    required("veth", "VETH"),
+    required("nf_tables", "NF_TABLES"),
+    required("nf_conntrack", "NF_CONNTRACK"),
+    required("nf_nat", "NF_NAT"),
+    required("nft_ct", "NFT_CT"),
+    required("nft_nat", "NFT_NAT"),
+    required("nft_masq", "NFT_MASQ"),
+    required("nft_numgen", "NFT_NUMGEN"),
+    required("nft_fib_ipv4", "NFT_FIB_IPV4"),
+    required("nft_reject_ipv4", "NFT_REJECT_IPV4"),
+    // Without it, UDP clients stay with endpoints that have gone.
+    Feature { module: "nf_conntrack_netlink", option: "NF_CT_NETLINK", is_required: false },
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Support {
+    /// Built in, loaded or loadable.
+    Available,
+    /// It was built as a module, and that is not on the disk.
+    NotInstalled,
+    NotBuilt,
+    /// Neither the kernel's configuration nor its list of modules can be read.
+    Unknown,
+}
+
+pub fn examine() -> Vec<Finding> {
+    let release = linux::sysctl::read("kernel/osrelease").unwrap_or_default();
+    let (index, config) = (LazyCell::new(|| module_index(&release)), LazyCell::new(|| config(&release)));
+    // There the modules are the host's, out of sight.
+    let markers = ["/.dockerenv", "/run/.containerenv", "/run/systemd/container"];
+    let in_container = markers.iter().any(|marker| Path::new(marker).exists());
+    let observed = FEATURES.each_ref().map(|feature| {
+        let is_loaded = Path::new("/sys/module").join(feature.module).exists();
+        if is_loaded || index.as_deref().is_some_and(|index| lists(index, feature)) {
+            return (feature, Support::Available);
+        }
+        (feature, support_of_unlisted(feature, config.as_deref(), index.is_some(), in_container))
+    });
+    findings(&release, &observed)
+}
+
+/// The files of the modules that are installed or built in.
+fn module_index(release: &str) -> Option<String> {
+    // The second is that of NixOS.
+    ["/lib/modules", "/run/booted-system/kernel-modules/lib/modules"].iter().find_map(|root| {
+        let read = |name| fs::read_to_string(Path::new(root).join(release).join(name)).ok();
+        Some(read("modules.builtin")? + &read("modules.dep")?)
+    })
+}
+
+fn config(release: &str) -> Option<String> {
+    let compressed = || std::io::read_to_string(flate2::read::GzDecoder::new(File::open("/proc/config.gz")?));
+    compressed().or_else(|_| fs::read_to_string(PathBuf::from(format!("/boot/config-{release}")))).ok()
+}
+
+fn lists(index: &str, feature: &Feature) -> bool {
+    index.contains(&format!("/{}.ko", feature.module))
+}
+
+/// For a feature that is neither loaded nor in the index of modules.
+fn support_of_unlisted(
+    feature: &Feature,
+    config: Option<&str>,
+    has_index: bool,
+    in_container: bool,
+) -> Support {
+    let is = |config: &str, value| config.contains(&format!("\nCONFIG_{}={value}\n", feature.option));
+    match config {
+        Some(config) if is(config, 'y') => Support::Available,
+        Some(config) if is(config, 'm') && in_container => Support::Available,
+        Some(config) if is(config, 'm') => Support::NotInstalled,
+        Some(_) => Support::NotBuilt,
+        None if has_index => Support::NotInstalled,
+        None => Support::Unknown,
+    }
+}
+
+fn findings(release: &str, observed: &[(&Feature, Support)]) -> Vec<Finding> {
+    let with =
+        |wanted| Vec::from_iter(observed.iter().filter(|(_, it)| *it == wanted).map(|(feature, _)| *feature));
+    let names = |features: &[&Feature]| Vec::from_iter(features.iter().map(|it| it.module)).join(", ");
+    let problem = |subject, features: &[&Feature], message: String, remedy: String| match features
+        .iter()
+        .any(|feature| feature.is_required)
+    {
+        true => Finding::error(subject, message, remedy),
+        false => Finding::warning(subject, message, remedy),
+    };
+    let (not_built, not_installed, unknown) =
+        (with(Support::NotBuilt), with(Support::NotInstalled), with(Support::Unknown));
+    let mut findings = Vec::new();
+    if !not_built.is_empty() {
+        let options = Vec::from_iter(not_built.iter().map(|it| format!("CONFIG_{}", it.option))).join(", ");
+        let message = format!("{release} was built without {}", names(&not_built));
+        findings.push(problem("kernel", &not_built, message, format!("boot a kernel with {options}")));
+    }
+    if !not_installed.is_empty() {
+        let message = format!("/lib/modules/{release} lacks {}", names(&not_installed));
+        let remedy = "reboot if the kernel has been updated; otherwise install its extra modules (linux-modules-extra on \
+                      Ubuntu, kernel-modules-extra on Fedora and RHEL)";
+        findings.push(problem("kernel modules", &not_installed, message, remedy.to_owned()));
+    }
+    if !unknown.is_empty() {
+        let reason =
+            format!("{release} has no readable configuration or module list to look up {}", names(&unknown));
+        findings.push(Finding::skipped("kernel", reason));
+    }
+    if findings.is_empty() {
+        let message =
+            format!("{release}, with overlay, bridge, br_netfilter, veth, nftables, conntrack and NAT");
+        findings.push(Finding::ok("kernel", message));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::assert_findings;
+    use super::*;
+
+    const OVERLAY: &Feature = &FEATURES[0];
+    const BRIDGE: &Feature = &FEATURES[1];
+
+    #[test]
+    fn a_module_that_is_not_loaded() {
+        assert!(lists("kernel/net/bridge/bridge.ko.xz: kernel/net/802/stp.ko.xz\n", BRIDGE));
+        assert!(!lists("kernel/net/bridge/netfilter/nf_conntrack_bridge.ko:\n", BRIDGE));
+        for (config, has_index, in_container, expect) in [
+            (Some("#\nCONFIG_BRIDGE=y\n"), false, false, Support::Available),
+            (Some("#\nCONFIG_BRIDGE=m\n"), false, false, Support::NotInstalled),
+            (Some("#\nCONFIG_BRIDGE=m\n"), false, true, Support::Available),
+            (Some("# CONFIG_BRIDGE is not set\nCONFIG_BRIDGE_CFM=y\n"), true, true, Support::NotBuilt),
+            (None, true, false, Support::NotInstalled),
+            (None, false, false, Support::Unknown),
+        ] {
+            assert_eq!(support_of_unlisted(BRIDGE, config, has_index, in_container), expect, "{config:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_required_feature_is_an_error() {
+        for (feature, support, expect) in [
+            (BRIDGE, Support::Available, "ok: kernel: 6.1"),
+            (
+                BRIDGE,
+                Support::NotBuilt,
+                "error: kernel: 6.1 was built without bridge\n  fix: boot a kernel with CONFIG_BRIDGE",
+            ),
+            (BRIDGE, Support::NotInstalled, "error: kernel modules: /lib/modules/6.1 lacks bridge"),
+            (OVERLAY, Support::NotBuilt, "warning: kernel: 6.1 was built without overlay"),
+            (BRIDGE, Support::Unknown, "skipped: kernel"),
+        ] {
+            assert_findings(&findings("6.1", &[(feature, support)]), &[expect]);
+        }
+    }
+}

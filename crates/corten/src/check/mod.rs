@@ -1,0 +1,177 @@
+//! Examines the host before a start and the cluster after it, for `corten check`, `up` and `status`.
+//!
+//! Each file has one topic, with a function that observes and a pure one that turns the observation into [`Finding`]s.
+//! Nothing here changes the host or sends a packet off it, and what needs root is skipped without it.
+
+mod clock;
+mod disk;
+mod firewall;
+mod kernel;
+mod name_servers;
+mod network;
+mod programs;
+mod running;
+
+use crate::cluster::directory::Settings;
+use crate::cluster::problems::{Problem, Problems, Severity};
+use crate::cluster::{Directory, routing};
+use crate::commands::process;
+
+/// The result of one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    Ok { subject: String, message: String },
+    Skipped { subject: String, reason: String },
+    Problem(Problem),
+}
+
+impl Finding {
+    fn ok(subject: &str, message: impl Into<String>) -> Finding {
+        Finding::Ok { subject: subject.into(), message: message.into() }
+    }
+
+    fn skipped(subject: &str, reason: impl Into<String>) -> Finding {
+        Finding::Skipped { subject: subject.into(), reason: reason.into() }
+    }
+
+    fn error(subject: &str, message: impl Into<String>, remedy: impl Into<String>) -> Finding {
+        Finding::Problem(Problem::error(subject, message, remedy))
+    }
+
+    fn warning(subject: &str, message: impl Into<String>, remedy: impl Into<String>) -> Finding {
+        Finding::Problem(Problem::warning(subject, message, remedy))
+    }
+
+    /// The problems, or a line that says that there are none.
+    fn problems_or_ok(problems: Vec<Problem>, subject: &str, message: &str) -> Vec<Finding> {
+        match problems.is_empty() {
+            true => vec![Finding::ok(subject, message)],
+            false => problems.into_iter().map(Finding::Problem).collect(),
+        }
+    }
+
+    pub fn problem(&self) -> Option<&Problem> {
+        match self {
+            Finding::Problem(problem) => Some(problem),
+            _ => None,
+        }
+    }
+
+    pub fn is_error(&self) -> bool {
+        self.problem().is_some_and(|problem| problem.severity == Severity::Error)
+    }
+}
+
+impl std::fmt::Display for Finding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Finding::Ok { subject, message } => write!(f, "ok: {subject}: {message}"),
+            Finding::Skipped { subject, reason } => write!(f, "skipped: {subject}: {reason}"),
+            Finding::Problem(problem) => problem.fmt(f),
+        }
+    }
+}
+
+const NEEDS_ROOT: &str = "needs root";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClusterState {
+    /// Or not created yet.
+    Stopped,
+    Running,
+    /// Only root can find out.
+    Unknown,
+}
+
+/// What is examined.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    directory: &'a Directory,
+    /// `None` before the first start.
+    settings: Option<&'a Settings>,
+    state: ClusterState,
+    /// Leave out what would slow a start, and what is normal during a boot.
+    is_quick: bool,
+}
+
+impl<'a> Target<'a> {
+    fn new(directory: &'a Directory, settings: Option<&'a Settings>, is_quick: bool) -> Target<'a> {
+        let state = match process::running(&directory.pid_file()) {
+            Ok(Some(_)) => ClusterState::Running,
+            // A directory that is closed to the caller looks empty.
+            Ok(None) if directory.pid_file().try_exists().is_ok() => ClusterState::Stopped,
+            _ => ClusterState::Unknown,
+        };
+        Target { directory, settings, state, is_quick }
+    }
+}
+
+/// What is wrong with the host, errors first. It blocks, and may be called while the cluster starts.
+///
+/// The firewall is left out: a running cluster reports on it through [`Problems`].
+pub fn host(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
+    let findings = block_on(|| examine_host(Target::new(directory, settings, true)));
+    let mut problems = Vec::from_iter(findings.iter().filter_map(Finding::problem).cloned());
+    problems.sort();
+    problems
+}
+
+/// Every check of the host and of its cluster.
+pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Finding> {
+    let target = Target::new(directory, settings, false);
+    block_on(|| async move {
+        // The host last: it blocks on files while the others wait for programs and sockets.
+        let (firewall, cluster, host) =
+            tokio::join!(firewall::examine(target), running::examine(target), examine_host(target));
+        let mut findings = [host, firewall, cluster].concat();
+        if target.state == ClusterState::Running {
+            // What was examined just now is newer than what the cluster has reported.
+            let mut reported = Problems::of(directory).list();
+            let has_any = !reported.is_empty();
+            reported.retain(|old| {
+                !findings.iter().filter_map(Finding::problem).any(|new| new.subject == old.subject)
+            });
+            if !has_any || !reported.is_empty() {
+                findings.extend(Finding::problems_or_ok(reported, "cluster", "reports no problem"));
+            }
+        }
+        findings
+    })
+}
+
+async fn examine_host(target: Target<'_>) -> Vec<Finding> {
+    let files = async {
+        let routes = routing::table();
+        [
+            kernel::examine(),
+            disk::examine(target.directory),
+            network::examine(target, &routes),
+            vec![name_servers::examine(target.settings)],
+        ]
+        .concat()
+    };
+    let (programs, clock, files) = tokio::join!(programs::examine(target), clock::examine(target), files);
+    [programs, files, vec![clock]].concat()
+}
+
+/// On a thread of its own, because the caller's may be a runtime's.
+fn block_on<F: Future<Output = Vec<Finding>>>(work: impl FnOnce() -> F + Send) -> Vec<Finding> {
+    let run = || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(work()),
+        Err(error) => {
+            vec![Finding::error("check", format!("cannot run: {error}"), "raise the limit of open files")]
+        }
+    };
+    std::thread::scope(|scope| scope.spawn(run).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Asserts the start of each finding's text, which is enough to tell them apart.
+#[cfg(test)]
+#[track_caller]
+fn assert_findings(findings: &[Finding], expect: &[&str]) {
+    let texts = Vec::from_iter(findings.iter().map(Finding::to_string));
+    let is_expected =
+        texts.len() == expect.len() && texts.iter().zip(expect).all(|(text, start)| text.starts_with(start));
+    assert!(is_expected, "{texts:#?} instead of {expect:#?}");
+}

@@ -1,0 +1,93 @@
+//! `corten check`: what is wrong with the host or its cluster, and how to fix it.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use super::Which;
+use crate::check::{self, Finding};
+use crate::cluster::problems::{Problem, Severity};
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    which: Which,
+    /// The output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    errors: usize,
+    warnings: usize,
+    findings: Vec<Entry<'a>>,
+}
+
+#[derive(Serialize)]
+struct Entry<'a> {
+    /// `ok`, `skipped`, `warning` or `error`.
+    status: &'static str,
+    subject: &'a str,
+    message: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remedy: Option<&'a str>,
+}
+
+fn entry(finding: &Finding) -> Entry<'_> {
+    match finding {
+        Finding::Ok { subject, message } => Entry { status: "ok", subject, message, remedy: None },
+        Finding::Skipped { subject, reason } => {
+            Entry { status: "skipped", subject, message: reason, remedy: None }
+        }
+        Finding::Problem(Problem { severity, subject, message, remedy }) => {
+            let status = if *severity == Severity::Error { "error" } else { "warning" };
+            Entry { status, subject, message, remedy: Some(remedy) }
+        }
+    }
+}
+
+/// Exit code 1 if there is an error; warnings do not count.
+pub fn run(flags: Flags) -> Result<ExitCode> {
+    let directory = flags.which.directory()?;
+    let settings = directory.settings();
+    let mut findings = check::everything(&directory, settings.as_ref().ok().and_then(Option::as_ref));
+    findings.extend(settings.err().map(|error| unreadable_settings(&error)));
+    // What needs attention is last, where a terminal shows it.
+    findings.sort_by_key(|finding| (finding.problem().is_some(), finding.is_error()));
+    let errors = findings.iter().filter(|finding| finding.is_error()).count();
+    let warnings = findings.iter().filter_map(Finding::problem).count() - errors;
+    match flags.output {
+        Format::Json => {
+            let report = Report { errors, warnings, findings: findings.iter().map(entry).collect() };
+            println!("{}", serde_json::to_string_pretty(&report)?);
+        }
+        Format::Text => {
+            findings.iter().for_each(|finding| println!("{finding}"));
+            let count =
+                |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+            println!("{}, {}", count(errors, "error"), count(warnings, "warning"));
+        }
+    }
+    Ok(if errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn unreadable_settings(error: &anyhow::Error) -> Finding {
+    let (subject, message) = ("data directory".to_owned(), format!("{error:#}"));
+    match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
+        Some(std::io::ErrorKind::PermissionDenied) => Finding::Skipped { subject, reason: message },
+        _ => Finding::Problem(Problem::error(
+            subject,
+            message,
+            "restore cluster.json from a backup, or choose another --data-dir",
+        )),
+    }
+}
