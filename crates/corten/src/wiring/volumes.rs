@@ -1,15 +1,20 @@
-//! Persistent volumes for claims that name no class: directories below the data directory.
+//! Persistent volumes for claims that name no class: directories of the node, by default in the data directory.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::StorageClass;
 use client::Client;
-use kubelet::local_path::{self, LocalPath, PROVISIONER};
+use kubelet::local_path::{self, LocalPath, Locations, PROVISIONER};
 
 use super::{World, node};
 use crate::certificates::store::write_file;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
+use crate::cluster::problems::{Problem, Problems};
 
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
@@ -21,13 +26,53 @@ pub fn provision(
     world: &World,
     parts: &node::Parts,
 ) {
+    let problems = Problems::of(directory);
+    if let Err(error) = Locations::new(&directory.root).adopt() {
+        let remedy = "repair or remove that file, and restart Corten";
+        problems.report(&Problem::error("records of local volumes", error.to_string(), remedy));
+    }
+    if !settings.is_enabled(Feature::LocalStorage) {
+        return;
+    }
+    let chosen = settings.node.default_local_storage_path.clone();
+    if let Some(problem) = chosen.as_deref().and_then(prepare_storage_path) {
+        problems.report(&problem);
+    }
     let config = local_path::Config {
         node_name: settings.node_name.clone(),
         hostname: settings.node_name.clone(),
-        directory: directory.volumes(),
+        data_dir: directory.root.clone(),
+        directory: chosen.unwrap_or_else(|| directory.volumes()),
     };
     let provisioner = LocalPath::new(config, client, world.clock.clone(), world.entropy.clone());
     parts.tracker.spawn(provisioner.run(parts.shutdown.clone()));
+}
+
+/// Creates the directory of `--default-local-storage-path`, and says what is wrong with it.
+fn prepare_storage_path(path: &Path) -> Option<Problem> {
+    let (subject, shown) = ("--default-local-storage-path", path.display());
+    if let Err(error) = local_path::directory::make_parent(path) {
+        let message = format!("creating {shown}: {error}; new claims get no volume");
+        return Some(Problem::error(subject, message, "give a directory that root can write to"));
+    }
+    let is_open = |dir: &Path| dir.metadata().is_ok_and(|found| found.permissions().mode() & 0o001 != 0);
+    path.ancestors().all(is_open).then(|| {
+        let message = format!("every user of this machine can read and write the volumes in {shown}");
+        Problem::warning(
+            subject,
+            message,
+            "set that directory's mode to 700, or give a new subdirectory of it",
+        )
+    })
+}
+
+/// Deletes this cluster's volumes outside `D/volumes`. Call it after the pods have stopped, and before the rest of the data
+/// directory is deleted.
+pub fn purge(directory: &Directory) -> Result<()> {
+    for path in Locations::new(&directory.root).purge().context("deleting the cluster's volumes")? {
+        println!("{} stays: it was last used from another data directory", path.display());
+    }
+    Ok(())
 }
 
 /// The class that claims get which name none.
@@ -64,6 +109,43 @@ fn plan(wanted: &StorageClass, made: Option<&StorageClass>, present: Option<&Sto
     }
 }
 
+/// Deletes the default class unless the user has changed it, and notes that it is to be created again.
+async fn remove_class(directory: &Directory, client: &Client) -> Result<()> {
+    let file = directory.storage_class();
+    let Some(made) = read_class(&file)? else { return Ok(()) };
+    let name = made.metadata.name.as_deref().unwrap_or_default();
+    let deleted = match client.get::<StorageClass>("", name).await {
+        Ok(present) if !same(&made, &present) => return Ok(()),
+        Ok(_) => client.delete::<StorageClass>("", name, &DeleteOptions::default()).await,
+        Err(error) => Err(error),
+    };
+    match deleted {
+        // A webhook that is down can only come up if the cluster does.
+        Err(error) if !error.is_not_found() => {
+            let message = format!("deleting it for --disable local-storage: {}", error.chain());
+            let remedy = format!("kubectl delete storageclass {name}");
+            Problems::of(directory).report(&Problem::warning(
+                format!("storage class {name}"),
+                message,
+                remedy,
+            ));
+            Ok(())
+        }
+        _ => std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display())),
+    }
+}
+
+/// The class as it was created, if it was.
+fn read_class(file: &Path) -> Result<Option<StorageClass>> {
+    match std::fs::read(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        text => {
+            let text = text.with_context(|| format!("reading {}", file.display()))?;
+            serde_json::from_slice(&text).map(Some).with_context(|| format!("{} is damaged", file.display()))
+        }
+    }
+}
+
 /// Whether two classes say the same, whatever the server has added.
 fn same(one: &StorageClass, other: &StorageClass) -> bool {
     let own = |class: &StorageClass| {
@@ -82,7 +164,10 @@ fn same(one: &StorageClass, other: &StorageClass) -> bool {
 }
 
 /// What the control plane does for local volumes before the node starts.
-pub async fn prepare(directory: &Directory, _settings: &Settings, admin: &Client) -> Result<()> {
+pub async fn prepare(directory: &Directory, settings: &Settings, admin: &Client) -> Result<()> {
+    if !settings.is_enabled(Feature::LocalStorage) {
+        return remove_class(directory, admin).await.context("deleting the default storage class");
+    }
     ensure_class(directory, admin).await.context("creating the default storage class")
 }
 
@@ -91,13 +176,7 @@ pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> 
     let file = &*directory.storage_class();
     let wanted = class();
     let name = wanted.metadata.name.clone().unwrap_or_default();
-    let made: Option<StorageClass> = match std::fs::read(file) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        text => {
-            let text = text.with_context(|| format!("reading {}", file.display()))?;
-            Some(serde_json::from_slice(&text).with_context(|| format!("{} is damaged", file.display()))?)
-        }
-    };
+    let made = read_class(file)?;
     let present = match client.get::<StorageClass>("", &name).await {
         Err(error) if error.is_not_found() => None,
         found => Some(found?),
@@ -161,6 +240,31 @@ mod tests {
             ensure_class(&directory, &Client::new(Arc::new(Empty(code)), "test")).await.unwrap();
             assert_eq!(directory.storage_class().exists(), made, "{code}");
         }
+    }
+
+    #[test]
+    fn a_storage_path_is_created_for_root_and_a_bad_one_is_reported() {
+        let root = tempfile::tempdir().unwrap();
+        assert_eq!(prepare_storage_path(&root.path().join("new/volumes")), None);
+        std::fs::write(root.path().join("file"), "").unwrap();
+        assert!(prepare_storage_path(&root.path().join("file")).unwrap().message.contains("get no volume"));
+        for (mode, is_reported) in [(0o755, true), (0o700, false)] {
+            let open = tempfile::tempdir_in("/tmp").unwrap();
+            std::fs::set_permissions(&open, std::fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(prepare_storage_path(open.path()).is_some(), is_reported, "{mode:o}");
+        }
+    }
+
+    #[test]
+    fn the_kubelet_and_the_data_directory_agree_on_the_layout() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, disk) = (Directory::new(&root.path().join("d")).unwrap(), root.path().join("disk"));
+        let locations = Locations::of_kubelet(&directory.kubelet());
+        assert_eq!(locations.default_directory(), directory.volumes());
+        locations.create("pvc-1", &disk).unwrap();
+        assert!(directory.state().exists() && disk.join("pvc-1").exists());
+        purge(&directory).unwrap();
+        assert!(disk.exists() && !disk.join("pvc-1").exists());
     }
 
     #[test]

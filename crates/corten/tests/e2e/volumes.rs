@@ -1,6 +1,9 @@
 //! Data that outlives its pods: a claim finds a volume on a cluster that nobody has set up for it.
 
-use super::cluster::{Cluster, eventually, step};
+use std::path::Path;
+use std::process::Command;
+
+use super::cluster::{Cluster, etcd_servers, eventually, run, step};
 
 /// A claim that names no class, and a Deployment that writes into it as an ordinary user.
 const DATABASE: &str = r#"
@@ -128,9 +131,131 @@ fn volumes() {
     c.kubectl(&["delete", "pod", "scratch"]).ok();
     eventually("its claim went with it", || c.kubectl(&["get", "pvc,pv", "-o", "name"]).is(""));
 
+    step("the class goes with --disable local-storage, and comes back");
+    for (flags, expect) in [("--disable=local-storage", ""), ("--reset=disable", "local-path")] {
+        c.corten(&["down"], &[]).ok();
+        c.up_with(&[flags]).ok();
+        c.field("default", "storageclass", "{.items[*].metadata.name}").is(expect).unwrap();
+    }
+
     step("a deleted class stays deleted");
     c.kubectl(&["delete", "storageclass", "local-path"]).ok();
     c.corten(&["down"], &[]).ok();
     c.up().ok();
     c.kubectl(&["get", "storageclass", "-o", "name"]).is("").unwrap();
+}
+
+/// A pod that counts its starts in a volume, of the class `CLASS`.
+const NOTES: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: NAME}
+spec: {storageClassName: CLASS, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: NAME}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: c
+    image: e2e.local/busybox:1
+    command: [sh, -c, "echo start >> /d/starts; exec sleep 100000"]
+    volumeMounts: [{name: d, mountPath: /d, subPath: app}]
+  volumes: [{name: d, persistentVolumeClaim: {claimName: NAME}}]
+"#;
+
+const CLASS: &str = r#"
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: ssd}
+provisioner: corten.dev/local-path
+parameters: {nodePath: PATH, pathPattern: "{{ .PVC.Name }}"}
+"#;
+
+#[track_caller]
+fn until_starts(volume: &Path, expect: usize) {
+    eventually(&format!("{} has {expect} starts", volume.display()), || {
+        let starts = std::fs::read_to_string(volume.join("app/starts")).unwrap_or_default();
+        if starts.lines().count() == expect { Ok(()) } else { Err(starts) }
+    });
+}
+
+#[track_caller]
+fn until_warning(c: &Cluster, text: &str) {
+    eventually(text, || {
+        let events = c.kubectl(&["get", "events", "--field-selector=type=Warning"]);
+        if events.out.contains(text) { Ok(()) } else { Err(events) }
+    });
+}
+
+#[test]
+fn volumes_follow_a_moved_data_directory_and_not_a_copy() {
+    // A copy would share the original's objects.
+    if etcd_servers().is_some() {
+        return;
+    }
+    let Some(mut c) = Cluster::start() else { return };
+    let [disk, ssd, moved, copy] = ["disk", "ssd", "moved", "copy"].map(|name| c.dir.with_file_name(name));
+    let create = |c: &Cluster, name: &str, class: &str| {
+        c.apply(&NOTES.replace("NAME", name).replace("CLASS", class));
+        c.until_field("default", &format!("pvc/{name}"), "{.status.phase}", "Bound");
+        c.field("default", &format!("pvc/{name}"), "{.spec.volumeName}").ok().out
+    };
+    let delete = |c: &Cluster, name: &str, volume: &str| {
+        c.kubectl(&["delete", &format!("pod/{name}"), &format!("pvc/{name}")]).ok();
+        let get = ["get", "pv", volume, "--ignore-not-found"];
+        eventually("the volume is gone", || c.kubectl(&get).is(""));
+    };
+
+    step("one volume in the data directory, one where its class says");
+    let inner = create(&c, "inner", "local-path");
+    c.apply(&CLASS.replace("PATH", ssd.to_str().unwrap()));
+    let fast = create(&c, "fast", "ssd");
+    until_warning(&c, "StorageClass ssd: the parameter pathPattern is not supported");
+    until_starts(&c.dir.join("volumes").join(&inner), 1);
+    until_starts(&ssd.join(&fast), 1);
+
+    step("moved, and with another place for new volumes");
+    c.corten(&["down"], &[]).ok();
+    std::fs::rename(&c.dir, &moved).unwrap();
+    let old = std::mem::replace(&mut c.dir, moved.clone());
+    c.up_with(&["--default-local-storage-path", disk.to_str().unwrap()]).ok();
+    let outer = create(&c, "outer", "local-path");
+    let inside = moved.join("volumes").join(&inner);
+    until_starts(&inside, 2);
+    until_starts(&ssd.join(&fast), 2);
+    until_starts(&disk.join(&outer), 1);
+    assert!(!old.exists());
+
+    step("a copy uses its own data, and neither uses nor deletes the original's");
+    c.corten(&["down"], &[]).ok();
+    run(Command::new("cp").arg("-a").args([&moved, &copy]), "").ok();
+    c.dir = copy.clone();
+    c.up().ok();
+    until_starts(&copy.join("volumes").join(&inner), 3);
+    until_warning(&c, "of which this one is a copy");
+    delete(&c, "inner", &inner);
+    delete(&c, "outer", &outer);
+    assert!(directories(&c).is_empty());
+    c.corten(&["down"], &["--purge"]).ok();
+    c.dir = moved.clone();
+    until_starts(&inside, 2);
+    until_starts(&ssd.join(&fast), 2);
+    until_starts(&disk.join(&outer), 1);
+
+    step("moved back behind a link; deleting a claim frees the disk");
+    std::os::unix::fs::symlink(&moved, &old).unwrap();
+    c.dir = old;
+    c.up().ok();
+    until_starts(&inside, 3);
+    delete(&c, "inner", &inner);
+    delete(&c, "fast", &fast);
+    assert!(!inside.exists() && !ssd.join(&fast).exists());
+
+    step("a purge deletes the cluster's volumes on the other disk, and nothing else");
+    std::fs::create_dir(disk.join("pvc-of-another-cluster")).unwrap();
+    c.dir = moved;
+    c.corten(&["down"], &["--purge"]).ok();
+    assert!(!disk.join(&outer).exists() && disk.join("pvc-of-another-cluster").exists());
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
+pub(super) fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(name).components();
     match (parts.next(), parts.next()) {
         (Some(Component::Normal(part)), None) if part == name => Ok(directory.join(name)),
@@ -13,14 +13,20 @@ fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Makes the directory of a volume. Whoever a pod runs as may write there; only root comes past the directory above.
-pub fn make(directory: &Path, name: &str) -> io::Result<()> {
-    let path = within(directory, name)?;
+/// Creates the directory that holds volumes, for root alone. One that exists keeps its mode.
+pub fn make_parent(directory: &Path) -> io::Result<()> {
     if !directory.is_dir() {
         directory.parent().map_or(Ok(()), fs::create_dir_all)?;
         // In one step: a later call leaves it as it finds it.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
+    Ok(())
+}
+
+/// Makes the directory of a volume. Whoever a pod runs as may write there; only root comes past the directory above.
+pub fn make(directory: &Path, name: &str) -> io::Result<()> {
+    let path = within(directory, name)?;
+    make_parent(directory)?;
     match fs::create_dir(&path) {
         // Made before a restart, which may have come before it had its mode.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

@@ -3,14 +3,16 @@
 //! ("node deployment").
 //!
 //! The directory comes before the volume's object and goes before it, so that whatever is cut short is seen and
-//! finished later. [`plan`] decides; [`directory`] is all that touches the disk.
+//! finished later. [`plan`] decides, [`Locations`] knows where volumes are, and [`directory`] creates and removes them.
 
 pub mod directory;
+mod location;
+mod parameters;
 mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -20,6 +22,10 @@ use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, EventType, Informer, Key, ListParams, Recorder, Store, WorkQueue, key_of};
 use kinds::volume_binding::{PROVISIONER_FINALIZER, claim_class, claim_name, requested};
 use tokio_util::sync::CancellationToken;
+
+use location::Location;
+pub use location::Locations;
+pub use parameters::unsupported_in_class;
 
 /// What storage classes call this provisioner.
 pub const PROVISIONER: &str = "corten.dev/local-path";
@@ -34,8 +40,29 @@ pub struct Config {
     pub node_name: String,
     /// Its label `kubernetes.io/hostname`.
     pub hostname: String,
-    /// Holds a directory for each volume, and nothing else.
+    /// The node's data directory.
+    pub data_dir: PathBuf,
+    /// Where new volumes are created, unless their class names a directory.
     pub directory: PathBuf,
+}
+
+/// Where the kubelet with this root directory finds a volume, if this provisioner created it.
+///
+/// # Errors
+/// Why the volume must not be used, for an event.
+pub fn current_path(kubelet_root: &Path, volume: &PersistentVolume) -> Result<Option<PathBuf>, String> {
+    let Some((name, named)) = plan::provisioned(volume) else { return Ok(None) };
+    let locations = Locations::of_kubelet(kubelet_root);
+    match locations.locate(name, named).map_err(|error| format!("finding volume {name}: {error}"))? {
+        Location::Own(directory) => Ok(Some(directory.join(name))),
+        Location::Unrecorded => Ok(Some(named.to_owned())),
+        Location::Foreign(owner) => Err(format!(
+            "{} belongs to the cluster in {}, of which this one is a copy: copy the volume to {}",
+            named.display(),
+            owner.display(),
+            locations.default_directory().join(name).display()
+        )),
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -213,8 +240,10 @@ impl Worker {
             let class = class.metadata.name.as_deref().unwrap_or_default();
             format!("failed to provision volume with StorageClass {class:?}: {why}")
         };
-        let volume = match plan::volume(claim, &class, &self.config) {
-            Ok(volume) => volume,
+        let planned = plan::volume(claim, &class, &self.config);
+        let (mut volume, wanted) = match planned.and_then(|v| Ok((v, plan::directory(&class, &self.config)?)))
+        {
+            Ok(planned) => planned,
             // Nothing but another claim will help.
             Err(why) => {
                 self.recorder.event(claim, EventType::Warning, "ProvisioningFailed", failed(&why));
@@ -223,23 +252,35 @@ impl Worker {
         };
         let message = format!("External provisioner is provisioning volume for claim \"{}\"", key_of(claim));
         self.recorder.event(claim, EventType::Normal, "Provisioning", message);
-        let directory = &self.config.directory;
-        if let Err(error) = directory::make(directory, &name) {
-            let why = failed(&format!("making a directory: {error}"));
-            self.recorder.event(claim, EventType::Warning, "ProvisioningFailed", why.clone());
-            return Err(why);
-        }
+        let locations = Locations::new(&self.config.data_dir);
+        let create = {
+            let (locations, name, wanted) = (locations.clone(), name.clone(), wanted.to_owned());
+            move || locations.create(&name, &wanted)
+        };
+        let directory = &match linux::aside(create).await {
+            Ok(directory) => directory,
+            Err(error) => {
+                let why = failed(&format!("creating a directory in {}: {error}", wanted.display()));
+                self.recorder.event(claim, EventType::Warning, "ProvisioningFailed", why.clone());
+                return Err(why);
+            }
+        };
+        volume.spec.get_or_insert_default().local.get_or_insert_default().path =
+            directory.join(&name).to_string_lossy().into_owned();
         match self.client.create(&volume).await {
             Ok(_) => {
                 let message = format!("Successfully provisioned volume {name}");
                 self.recorder.event(claim, EventType::Normal, "ProvisioningSucceeded", message);
+                for message in parameters::unsupported(claim, &class) {
+                    self.recorder.event(claim, EventType::Warning, "Unsupported", message);
+                }
                 Ok(())
             }
             // Another node may have been quicker, or this one's store is behind.
             Err(error) if error.is_already_exists() => {
                 let made = self.client.get::<PersistentVolume>("", &name).await;
                 if made.is_ok_and(|made| !plan::is_here(&made, &self.config)) {
-                    directory::abandon(directory, &name);
+                    locations.abandon(&name, directory);
                 }
                 Ok(())
             }
@@ -248,7 +289,7 @@ impl Worker {
                 if (400..500).contains(&error.code()) {
                     let made = self.client.get::<PersistentVolume>("", &name).await;
                     if made.is_err_and(|error| error.is_not_found()) {
-                        directory::abandon(directory, &name);
+                        locations.abandon(&name, directory);
                     }
                 }
                 Err(format!("creating volume {name}: {}", error.chain()))
@@ -277,6 +318,31 @@ impl Worker {
         Ok(())
     }
 
+    async fn remove_data(&self, volume: &PersistentVolume) -> Result<(), String> {
+        let Some((name, named)) = plan::provisioned(volume) else { return Ok(()) };
+        let locations = Locations::new(&self.config.data_dir);
+        let (own_name, path) = (name.to_owned(), named.to_owned());
+        let is_left = move || match locations.remove(&own_name, &path)? {
+            Location::Own(_) => Ok::<_, std::io::Error>(false),
+            Location::Foreign(_) | Location::Unrecorded => Ok(path.exists()),
+        };
+        match linux::aside(is_left).await {
+            Ok(false) => Ok(()),
+            Ok(true) => {
+                let message = format!(
+                    "{} was created from another data directory and is left in place: remove it if nothing uses it",
+                    named.display()
+                );
+                self.recorder.event(volume, EventType::Warning, "VolumeDataKept", message);
+                Ok(())
+            }
+            Err(error) => {
+                self.recorder.event(volume, EventType::Warning, "VolumeFailedDelete", error.to_string());
+                Err(format!("removing the directory of volume {name}: {error}"))
+            }
+        }
+    }
+
     async fn volume(&self, volume: &PersistentVolume) -> Result<(), String> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         if plan::end(volume, &self.config) == plan::End::No {
@@ -292,11 +358,7 @@ impl Worker {
             return Ok(());
         }
         if end == plan::End::Remove {
-            let (within, named) = (self.config.directory.clone(), name.clone());
-            if let Err(error) = linux::aside(move || directory::remove(&within, &named)).await {
-                self.recorder.event(volume, EventType::Warning, "VolumeFailedDelete", error.to_string());
-                return Err(format!("removing the directory of volume {name}: {error}"));
-            }
+            self.remove_data(volume).await?;
             let uid = volume.metadata.uid.as_deref().unwrap_or_default();
             let options = client::with_uid(DeleteOptions::default(), uid);
             match self.client.delete::<PersistentVolume>("", &name, &options).await {

@@ -1,6 +1,6 @@
 //! Which claims this node makes a volume for, what the volume is, and when it goes.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use api::core::v1::{
     LocalVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
@@ -13,7 +13,7 @@ use kinds::volume_binding::{
     requested, storage,
 };
 
-use super::{Config, PROVISIONER};
+use super::{Config, PROVISIONER, parameters};
 
 fn phase(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
@@ -58,6 +58,11 @@ fn affinity(config: &Config) -> VolumeNodeAffinity {
     VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
 }
 
+/// The directory that is to hold a new volume of a class.
+pub fn directory<'a>(class: &'a StorageClass, config: &'a Config) -> Result<&'a Path, String> {
+    Ok(parameters::node_path(class)?.unwrap_or(&config.directory))
+}
+
 /// The volume for a claim.
 ///
 /// # Errors
@@ -69,17 +74,21 @@ pub fn volume(
 ) -> Result<PersistentVolume, String> {
     let wanted = claim.spec.clone().unwrap_or_default();
     if wanted.volume_mode.as_deref() == Some("Block") {
-        return Err("a directory cannot be a block device".into());
+        return Err("volumeMode Block is not supported: use Filesystem, or create a local PersistentVolume for a device".into());
     }
     if wanted.data_source.is_some() || wanted.data_source_ref.is_some() {
-        return Err("a directory cannot be made from a data source".into());
+        return Err("dataSource and dataSourceRef are not supported: create an empty claim, and copy the data into it".into());
     }
     // Who selects by labels means a volume that has something in it, and waits for that.
     if wanted.selector.is_some_and(|selector| selector != LabelSelector::default()) {
-        return Err("a new directory has no labels for the claim's selector".into());
+        return Err("a new volume has no labels for the claim's selector: remove it, or create a PersistentVolume that matches".into());
+    }
+    // The claim would not bind to a volume without these attributes.
+    if wanted.volume_attributes_class_name.is_some_and(|name| !name.is_empty()) {
+        return Err("volumeAttributesClassName is not supported: create the claim without it".into());
     }
     let name = name(claim);
-    let path = config.directory.join(&name).to_string_lossy().into_owned();
+    let path = directory(class, config)?.join(&name).to_string_lossy().into_owned();
     Ok(PersistentVolume {
         metadata: ObjectMeta {
             name: Some(name),
@@ -113,13 +122,18 @@ pub enum End {
     Remove,
 }
 
-/// Whether a volume is one of this node's, which lie directly below its directory. Other nodes may have a directory of
-/// the same name.
-pub fn is_here(volume: &PersistentVolume, config: &Config) -> bool {
-    let (Some(spec), Some(name)) = (&volume.spec, &volume.metadata.name) else { return false };
+/// The name of a volume that this provisioner created, on any node, and the path that it had then.
+pub fn provisioned(volume: &PersistentVolume) -> Option<(&str, &Path)> {
+    let name = volume.metadata.name.as_deref()?;
+    let path = Path::new(&volume.spec.as_ref()?.local.as_ref()?.path);
     let own = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
-    let path = spec.local.as_ref().map(|source| PathBuf::from(&source.path));
-    own && path == Some(config.directory.join(name)) && spec.node_affinity == Some(affinity(config))
+    (own && parameters::is_plain(path) && path.ends_with(name)).then_some((name, path))
+}
+
+/// Whether a volume was created on this node. Where it is now is for [`super::Locations`] to say.
+pub fn is_here(volume: &PersistentVolume, config: &Config) -> bool {
+    let nodes = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
+    provisioned(volume).is_some() && nodes == Some(&affinity(config))
 }
 
 pub fn end(volume: &PersistentVolume, config: &Config) -> End {
@@ -193,7 +207,12 @@ mod tests {
     }
 
     fn config() -> Config {
-        Config { node_name: "me".into(), hostname: "host".into(), directory: "/d/volumes".into() }
+        Config {
+            node_name: "me".into(),
+            hostname: "host".into(),
+            data_dir: "/d".into(),
+            directory: "/d/volumes".into(),
+        }
     }
 
     #[test]
@@ -210,6 +229,7 @@ mod tests {
         assert_eq!(*term, json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host"]}));
         for spec in [
             json!({"volumeMode": "Block"}),
+            json!({"volumeAttributesClassName": "fast"}),
             json!({"selector": {"matchLabels": {"backup": "monday"}}}),
             json!({"dataSource": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"}}),
         ] {
@@ -266,7 +286,7 @@ mod tests {
         let made = volume(&sized("1Gi"), &class, &config()).expect("a volume");
         assert!(!grows(&sized("1Gi"), &made, &config()));
         assert!(grows(&sized("2Gi"), &made, &config()));
-        assert!(!grows(&sized("2Gi"), &made, &Config { directory: "/elsewhere".into(), ..config() }));
+        assert!(grows(&sized("2Gi"), &made, &Config { directory: "/elsewhere".into(), ..config() }));
         assert!(!grows(&sized("2Gi"), &made, &Config { hostname: "other".into(), ..config() }));
     }
 }

@@ -1,7 +1,5 @@
 //! What becomes of a directory when the server knows better than the stores, or does not say how a write has ended.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use client::{Body, Transport, TransportError, full_body};
 use futures::future::BoxFuture;
@@ -36,8 +34,13 @@ impl Clock for Still {
     }
 }
 
-fn config(directory: &Path) -> Config {
-    Config { node_name: "me".into(), hostname: "me".into(), directory: directory.to_owned() }
+fn config(root: &Path) -> Config {
+    Config {
+        node_name: "me".into(),
+        hostname: "me".into(),
+        data_dir: root.join("d"),
+        directory: root.to_owned(),
+    }
 }
 
 fn class() -> StorageClass {
@@ -71,7 +74,7 @@ async fn a_volume_that_was_saved_a_moment_ago_is_not_removed() {
     let root = tempfile::tempdir().expect("tempdir");
     let mut seen = plan::volume(&claim(), &class(), &config(root.path())).expect("a volume");
     seen.status.get_or_insert_default().phase = Some("Released".into());
-    directory::make(root.path(), "pvc-7").expect("make");
+    Locations::new(&root.path().join("d")).create("pvc-7", root.path()).expect("make");
     for (policy, stays) in [("Retain", true), ("Delete", false)] {
         let mut now = seen.clone();
         now.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some(policy.into());

@@ -14,6 +14,7 @@ use kinds::volume_binding::{self as binding, CLAIM_FINALIZER};
 
 use super::used::Used;
 use super::{pod_dir, setup};
+use crate::local_path;
 use crate::pod::spec;
 
 /// In a [`mark`]: the volume was a mount of its own when the pod got it.
@@ -122,16 +123,19 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
         return setup::host_path(source).map(|()| PathBuf::from(&source.path));
     }
     let Some(source) = &spec.local else {
-        return Err("this kubelet does not know this kind of persistent volume".into());
+        return Err("this type of persistent volume is not supported: use a local or hostPath volume, or the storage class local-path".into());
     };
-    let path = PathBuf::from(&source.path);
-    let found = fs::metadata(&path).map_err(|_| format!("path {:?} does not exist", source.path))?;
+    let path = local_path::current_path(root, volume)?.unwrap_or_else(|| source.path.clone().into());
+    let found = fs::metadata(&path).map_err(|_| format!("path {path:?} does not exist"))?;
     if is_device(volume) {
         let device = found.file_type().is_block_device();
         return if device { Ok(path) } else { Err(format!("{} is not a block device", path.display())) };
     }
     if !found.is_dir() {
-        return Err("only directories are mounted by this kubelet, not devices with a file system".into());
+        return Err(
+            "only directories are mounted, not devices: mount the device on the node and name that directory"
+                .into(),
+        );
     }
     let done = mark(&pod_dir(root, spec::uid(pod)), volume);
     let note = |word: &str| {
@@ -172,12 +176,13 @@ fn mark(pod_dir: &Path, volume: &PersistentVolume) -> PathBuf {
 /// Before each start of a container: without its disk it would get an empty directory.
 pub fn check_disk(pod_dir: &Path, volume: &PersistentVolume) -> Result<(), String> {
     let Some(source) = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()) else { return Ok(()) };
-    let path = Path::new(&source.path);
+    let root = pod_dir.ancestors().nth(2).unwrap_or(pod_dir);
+    let path = &local_path::current_path(root, volume)?.unwrap_or_else(|| source.path.clone().into());
     if !path.exists() {
         return Err(format!("path {path:?} does not exist"));
     }
     if mark(pod_dir, volume).join(WAS_MOUNTED).exists() && !is_mounted(path)? {
-        return Err(format!("the disk that this pod had at {} is mounted no more", source.path));
+        return Err(format!("the disk that this pod had at {} is mounted no more", path.display()));
     }
     Ok(())
 }

@@ -121,5 +121,5 @@ fn sources() {
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "Directory"}}), "is not a directory");
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "DirectoryOrCreate"}}), "/new");
     assert!(dir.path().join("new").is_dir());
-    check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), "does not know this kind");
+    check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), "is not supported");
 }
