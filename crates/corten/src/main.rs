@@ -7,9 +7,11 @@ mod cluster;
 mod commands;
 mod components;
 mod logging;
+mod manifests;
 mod service;
 mod snapshots;
 mod text;
+mod unsupported;
 mod wiring;
 
 use std::process::ExitCode;

@@ -1,4 +1,7 @@
-//! Applies the manifests in `D/manifests`.
+//! Starts what the control plane does with users' objects beyond upstream's controllers: it applies the manifests in
+//! `D/manifests`, and warns of what objects ask for and no component does.
+
+use std::time::Duration;
 
 use anyhow::Result;
 use client::Client;
@@ -7,8 +10,43 @@ use super::World;
 use super::node::Parts;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
+use crate::cluster::problems::{Problem, Problems};
+use crate::manifests::{self, Controller};
+use crate::unsupported;
 
-/// Starts following the folder.
-pub async fn start(_: &Directory, _: &Settings, _: &Client, _: &World, _: &Parts) -> Result<()> {
+/// How long the start waits for the first pass, so that `up` can print its problems. containerd starts meanwhile.
+const FIRST_PASS: Duration = Duration::from_millis(300);
+
+/// The client is an administrator's.
+pub async fn start(
+    directory: &Directory,
+    settings: &Settings,
+    client: &Client,
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
+    let sent = directory.state().join("warnings");
+    parts.tracker.spawn(unsupported::run(client.clone(), sent, clock, entropy, parts.shutdown.clone()));
+
+    let (folder, problems) = (directory.manifests(), Problems::of(directory));
+    if settings.is_enabled(Feature::Manifests) {
+        let record = directory.state().join("manifests.json");
+        let controller = Controller::new(folder, record, client.clone(), problems);
+        let (passed, first_pass) = tokio::sync::oneshot::channel();
+        parts.tracker.spawn(controller.run(passed, parts.shutdown.clone()));
+        // After the timeout the pass goes on beside the start.
+        let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
+    } else if !settings.node.disable.contains(&Feature::Manifests) && manifests::has_files(&folder) {
+        problems.report(&Problem::warning(
+            "manifests",
+            format!(
+                "the files in {} are not applied: this cluster was created by a version that did not read them",
+                folder.display()
+            ),
+            "start with --enable manifests to apply them, or with --disable manifests to leave them alone",
+        ));
+    }
     Ok(())
 }

@@ -1,0 +1,317 @@
+//! Keeps the cluster in step with the manifests in a folder.
+//!
+//! A pass reads the folder ([`folder`], [`parse`]), decides ([`plan`]), applies and deletes ([`requests`]), and reports
+//! what is left ([`report`]). One runs at the start and after each change ([`watch`]); passes repeat on a timer only while
+//! something fails. No object is kept in memory between them.
+//!
+//! An object is deleted only if the [`record`] has its UID, and only when no broken file could still be meant to have it.
+
+mod folder;
+mod parse;
+mod plan;
+mod record;
+mod report;
+mod requests;
+mod watch;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use client::{ApiResource, Client, Discovered};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::problems::{Problem, Problems};
+pub use folder::has_files;
+use folder::{Entries, Entry};
+use plan::{Item, Removal, Stage};
+use record::{ObjectId, Origin, Record};
+use report::Report;
+use requests::Failure;
+use watch::FolderWatch;
+
+const FIRST_RETRY: Duration = Duration::from_millis(250);
+const MAX_RETRY: Duration = Duration::from_secs(30);
+/// How long a pass waits for the CRDs that it has created to be served, and how often it looks.
+const CRD_TIMEOUT: Duration = Duration::from_secs(5);
+const CRD_POLL: Duration = Duration::from_millis(50);
+
+/// The last attempt to apply an object since the start.
+struct Attempt {
+    /// Of the file as it was then.
+    stamp: u64,
+    failure: Option<Failure>,
+}
+
+pub struct Controller {
+    folder: PathBuf,
+    record_file: PathBuf,
+    client: Client,
+    problems: Problems,
+    /// `None` if inotify is not available.
+    watch: Option<FolderWatch>,
+    record: Record,
+    is_record_saved: bool,
+    attempts: BTreeMap<ObjectId, Attempt>,
+    /// The subjects of the problems that stand.
+    reported: BTreeSet<String>,
+}
+
+impl Controller {
+    pub fn new(folder: PathBuf, record_file: PathBuf, client: Client, problems: Problems) -> Controller {
+        Controller {
+            folder,
+            record_file,
+            client,
+            problems,
+            watch: None,
+            record: Record::new(),
+            is_record_saved: true,
+            attempts: BTreeMap::new(),
+            reported: BTreeSet::new(),
+        }
+    }
+
+    /// Runs until `shutdown`. `first_pass` is dropped when the first pass has ended.
+    pub async fn run(mut self, first_pass: oneshot::Sender<()>, shutdown: CancellationToken) {
+        match record::load(&self.record_file) {
+            Ok(record) => self.record = record,
+            Err(error) => {
+                let remedy =
+                    "remove that file and restart Corten; objects of manifests that have gone then stay";
+                let message = format!("no manifest is applied: {error:#}");
+                return self.problems.report(&Problem::error("manifests", message, remedy));
+            }
+        }
+        // A folder that has gone missing is not replaced by an empty one, which would delete everything.
+        if self.record.is_empty() {
+            // If it cannot be created, the pass reports that it cannot be listed.
+            let _ = std::fs::DirBuilder::new().mode(0o700).create(&self.folder);
+        }
+        shutdown.run_until_cancelled(self.follow(first_pass)).await;
+        if let Some(problem) = self.save() {
+            self.problems.report(&problem);
+        }
+    }
+
+    async fn follow(&mut self, first_pass: oneshot::Sender<()>) {
+        let (mut first_pass, mut delay) = (Some(first_pass), FIRST_RETRY);
+        loop {
+            let needs_retry = self.pass().await;
+            drop(first_pass.take());
+            let changed = async {
+                match &mut self.watch {
+                    Some(watch) => watch.changed().await,
+                    None => std::future::pending().await,
+                }
+            };
+            delay = tokio::select! {
+                biased;
+                () = changed => FIRST_RETRY,
+                () = sleep(delay), if needs_retry => (delay * 2).min(MAX_RETRY),
+            };
+            if let Some(watch) = &mut self.watch {
+                watch.settle().await;
+            }
+        }
+    }
+
+    /// Returns whether to try again without a change of the folder.
+    async fn pass(&mut self) -> bool {
+        let mut open_files = self.open_files();
+        let (mut entries, unwatched) = self.scan().await;
+        open_files.extend(self.open_files());
+        let mut problems = Vec::from_iter(unwatched);
+        if self.record.is_empty() && !self.folder.exists() && !self.folder.is_symlink() {
+            entries.clear();
+        }
+        // The pass after the write deals with these, and nothing is deleted before it.
+        let mut is_incomplete = false;
+        for (_, entry) in entries.iter_mut().filter(|(path, _)| open_files.contains(*path)) {
+            (*entry, is_incomplete) = (Entry::Skipped, true);
+        }
+        let mut report = Report::default();
+        // Syntax errors are known now, and applying may take long.
+        for (path, _) in entries.iter().filter(|(_, entry)| matches!(entry, Entry::Invalid { .. })) {
+            let problem = report.problem(&self.folder, path, entries.get(path));
+            if let Some(problem) = problem.filter(|problem| self.reported.insert(problem.subject.clone())) {
+                self.problems.report(&problem);
+            }
+        }
+        if (!entries.is_empty() || !self.record.is_empty())
+            && let Err(error) = self.sync(&entries, is_incomplete, &mut report).await
+        {
+            let message = format!("listing the cluster's kinds: {}", error.chain());
+            problems.push(Problem::warning("API discovery for manifests", message, "it is tried again"));
+        }
+        problems.extend(self.save());
+        let needs_retry = is_incomplete || !problems.is_empty() || report.needs_retry(&entries);
+        problems.extend(report.problems(&self.folder, &entries));
+        let subjects = problems.iter().map(|problem| problem.subject.clone()).collect();
+        self.reported.difference(&subjects).for_each(|subject| self.problems.clear(subject));
+        problems.iter().for_each(|problem| self.problems.report(problem));
+        self.reported = subjects;
+        needs_retry
+    }
+
+    /// Reads the folder, with the problem if it cannot be watched.
+    async fn scan(&mut self) -> (Entries, Option<Problem>) {
+        let mut watch = self.watch.take().map_or_else(|| FolderWatch::open(&self.folder), Ok);
+        let folder = self.folder.clone();
+        let (entries, watch) = linux::aside(move || {
+            let entries = match &mut watch {
+                Ok(watch) => watch.scan(),
+                Err(_) => folder::scan(&folder, &mut |_| ()),
+            };
+            (entries, watch)
+        })
+        .await;
+        let error = match watch {
+            Ok(watch) => self.watch.insert(watch).error(),
+            Err(error) => Some(error),
+        };
+        let problem = |error| {
+            let message = format!("{error}; changes are applied after up to {} s", MAX_RETRY.as_secs());
+            let remedy = "raise the sysctls fs.inotify.max_user_instances and fs.inotify.max_user_watches";
+            Problem::warning("inotify for manifests", message, remedy)
+        };
+        (entries, error.map(problem))
+    }
+
+    async fn sync(
+        &mut self,
+        entries: &Entries,
+        is_incomplete: bool,
+        report: &mut Report,
+    ) -> client::Result<()> {
+        let served = self.apply_definitions(entries).await?;
+        let items = plan::items(entries, &served.resources, &self.record);
+        let mut failed = Vec::new();
+        for item in &items {
+            let failure = match &item.resource {
+                Ok(_) if item.id.stage() == Stage::Definitions => self.last_failure(&item.id),
+                Ok(resource) => self.apply(item, resource).await,
+                Err(obstacle) => Some(report::explain(item, obstacle)),
+            };
+            if let Some(failure) = failure {
+                report.fail(item.file, "applying", &item.id, &failure);
+                failed.push(item);
+            }
+        }
+        let present: BTreeSet<&ObjectId> = items.iter().map(|item| &item.id).collect();
+        self.attempts.retain(|id, _| present.contains(id));
+        // A file that was renamed during the scan may have been missed.
+        let may_delete = !is_incomplete && !self.has_changed();
+        for (id, removal) in plan::removals(&self.record, entries, &items, &failed) {
+            match removal {
+                Removal::WaitFor(path) => report.keep(path, &id),
+                Removal::Delete if may_delete => self.delete(&served, &id, report).await,
+                Removal::Delete => {}
+                Removal::Release => self.forget(&id),
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies Namespaces and CRDs, and returns what the cluster serves with them.
+    async fn apply_definitions(&mut self, entries: &Entries) -> client::Result<Discovered> {
+        let mut served = self.client.discover_all().await?;
+        let mut expected = Vec::new();
+        for item in plan::items(entries, &served.resources, &self.record) {
+            let (Stage::Definitions, Ok(resource)) = (item.id.stage(), &item.resource) else { continue };
+            let is_fresh = self.attempts.get(&item.id).is_none_or(|attempt| attempt.stamp != item.stamp);
+            if self.apply(&item, resource).await.is_none() && is_fresh && item.id.group_kind() == plan::CRD {
+                let spec = &item.object.body["spec"];
+                let versions = spec["versions"].as_array().into_iter().flatten();
+                for version in versions.filter(|version| version["served"] == true) {
+                    expected
+                        .push([&spec["group"], &version["name"], &spec["names"]["kind"]].map(Clone::clone));
+                }
+            }
+        }
+        let begin = Instant::now();
+        let serves = |served: &Discovered, [group, version, kind]: &[tree::Value; 3]| {
+            let is_it =
+                |r: &ApiResource| *group == *r.gvr.group && *version == *r.gvr.version && *kind == *r.kind;
+            served.resources.iter().any(is_it)
+        };
+        while !expected.iter().all(|kind| serves(&served, kind)) && begin.elapsed() < CRD_TIMEOUT {
+            sleep(CRD_POLL).await;
+            served = self.client.discover_all().await?;
+        }
+        Ok(served)
+    }
+
+    fn last_failure(&self, id: &ObjectId) -> Option<Failure> {
+        self.attempts.get(id)?.failure.clone()
+    }
+
+    fn open_files(&mut self) -> BTreeSet<String> {
+        self.watch.as_mut().map(FolderWatch::open_files).unwrap_or_default()
+    }
+
+    fn has_changed(&mut self) -> bool {
+        self.watch.as_mut().is_some_and(FolderWatch::has_changed)
+    }
+
+    /// Applies an object, unless that was done since its file last changed.
+    async fn apply(&mut self, item: &Item<'_>, resource: &ApiResource) -> Option<Failure> {
+        if let Some(origin) = self.record.get_mut(&item.id).filter(|origin| origin.file != item.file) {
+            (origin.file, self.is_record_saved) = (item.file.to_owned(), false);
+        }
+        let is_retry = match self.attempts.get(&item.id).filter(|attempt| attempt.stamp == item.stamp) {
+            Some(Attempt { failure: None, .. }) => return None,
+            attempt => attempt.is_some(),
+        };
+        // Each retry may wait for a webhook's timeout, and a change to another file must not wait for them all.
+        if is_retry && self.has_changed() {
+            return self.last_failure(&item.id);
+        }
+        let applied = requests::apply(&self.client, resource, &item.id, &item.object.body).await;
+        // An object that the user has deleted and created again keeps its old UID here, and so is never deleted.
+        if let Some(result) =
+            applied.as_ref().ok().filter(|r| r.is_new || !self.record.contains_key(&item.id))
+        {
+            let (file, resource) = (item.file.to_owned(), resource.gvr.resource.to_string());
+            self.record.insert(item.id.clone(), Origin { file, resource, uid: result.uid.clone() });
+            self.is_record_saved = false;
+            tracing::info!("applied {} from the manifest {}", item.id, item.file);
+        }
+        let failure = applied.err();
+        self.attempts.insert(item.id.clone(), Attempt { stamp: item.stamp, failure: failure.clone() });
+        failure
+    }
+
+    async fn delete(&mut self, served: &Discovered, id: &ObjectId, report: &mut Report) {
+        let Some(origin) = self.record.get(id) else { return };
+        match requests::delete(&self.client, served, id, origin).await {
+            Ok(()) => {
+                tracing::info!(
+                    "{id} has gone from the manifest {}; what was applied is deleted",
+                    origin.file
+                );
+                self.forget(id);
+            }
+            Err(failure) => report.fail(&origin.file, "deleting", id, &failure),
+        }
+    }
+
+    fn forget(&mut self, id: &ObjectId) {
+        self.record.remove(id);
+        self.is_record_saved = false;
+    }
+
+    fn save(&mut self) -> Option<Problem> {
+        if !self.is_record_saved
+            && let Err(error) = record::save(&self.record_file, &self.record)
+        {
+            let remedy = "free disk space; until then, a restart forgets which objects came from manifests";
+            return Some(Problem::error("record of manifests", format!("{error:#}"), remedy));
+        }
+        self.is_record_saved = true;
+        None
+    }
+}

@@ -1,0 +1,198 @@
+//! The objects in the text of a manifest.
+
+use apimachinery::codec::{json, yaml};
+use serde_json::value::RawValue;
+use tree::Value;
+
+/// `kubectl get -o yaml` writes these. With them, the object could not be applied to any other cluster.
+const SET_BY_SERVER: [&str; 4] = ["uid", "resourceVersion", "managedFields", "creationTimestamp"];
+
+/// One object of a manifest.
+#[derive(Debug)]
+pub struct Object {
+    pub group: String,
+    pub version: String,
+    pub kind: String,
+    /// Empty if the manifest gives none.
+    pub namespace: String,
+    pub name: String,
+    pub body: Value,
+}
+
+/// Reads all objects, or says what is wrong with the first bad one.
+pub fn objects(text: &str, is_json: bool) -> Result<Vec<Object>, String> {
+    let mut objects = Vec::new();
+    for (line, document) in documents(text, is_json)? {
+        flatten(document, &mut objects).map_err(|why| format!("the document at line {line} {why}"))?;
+    }
+    Ok(objects)
+}
+
+/// Each document that is not empty, with the line that it starts in.
+fn documents(text: &str, is_json: bool) -> Result<Vec<(usize, Value)>, String> {
+    let mut documents = Vec::new();
+    // Like kubectl, take JSON objects one after the other, under any file name.
+    if text.trim_start().starts_with('{') {
+        let stream = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+        match stream.collect::<Result<Vec<_>, _>>() {
+            Ok(texts) => {
+                for raw in texts {
+                    let offset = raw.get().as_ptr().addr() - text.as_ptr().addr();
+                    let line = text[..offset].matches('\n').count() + 1;
+                    let (value, duplicates) = json::parse(raw.get().as_bytes()).map_err(|e| e.to_string())?;
+                    if let Some(duplicate) = duplicates.first() {
+                        return Err(format!("the document at line {line} has a {duplicate}"));
+                    }
+                    documents.push((line, value));
+                }
+                return Ok(documents);
+            }
+            Err(error) if is_json => return Err(format!("invalid JSON: {error}")),
+            Err(_) => {}
+        }
+    }
+    for (line, document) in split_yaml(text) {
+        // Parsed again at its place in the file, so that the error has the file's line numbers.
+        let value = strict_yaml(document).or_else(|_| strict_yaml(&("\n".repeat(line - 1) + document)))?;
+        if !value.is_null() {
+            documents.push((line, value));
+        }
+    }
+    Ok(documents)
+}
+
+fn strict_yaml(document: &str) -> Result<Value, String> {
+    match yaml::parse(document.as_bytes()).map_err(|error| error.to_string())? {
+        (value, None) => Ok(value),
+        (_, Some(duplicates)) => Err(yaml::as_warnings(&duplicates).join("; ")),
+    }
+}
+
+/// Cuts before each `---` and after each `...`. YAML allows neither at the start of a line within a document.
+fn split_yaml(text: &str) -> Vec<(usize, &str)> {
+    let mut documents = Vec::new();
+    let (mut start, mut first_line, mut offset, mut has_content) = (0, 1, 0, false);
+    for (index, line) in text.split_inclusive('\n').enumerate() {
+        let is_marker = |marker: &str| {
+            line.strip_prefix(marker).is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
+        };
+        if is_marker("---") && has_content {
+            documents.push((first_line, &text[start..offset]));
+            (start, first_line) = (offset, index + 1);
+        }
+        offset += line.len();
+        has_content |= !line.trim().is_empty() && !line.trim_start().starts_with(['#', '%']);
+        if is_marker("...") {
+            documents.push((first_line, &text[start..offset]));
+            (start, first_line, has_content) = (offset, index + 2, false);
+        }
+    }
+    documents.push((first_line, &text[start..]));
+    documents
+}
+
+/// Adds an object, or the items of a list.
+fn flatten(mut body: Value, objects: &mut Vec<Object>) -> Result<(), String> {
+    if !body.is_object() {
+        return Err("is not a Kubernetes object: it needs apiVersion, kind and metadata.name".into());
+    }
+    let kind = required(&body["kind"], "kind")?;
+    let api_version = required(&body["apiVersion"], "apiVersion")?;
+    if let (Some(item_kind), Some(items)) = (kind.strip_suffix("List"), body.get("items")) {
+        if !items.is_array() && !items.is_null() {
+            return Err("has items that are not a list".into());
+        }
+        for (index, item) in items.as_array().into_iter().flatten().enumerate() {
+            let mut item = item.clone();
+            // The API server leaves both out in the items of a `PodList` and the like.
+            if item.is_object() && item["kind"].is_null() && !item_kind.is_empty() {
+                (item["kind"], item["apiVersion"]) = (item_kind.into(), api_version.as_str().into());
+            }
+            flatten(item, objects).map_err(|why| format!("has an item {} that {why}", index + 1))?;
+        }
+        return Ok(());
+    }
+    let name = required(&body["metadata"]["name"], "metadata.name")?;
+    let namespace = match &body["metadata"]["namespace"] {
+        Value::Null => String::new(),
+        given => given.as_str().ok_or("has a metadata.namespace that is not a string: quote it")?.to_owned(),
+    };
+    if let Some(metadata) = body["metadata"].as_object_mut() {
+        metadata.retain(|key, _| !SET_BY_SERVER.contains(&key.as_str()));
+    }
+    let (group, version) = api_version.rsplit_once('/').unwrap_or(("", &api_version));
+    objects.push(Object { group: group.into(), version: version.into(), kind, namespace, name, body });
+    Ok(())
+}
+
+fn required(value: &Value, field: &str) -> Result<String, String> {
+    match value.as_str() {
+        Some(text) if !text.is_empty() => Ok(text.to_owned()),
+        None if !value.is_null() => Err(format!("has a {field} that is not a string: quote it")),
+        _ => Err(format!("has no {field}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `<a>` stands for an object in YAML, `{a}` for one in JSON.
+    fn read(text: &str, is_json: bool) -> Result<String, String> {
+        let mut text = text.to_owned();
+        for name in ["a", "b"] {
+            let yaml = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\n");
+            let json = format!(r#"{{"apiVersion": "v1", "kind": "Pod", "metadata": {{"name": "{name}"}}}}"#);
+            text = text.replace(&format!("<{name}>"), &yaml).replace(&format!("{{{name}}}"), &json);
+        }
+        Ok(objects(&text, is_json)?.iter().map(|object| object.name.as_str()).collect())
+    }
+
+    #[test]
+    fn every_document_and_item_is_found() {
+        for (text, expect) in [
+            ("# nothing\n", ""),
+            ("<a>---\n<b>", "ab"),
+            ("# head\n---\n<a>--- # next\n---\n\n---\n<b>---", "ab"),
+            ("%YAML 1.1\n---\n<a>...\n<b>...\n", "ab"),
+            ("<a>data: |\n  ---\n  x\n--- {b}\n", "ab"),
+            ("{a}\n{b}", "ab"),
+            ("{a}\n---\n{b}", "ab"),
+            ("apiVersion: v1\nkind: List\nitems: [{a}, {apiVersion: v1, kind: List, items: [{b}]}]", "ab"),
+            ("apiVersion: v1\nkind: PodList\nitems: [{metadata: {name: a}}]", "a"),
+            ("apiVersion: v1\nkind: List\nitems:\n", ""),
+            ("apiVersion: x/v1\nkind: AllowList\nmetadata: {name: a}", "a"),
+        ] {
+            assert_eq!(read(text, false), Ok(expect.into()), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_name_their_place_in_the_file() {
+        for (text, is_json, expect) in [
+            ("<a>---\nkind: Pod\n b: c\n", false, "line 6"),
+            ("<a>---\n<b>kind: Pod\n", false, "line 8: key \"kind\" already set"),
+            ("<a><b>", false, "already set"),
+            ("{a}\n{kind: Pod}\n", false, "line 2"),
+            ("<a>---\nreplicas: 1\n", false, "line 4 has no kind"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {generateName: a}", false, "has no metadata.name"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: 1}", false, "quote it"),
+            ("apiVersion: v1\nkind: Pod\nmetadata: {name: a, namespace: no}", false, "quote it"),
+            ("apiVersion: v1\nkind: List\nitems: [{a}, 5]", false, "item 2 that is not a Kubernetes object"),
+            ("[{a}]", true, "is not a Kubernetes object"),
+            ("{a}\n{\"kind\": ", true, "invalid JSON"),
+            ("{a}\n{\"kind\": 1, \"kind\": 2}", true, "line 2 has a duplicate field"),
+        ] {
+            let error = read(text, is_json).expect_err(text);
+            assert!(error.contains(expect), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_exported_object_loses_what_its_server_had_set() {
+        let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a, uid: u, resourceVersion: '7'}";
+        let object = objects(text, false).unwrap().remove(0);
+        assert_eq!((&*object.group, &*object.version), ("apps", "v1"));
+        assert_eq!(object.body["metadata"], tree::json!({"name": "a"}));
+    }
+}

@@ -1,0 +1,86 @@
+//! What this server has applied, kept between starts so that it can be deleted when its file has gone.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::certificates::store::write_file;
+
+const VERSION: u32 = 1;
+
+/// Identifies an object in any version of its API.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ObjectId {
+    pub group: String,
+    pub kind: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl std::fmt::Display for ObjectId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// Where an object came from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The path within the folder.
+    pub file: String,
+    /// The plural of its kind.
+    pub resource: String,
+    /// An object of the same name with another UID is not this server's to delete.
+    pub uid: String,
+}
+
+pub type Record = BTreeMap<ObjectId, Origin>;
+
+#[derive(Serialize, Deserialize)]
+struct RecordFile {
+    version: u32,
+    objects: Vec<(ObjectId, Origin)>,
+}
+
+pub fn load(path: &Path) -> Result<Record> {
+    let text = match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Record::new()),
+        text => text.with_context(|| format!("reading {}", path.display()))?,
+    };
+    let file: RecordFile =
+        serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
+    if file.version != VERSION {
+        bail!("{} was written by a newer version of Corten", path.display());
+    }
+    Ok(file.objects.into_iter().collect())
+}
+
+pub fn save(path: &Path, record: &Record) -> Result<()> {
+    let file = RecordFile { version: VERSION, objects: record.clone().into_iter().collect() };
+    write_file(path, &serde_json::to_vec(&file)?, 0o600)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = r#"{"version":1,"objects":[[{"group":"apps","kind":"Deployment","namespace":"shop","name":"web"},{"file":"shop/web.yaml","resource":"deployments","uid":"7"}]]}"#;
+
+    #[test]
+    fn version_1_is_read_and_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("manifests.json");
+        assert_eq!(load(&path).unwrap(), Record::new());
+        std::fs::write(&path, VERSION_1).unwrap();
+        let record = load(&path).unwrap();
+        assert_eq!(record.keys().next().unwrap().to_string(), "Deployment shop/web");
+        save(&path, &record).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), VERSION_1);
+        std::fs::write(&path, VERSION_1.replace(":1,", ":2,")).unwrap();
+        assert!(load(&path).unwrap_err().to_string().contains("newer version"));
+    }
+}
