@@ -48,6 +48,8 @@ TESTVMS is the directory for images and guests (default: target/vms).
 
 struct Scenario {
     guest: Guest,
+    /// The guestbook's and the witness's, outside the guest.
+    manifests: PathBuf,
     previous: Option<PathBuf>,
 }
 
@@ -95,7 +97,8 @@ pub fn run(args: &[String]) -> Result<()> {
     let files = work.join("files");
     step("the package and the images", || write_files(&program, &files))?;
 
-    let scenario = Scenario { guest: Guest::new(&work), previous: options.previous };
+    let scenario =
+        Scenario { guest: Guest::new(&work), manifests: files.join("manifests"), previous: options.previous };
     let all = options.steps.is_empty();
     step("the guest", || {
         if all {
@@ -135,12 +138,14 @@ fn write_files(program: &Program, files: &Path) -> Result<()> {
     sample::write_images(&target().join("ci/guestbook"), &images)?;
     let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
     busybox.write_to(&images.join("busybox.tar"))?;
-    execute(
-        command("cp", &[])
-            .args(sample::manifests()?)
-            .arg(root().join("tests/vm/witness.yaml"))
-            .arg(manifests),
-    )?;
+    for path in sample::manifests()?.into_iter().chain([root().join("tests/vm/witness.yaml")]) {
+        // An emulated CPU would do little else than run the sample's probes.
+        let relaxed = "periodSeconds: 20\n          timeoutSeconds: 20";
+        let text = std::fs::read_to_string(&path)?.replace("periodSeconds: 2", relaxed);
+        let text =
+            text.replace("tcpSocket: {port: http}", "tcpSocket: {port: http}\n          timeoutSeconds: 20");
+        std::fs::write(manifests.join(path.file_name().unwrap_or_default()), text)?;
+    }
     execute(command("cp", &["tests/vm/machine-state"]).arg(files))
 }
 

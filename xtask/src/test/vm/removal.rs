@@ -17,7 +17,7 @@ pub fn uninstall(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
     marker.ensure_in_cluster(guest)?;
     // With a host port, whose rules are the CNI plugin's.
-    guest.kubectl(&["apply", "-f", "tests/vm/limits.yaml"])?;
+    service::create_hogs(guest)?;
     guest.kubectl(&["wait", "--for=condition=Ready", "--timeout=280s", "pod/cpu-hog"])?;
     cluster::purge(guest)?;
     ensure_nothing_left(guest, false)

@@ -62,10 +62,17 @@ pub fn limits(Scenario { guest, .. }: &Scenario) -> Result<()> {
     ensure_limits(guest)
 }
 
+fn delete_hogs(guest: &Guest) -> Result<()> {
+    guest.kubectl(&["delete", "--ignore-not-found", "-f", "tests/vm/limits.yaml"]).map(drop)
+}
+
+pub fn create_hogs(guest: &Guest) -> Result<()> {
+    delete_hogs(guest)?;
+    guest.kubectl(&["create", "--validate=false", "-f", "tests/vm/limits.yaml"]).map(drop)
+}
+
 fn ensure_limits(guest: &Guest) -> Result<()> {
-    let delete = ["delete", "--ignore-not-found", "-f", "tests/vm/limits.yaml"];
-    guest.kubectl(&delete)?;
-    guest.kubectl(&["create", "-f", "tests/vm/limits.yaml"])?;
+    create_hogs(guest)?;
     let ended = eventually("the memory hog has ended", || {
         let path = "jsonpath={.status.containerStatuses[0].state.terminated['exitCode','reason']}";
         let ended = guest.kubectl(&["get", "pod", "memory-hog", "-o", path])?;
@@ -82,7 +89,7 @@ fn ensure_limits(guest: &Guest) -> Result<()> {
         guest.expect(&format!("cd {directory}; cat cpu.max memory.max"), "25000 100000\n67108864")?;
     }
     eventually("its usage is reported", || guest.kubectl(&["top", "pod", "cpu-hog"]))?;
-    guest.kubectl(&delete).map(drop)
+    delete_hogs(guest)
 }
 
 pub fn restart(Scenario { guest, .. }: &Scenario) -> Result<()> {

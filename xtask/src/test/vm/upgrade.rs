@@ -11,7 +11,7 @@ use crate::run::{command, run, target};
 
 const PREVIOUS_RELEASE: &str = "47bc6c22";
 
-pub fn from_previous_release(scenario @ Scenario { guest, previous }: &Scenario) -> Result<()> {
+pub fn from_previous_release(scenario @ Scenario { guest, previous, .. }: &Scenario) -> Result<()> {
     cluster::purge(guest)?;
     guest.put(&previous.clone().map_or_else(build_previous_release, Ok)?, "/root/corten")?;
     guest.sh(&format!(
@@ -20,7 +20,7 @@ pub fn from_previous_release(scenario @ Scenario { guest, previous }: &Scenario)
          /root/corten up --detach"
     ))?;
     guest.fetch_kubeconfig()?;
-    guest.kubectl(&["apply", "-f", "examples/guestbook/manifests", "-f", "tests/vm/witness.yaml"])?;
+    guest.kubectl(&["create", "--validate=false", "-f", &scenario.manifests.to_string_lossy()])?;
     cluster::wait_for_pods(guest)?;
     let marker = Marker::write(guest)?;
     let containers = Containers::of(guest)?;
