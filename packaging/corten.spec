@@ -17,6 +17,7 @@ Requires: (runc or containerd.io or moby-runc)
 Requires: (containernetworking-plugins or kubernetes-cni or cni-plugins)
 Requires: nftables
 Requires: (iptables or iptables-nft)
+Recommends: dbus
 
 %description
 The store, the API server, the controllers, the scheduler, the kubelet, the
