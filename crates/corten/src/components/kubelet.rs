@@ -219,7 +219,7 @@ pub fn reservations(entries: &[String]) -> Result<BTreeMap<String, String>> {
 
 /// One top-level field of a KubeletConfiguration; the default if it is absent.
 fn field_of_file<T: DeserializeOwned + Default>(file: &Path, field: &str) -> Result<T> {
-    let reading = || format!("reading {field} in {}", file.display());
+    let reading = || format!("reading the kubelet's configuration {}", file.display());
     let all = apimachinery::codec::yaml::settings(&read(file)?).with_context(reading)?;
     all.get(field).cloned().map_or_else(|| Ok(T::default()), tree::from_value).with_context(reading)
 }

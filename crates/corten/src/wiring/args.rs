@@ -191,6 +191,8 @@ mod tests {
             ("--kube-apiserver-arg=oidc-issuer-url=https://a.test --kube-apiserver-arg=oidc-client-id=a", ""),
             (&format!("{audit}=DATA/logs/audit.log"), ""),
             (&format!("{audit}=FILES"), "no file can be created there"),
+            ("--kubelet-arg=image-gc-high-threshold=85", ""),
+            ("--kubelet-arg=image-gc-high-threshold=70", "--image-gc-low-threshold"),
             ("--max-pods=0", "--max-pods"),
             ("--node-label=a/b/c=d", "--node-label \"a/b/c=d\""),
             ("--node-label=a=no_", "--node-label \"a=no_\""),

@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use clap::ValueEnum as _;
 use kubelet::Config;
+use kubelet::config::ImageGc;
 
 use super::{Flags, apply_flags, check_host, field_of_file, load_file};
 use crate::cluster::directory::Settings;
@@ -48,6 +49,12 @@ pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
     let asked = load_file(&flags, &mut config)?;
     refuse_managed_fields(&defaults, &config)?;
     settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
+    // The low threshold of `up` must not refuse a high one that upstream accepts alone.
+    let images = &mut config.image_gc;
+    let high = flags.image_gc_high_threshold.unwrap_or(images.high_percent);
+    if images.low_percent == defaults.image_gc.low_percent && high <= images.low_percent {
+        images.low_percent = ImageGc::default().low_percent;
+    }
     let (mut config, asked) = apply_flags(flags, config, asked)?;
     (config.root_dir, config.node_ips) = (defaults.root_dir, defaults.node_ips);
     if !config.resolver_config.is_empty() {
