@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let files = protox::compile(["proto/api.proto", "proto/events.proto"], ["proto"])?;
+    let files = protox::compile(["proto/api.proto", "proto/content.proto", "proto/events.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .build_server(false)
         .build_transport(false)

@@ -10,6 +10,7 @@ use tokio::net::UnixStream;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::content_v1::{self, content_client::ContentClient};
 use crate::events_v1::{self, events_client::EventsClient};
 use crate::v1;
 use crate::v1::image_service_client::ImageServiceClient;
@@ -19,6 +20,8 @@ use crate::v1::runtime_service_client::RuntimeServiceClient;
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upstream's limit for one message.
 const MAX_MESSAGE: usize = 16 << 20;
+/// The namespace in which containerd keeps the CRI's images and containers.
+pub(crate) const CONTAINERD_NAMESPACE: &str = "k8s.io";
 
 /// Why a call did not succeed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -79,6 +82,14 @@ pub struct Client {
     runtime: RuntimeServiceClient<Channel>,
     image: ImageServiceClient<Channel>,
     events: EventsClient<Channel>,
+    content: ContentClient<Channel>,
+}
+
+/// A layer or manifest that containerd is downloading, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Download {
+    pub done: u64,
+    pub total: u64,
 }
 
 /// A stream of container events, as `GetContainerEvents` gives it.
@@ -150,6 +161,7 @@ impl Client {
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
             events: EventsClient::new(channel.clone()),
+            content: ContentClient::new(channel.clone()),
             image: ImageServiceClient::new(channel)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
@@ -492,6 +504,19 @@ impl Client {
             Ok(answer) => Ok(answer.into_inner().image_ref),
             Err(status) => Err(self.explain("PullImage", status).await),
         }
+    }
+
+    /// The unfinished downloads of all pulls, by name; an error with runtimes other than containerd.
+    pub async fn downloads(&self) -> Result<BTreeMap<String, Download>, Error> {
+        let mut request = tonic::Request::new(content_v1::ListStatusesRequest::default());
+        let namespace = tonic::metadata::MetadataValue::from_static(CONTAINERD_NAMESPACE);
+        request.metadata_mut().insert("containerd-namespace", namespace);
+        let response =
+            self.call("ListStatuses", self.timeout, self.content.clone().list_statuses(request)).await?;
+        let bytes = |count: i64| u64::try_from(count).unwrap_or(0);
+        let download =
+            |it: content_v1::Status| (it.r#ref, Download { done: bytes(it.offset), total: bytes(it.total) });
+        Ok(response.statuses.into_iter().map(download).collect())
     }
 
     /// Removes an image; a second call is harmless.

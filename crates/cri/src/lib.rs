@@ -10,13 +10,19 @@ pub mod containerd;
 
 mod client;
 
-pub use client::{Client, DEFAULT_TIMEOUT, Error, Events, Exits};
+pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits};
 pub use tonic::Code;
 
 /// The messages of the interface, generated from `proto/api.proto`.
 #[allow(missing_docs, clippy::all, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("runtime.v1");
+}
+
+/// containerd's content store, generated from `proto/content.proto`.
+#[allow(missing_docs, clippy::all, reason = "generated code")]
+pub(crate) mod content_v1 {
+    tonic::include_proto!("containerd.services.content.v1");
 }
 
 /// containerd's own events, generated from `proto/events.proto`.

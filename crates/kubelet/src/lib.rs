@@ -42,6 +42,7 @@ mod worker;
 
 pub use cm::runtime_cgroup_driver;
 pub use config::Config;
+pub use images::credentials::of_node as node_credentials;
 pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use server::{TlsError, log_options, query};

@@ -46,7 +46,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 }
 
 /// With `delete`, the service goes too: at the next boot it would create an empty cluster.
-pub fn take_down(which: &Which, delete: bool, _max_grace: Option<Duration>) -> Result<()> {
+pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Result<()> {
     let directory = which.directory()?;
     let (settings, service) = (directory.settings()?, Service::of(&directory));
     if settings.is_some() || service.is_some() {
@@ -64,7 +64,7 @@ pub fn take_down(which: &Which, delete: bool, _max_grace: Option<Duration>) -> R
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(wiring::teardown::run(&directory, &settings))?;
+    runtime.block_on(wiring::teardown::run(&directory, &settings, max_grace))?;
     // Releasing it removes one that a crash or an older version has left.
     drop(process::turn(process::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");

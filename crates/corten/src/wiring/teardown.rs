@@ -1,22 +1,37 @@
 //! Taking away what a cluster has put on the machine: containers, containerd, rules, bridge, mounts, cgroups.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cri::v1::PodSandbox;
+use futures::StreamExt as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use sha2::{Digest, Sha256};
 
 use super::{cgroups, runtime};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 
-/// Ends everything of the cluster that still runs; its data stays.
-pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
+/// Every containerd of the machine has its shims' sockets here.
+const SHIM_SOCKETS: &str = "/run/containerd/s";
+/// Every runtime of the machine has the CNI plugins' results here, as `NETWORK-SANDBOX-INTERFACE`.
+const CNI_RESULTS: &str = "/var/lib/cni/results";
+/// How many sandboxes are removed at a time.
+const PARALLEL_REMOVALS: usize = 8;
+
+/// Stops and removes everything of the cluster that still runs; its data stays. Pods get their grace periods, or
+/// `max_grace` at most.
+pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<Duration>) -> Result<()> {
     network::cni::sweep(&super::network::cni_config(directory, settings));
-    if settings.container_runtime_endpoint.is_none() && directory.containerd().join("root").exists() {
-        let config = runtime::containerd_config(directory, &[]);
-        let removed = cri::containerd::remove_all(&config).await;
-        end_shims(&config.socket);
+    if uses_own_containerd(directory, settings) {
+        let remove = |client| remove_pods(client, |_| true, max_grace);
+        let removed = with_own_containerd(directory, settings, remove).await;
+        let abandoned = end_shims(&directory.containerd_socket());
+        remove_sandbox_files(&directory.containerd_socket(), removed.iter().flatten().chain(&abandoned));
         // On a full disk containerd can do nothing. The network stays: it needs that to remove its sandboxes later.
         if removed.is_err() {
             cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not end")?;
@@ -25,10 +40,152 @@ pub async fn run(directory: &Directory, settings: &Settings) -> Result<()> {
             "the pods were killed, and the rest is left for the next corten down: removing containers",
         )?;
     }
+    if let Some(client) = external_runtime(settings).await {
+        let removed =
+            remove_pods(client.clone(), |sandbox| is_of_cluster(sandbox, directory), max_grace).await;
+        let removed =
+            removed.with_context(|| format!("removing the cluster's pods at {}", client.path().display()))?;
+        remove_sandbox_files(client.path(), removed.iter());
+    }
+    runtime::remove_cni_file(directory)?;
     super::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
     cgroups::remove_cgroups(settings).context("removing the pods' control groups")?;
     Ok(())
+}
+
+/// Stops the cluster's pods gracefully and removes nothing, for a machine that shuts down. Its kubelet must not be running.
+pub async fn stop_pods(
+    directory: &Directory,
+    settings: &Settings,
+    max_grace: Option<Duration>,
+) -> Result<()> {
+    if uses_own_containerd(directory, settings) {
+        let stop = |client| async move { kubelet::stop_pods(&client, |_| true, max_grace).await };
+        with_own_containerd(directory, settings, stop).await.context("stopping the pods")?;
+    }
+    if let Some(client) = external_runtime(settings).await {
+        let stopped =
+            kubelet::stop_pods(&client, |sandbox| is_of_cluster(sandbox, directory), max_grace).await;
+        stopped.context("stopping the pods")?;
+    }
+    Ok(())
+}
+
+/// Removes the cluster's logs from `/var/log/pods` and `/var/log/containers`, which other kubelets may use too. To be
+/// called while `D/kubelet` still says which pods are the cluster's.
+pub fn remove_pod_logs(directory: &Directory) -> Result<()> {
+    if directory.is_default() { remove_logs(&pod_uids(directory), Path::new("/var/log")) } else { Ok(()) }
+}
+
+fn remove_logs(uids: &BTreeSet<String>, logs: &Path) -> Result<()> {
+    let pods = logs.join("pods");
+    // `pods/NAMESPACE_NAME_UID/CONTAINER/N.log`
+    let is_own = |path: &Path| {
+        let pod =
+            path.strip_prefix(&pods).ok().and_then(|rest| rest.iter().next()?.to_str()?.rsplit_once('_'));
+        pod.is_some_and(|(_, uid)| uids.contains(uid))
+    };
+    for link in entries(&logs.join("containers")).filter(|link| link.read_link().is_ok_and(|to| is_own(&to)))
+    {
+        fs::remove_file(&link).with_context(|| format!("removing {}", link.display()))?;
+    }
+    for pod in entries(&pods).filter(|pod| is_own(pod)) {
+        fs::remove_dir_all(&pod).with_context(|| format!("removing {}", pod.display()))?;
+    }
+    Ok(())
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn pod_uids(directory: &Directory) -> BTreeSet<String> {
+    entries(&directory.kubelet().join("pods"))
+        .filter_map(|pod| Some(pod.file_name()?.to_str()?.to_owned()))
+        .collect()
+}
+
+/// Also after a change to another runtime, for as long as containers of the former are left.
+fn uses_own_containerd(directory: &Directory, settings: &Settings) -> bool {
+    let tasks = directory.containerd().join("state/io.containerd.runtime.v2.task/k8s.io");
+    directory.containerd().join("root").exists()
+        && (settings.container_runtime_endpoint.is_none() || entries(&tasks).next().is_some())
+}
+
+/// Starts the cluster's containerd for the time of `work`.
+async fn with_own_containerd<T, F: Future<Output = Result<T, cri::Error>>>(
+    directory: &Directory,
+    settings: &Settings,
+    work: impl Fn(cri::Client) -> F,
+) -> Result<T> {
+    let (with_drop_ins, plain) = runtime::teardown_configs(directory, settings);
+    if let Some(config) = with_drop_ins {
+        match cri::containerd::run_during(&config, &work).await {
+            Ok(outcome) => return Ok(outcome?),
+            Err(error) => eprintln!("warning: {error}; starting containerd without its drop-ins"),
+        }
+    }
+    Ok(cri::containerd::run_during(&plain, &work).await??)
+}
+
+/// The runtime of `--container-runtime-endpoint`, if it answers. One that is gone must not keep a cluster from going.
+async fn external_runtime(settings: &Settings) -> Option<cri::Client> {
+    let connected = cri::Client::connect(settings.container_runtime_endpoint.as_deref()?).await;
+    let warn = |error: &cri::Error| {
+        eprintln!(
+            "warning: {error}; any sandboxes of this cluster stay listed there (`crictl rmp` removes them)"
+        );
+    };
+    connected.inspect_err(warn).ok()
+}
+
+/// Whether this cluster's kubelet has created a sandbox. A copy of the data directory has the same pods, so they count only
+/// when the directory that created them is gone: it has been moved.
+fn is_of_cluster(sandbox: &PodSandbox, directory: &Directory) -> bool {
+    let Some(owner) = sandbox.annotations.get(kubelet::pod::labels::OWNER).map(Path::new) else {
+        return false;
+    };
+    let uid = sandbox.metadata.as_ref().map(|metadata| &metadata.uid);
+    owner == directory.kubelet()
+        || (!owner.exists() && uid.is_some_and(|uid| pod_uids(directory).contains(uid)))
+}
+
+/// Returns the ids of the sandboxes.
+async fn remove_pods(
+    client: cri::Client,
+    select: impl Fn(&PodSandbox) -> bool,
+    max_grace: Option<Duration>,
+) -> Result<Vec<String>, cri::Error> {
+    if let Err(error) = kubelet::stop_pods(&client, &select, max_grace).await {
+        eprintln!("warning: a pod could not be stopped gracefully, and is killed: {error}");
+    }
+    let (client, sandboxes) = (&client, client.list_pod_sandboxes(None).await?);
+    let remove = |sandbox: PodSandbox| async move {
+        client.stop_pod_sandbox(&sandbox.id).await?;
+        client.remove_pod_sandbox(&sandbox.id).await.map(|()| sandbox.id)
+    };
+    let removals = futures::stream::iter(sandboxes.into_iter().filter(select)).map(remove);
+    removals.buffer_unordered(PARALLEL_REMOVALS).collect::<Vec<_>>().await.into_iter().collect()
+}
+
+/// Removes what containerd leaves in the machine's directories when a sandbox's shim was killed, or lost in a reboot.
+fn remove_sandbox_files<'a>(socket: &Path, sandboxes: impl Iterator<Item = &'a String>) {
+    let results: Vec<PathBuf> = entries(Path::new(CNI_RESULTS)).collect();
+    for id in sandboxes {
+        let infix = format!("-{id}-");
+        let own = results.iter().filter(|file| file.to_string_lossy().contains(&infix));
+        for file in own.chain([&shim_socket(socket, id)]) {
+            // Most of the time containerd has removed it.
+            let _ = fs::remove_file(file);
+        }
+    }
+}
+
+/// containerd names it by a hash of its own socket, the namespace and the sandbox.
+fn shim_socket(socket: &Path, sandbox: &str) -> PathBuf {
+    let digest = Sha256::digest(socket.join("k8s.io").join(sandbox).as_os_str().as_encoded_bytes());
+    Path::new(SHIM_SOCKETS).join(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
 /// Unmounts the volumes of pods that are gone.
@@ -51,8 +208,10 @@ fn is_of_pod(mount: &Path, root: &Path) -> bool {
 }
 
 /// Ends shims that containerd has lost sight of, which it does when it is stopped while it makes many containers at
-/// once. They name the socket that they belong to; what they ran goes with the control groups.
-fn end_shims(socket: &Path) {
+/// once. They name the socket that they belong to; what they ran goes with the control groups. Returns the
+/// ids of their sandboxes.
+fn end_shims(socket: &Path) -> Vec<String> {
+    let mut sandboxes = Vec::new();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     for process in processes {
         let pid = process.file_name().to_str().and_then(|name| name.parse().ok());
@@ -61,8 +220,11 @@ fn end_shims(socket: &Path) {
             tracing::warn!(pid, "ending a container's shim that was left behind");
             // It may have gone by itself in the meantime.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            let id = line.split(|byte| *byte == 0).skip_while(|word| *word != b"-id").nth(1);
+            sandboxes.extend(id.map(|id| String::from_utf8_lossy(id).into_owned()));
         }
     }
+    sandboxes
 }
 
 /// Whether a command line, with zeros between its words, is that of a shim which reports to this socket.
@@ -94,6 +256,41 @@ mod tests {
         check("grep containerd-shim-runc-v2 -address /d/c.sock", false);
         check("/usr/bin/containerd-shim-runc-v2 -address", false);
         check("", false);
+    }
+
+    #[test]
+    fn only_the_clusters_own_logs_are_removed() {
+        let temporary = tempfile::tempdir().unwrap();
+        let logs = temporary.path();
+        fs::create_dir(logs.join("containers")).unwrap();
+        for uid in ["own", "other"] {
+            let container = logs.join(format!("pods/default_web_{uid}/c"));
+            fs::create_dir_all(&container).unwrap();
+            std::os::unix::fs::symlink(container.join("0.log"), logs.join(format!("containers/{uid}.log")))
+                .unwrap();
+        }
+        remove_logs(&["own".to_owned()].into(), logs).unwrap();
+        let left: Vec<PathBuf> =
+            entries(&logs.join("pods")).chain(entries(&logs.join("containers"))).collect();
+        assert_eq!(left, [logs.join("pods/default_web_other"), logs.join("containers/other.log")]);
+    }
+
+    #[test]
+    fn a_sandbox_belongs_to_the_directory_that_created_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [own, copy] = ["own", "copy"].map(|name| Directory::new(&temporary.path().join(name)).unwrap());
+        for directory in [&own, &copy] {
+            fs::create_dir_all(directory.kubelet().join("pods/u")).unwrap();
+        }
+        let mut sandbox = PodSandbox {
+            metadata: Some(cri::v1::PodSandboxMetadata { uid: "u".into(), ..Default::default() }),
+            ..Default::default()
+        };
+        assert!(!is_of_cluster(&sandbox, &own));
+        sandbox.annotations.insert(kubelet::pod::labels::OWNER.into(), own.kubelet().display().to_string());
+        assert!(is_of_cluster(&sandbox, &own) && !is_of_cluster(&sandbox, &copy));
+        fs::remove_dir_all(&own.root).unwrap();
+        assert!(is_of_cluster(&sandbox, &copy));
     }
 
     #[test]
@@ -135,7 +332,7 @@ mod tests {
             .spawn()
             .unwrap();
         shim.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
-        run(&directory, &settings).await.unwrap_err();
+        run(&directory, &settings, None).await.unwrap_err();
         assert_eq!(shim.wait().unwrap().signal(), Some(9));
     }
 }

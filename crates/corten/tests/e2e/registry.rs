@@ -1,13 +1,16 @@
 //! A registry as the OCI distribution specification has it, as far as pulling needs it: manifests and blobs, over
-//! plain HTTP on loopback.
+//! HTTP or HTTPS on loopback.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::server::WebPkiClientVerifier;
 use sha2::{Digest, Sha256};
 use tree::json;
 
@@ -36,6 +39,42 @@ pub struct Registry {
 impl Registry {
     /// An empty one. With a user and a password, nobody else is answered.
     pub fn start(user: Option<(&str, &str)>) -> Registry {
+        Registry::listen(user, None)
+    }
+
+    /// The same over TLS, for clients with a certificate. Writes `ca.pem`, `client.pem` and `client.key` into `folder`.
+    pub fn start_with_tls(user: Option<(&str, &str)>, folder: &Path) -> Registry {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "registry CA");
+        let ca = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+        let [(server, server_key), (client, client_key)] = ["127.0.0.1", "client"].map(|name| {
+            let key = rcgen::KeyPair::generate().unwrap();
+            (rcgen::CertificateParams::new([name.to_owned()]).unwrap().signed_by(&key, &ca).unwrap(), key)
+        });
+        for (name, pem) in
+            [("ca.pem", ca.pem()), ("client.pem", client.pem()), ("client.key", client_key.serialize_pem())]
+        {
+            std::fs::write(folder.join(name), pem).unwrap();
+        }
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(ca.der().clone()).unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(
+                vec![server.der().clone()],
+                PrivateKeyDer::Pkcs8(server_key.serialize_der().into()),
+            )
+            .unwrap();
+        Registry::listen(user, Some(Arc::new(config)))
+    }
+
+    fn listen(user: Option<(&str, &str)>, tls: Option<Arc<rustls::ServerConfig>>) -> Registry {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let authorization =
             user.map(|(name, password)| format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))));
@@ -43,9 +82,15 @@ impl Registry {
         let registry = Registry { address: listener.local_addr().unwrap(), content: content.clone() };
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let content = content.clone();
+                let (content, tls) = (content.clone(), tls.clone());
                 // A client that goes away in the middle is its own affair.
-                std::thread::spawn(move || serve(&stream, &content));
+                std::thread::spawn(move || match tls {
+                    Some(tls) => serve(
+                        rustls::StreamOwned::new(rustls::ServerConnection::new(tls).ok()?, stream),
+                        &content,
+                    ),
+                    None => serve(stream, &content),
+                });
             }
         });
         registry
@@ -84,15 +129,15 @@ fn digest(bytes: &[u8]) -> String {
     format!("sha256:{hex}")
 }
 
-fn serve(stream: &TcpStream, content: &Mutex<Content>) -> Option<()> {
+fn serve(stream: impl Read + Write, content: &Mutex<Content>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     // Newer containerds try TLS first on loopback, and go on without it only if they are answered in HTTP, as real
     // registries do. Hanging up would fail the pull.
     if reader.fill_buf().ok()?.first() == Some(&TLS_HANDSHAKE) {
         return reader.get_mut().write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").ok();
     }
-    let mut lines = reader.lines();
     loop {
+        let mut lines = reader.by_ref().lines();
         let request = lines.next()?.ok()?;
         let mut authorization = None;
         loop {
@@ -129,10 +174,11 @@ fn serve(stream: &TcpStream, content: &Mutex<Content>) -> Option<()> {
                 (head, body.to_string().into_bytes())
             }
         };
-        let mut stream = stream;
+        let stream = reader.get_mut();
         write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.len()).ok()?;
         if method != "HEAD" {
             stream.write_all(&body).ok()?;
         }
+        stream.flush().ok()?;
     }
 }

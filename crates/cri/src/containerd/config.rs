@@ -1,7 +1,26 @@
-//! The configuration as text.
+//! containerd's configuration file.
 
-use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::DropIn;
+use super::drop_in::{CRI, RUNTIMES};
+
+/// Plugins that a node does not use. The snapshotter in use is taken off the list.
+const UNUSED_PLUGINS: [&str; 10] = [
+    "io.containerd.internal.v1.opt",
+    "io.containerd.internal.v1.restart",
+    "io.containerd.internal.v1.tracing",
+    "io.containerd.monitor.v1.cgroups",
+    "io.containerd.snapshotter.v1.aufs",
+    "io.containerd.snapshotter.v1.blockfile",
+    "io.containerd.snapshotter.v1.btrfs",
+    "io.containerd.snapshotter.v1.devmapper",
+    "io.containerd.snapshotter.v1.zfs",
+    "io.containerd.tracing.processor.v1.otlp",
+];
 
 /// Everything about one containerd. Fields are plain; nothing happens until [`super::Containerd::build`].
 #[derive(Debug, Clone)]
@@ -20,12 +39,12 @@ pub struct Config {
     pub ctr: PathBuf,
     /// The image that holds a pod's namespaces; never collected.
     pub sandbox_image: String,
-    /// Where the network plugins lie.
+    /// The directory of the CNI plugins.
     pub cni_bin_dir: PathBuf,
-    /// Where the network configuration lies.
+    /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
-    /// Registries with their mirrors; written to `<root>/../certs.d`, see [`Config::certs_dir`].
-    pub mirrors: Vec<Mirror>,
+    /// For pulls that bring none of their own, by the host (and port) that asks for them: a registry or a mirror.
+    pub credentials: BTreeMap<String, Credentials>,
     /// Runtime handlers; the first one is the default.
     pub runtimes: Vec<Runtime>,
     /// How layers are put together: `overlayfs`, or `native` where the file system knows no overlay.
@@ -41,18 +60,21 @@ pub struct Config {
     pub stream_idle_timeout: String,
     /// `trace`, `debug`, `info`, `warn` or `error`.
     pub log_level: String,
+    /// The user's additions, merged in this order.
+    pub drop_ins: Vec<DropIn>,
 }
 
-/// Where images of one registry come from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mirror {
-    /// `docker.io`, `registry.local:5000`, or `_default` for all that are not named.
-    pub registry: String,
-    /// Base addresses in the order in which they are asked, e.g. `http://127.0.0.1:5000`. The registry itself is
-    /// asked last, except for `_default`.
-    pub endpoints: Vec<String>,
-    /// Accept any certificate.
-    pub skip_verify: bool,
+/// What a registry is shown. `Debug` hides it.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Credentials {
+    Password { username: String, password: String },
+    IdentityToken(String),
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Credentials")
+    }
 }
 
 /// A runtime handler.
@@ -66,7 +88,7 @@ pub struct Runtime {
 
 impl Config {
     /// A configuration with everything below `dir`, runc, and Debian's plugin directory.
-    pub fn below(dir: &std::path::Path) -> Config {
+    pub fn below(dir: &Path) -> Config {
         Config {
             root: dir.join("root"),
             state: dir.join("state"),
@@ -77,7 +99,7 @@ impl Config {
             sandbox_image: "localhost/pause:1".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             cni_conf_dir: dir.join("cni"),
-            mirrors: Vec::new(),
+            credentials: BTreeMap::new(),
             runtimes: vec![Runtime { name: "runc".into(), binary: "runc".into() }],
             snapshotter: "overlayfs".into(),
             restrict_oom_score_adj: true,
@@ -85,6 +107,7 @@ impl Config {
             max_concurrent_downloads: 3,
             stream_idle_timeout: "4h0m0s".into(),
             log_level: "info".into(),
+            drop_ins: Vec::new(),
         }
     }
 
@@ -93,9 +116,14 @@ impl Config {
         format!("unix://{}", self.socket.display())
     }
 
-    /// Where the registry configuration is written.
+    /// Where containerd reads the registries' `hosts.toml` files.
     pub fn certs_dir(&self) -> PathBuf {
         self.root.with_file_name("certs.d")
+    }
+
+    /// Where the user puts additions to the configuration.
+    pub fn drop_in_dir(&self) -> PathBuf {
+        self.root.with_file_name("config.d")
     }
 
     /// Where the configuration is written.
@@ -108,136 +136,158 @@ impl Config {
         self.state.with_file_name("containerd.pid")
     }
 
-    /// The configuration file: version 2, which containerd 1.6, 1.7 and 2.x read. What this node does not use is
-    /// switched off: other snapshotters, the restart monitor, cgroup metrics per task, tracing.
+    /// The configuration file: version 2, which containerd 1.6, 1.7 and 2.x read. It may hold passwords.
     pub fn toml(&self) -> String {
-        let mut t = String::new();
-        let q = |s: &str| quote(s);
-        let p = |p: &PathBuf| quote(&p.to_string_lossy());
-        let cri = r#"plugins."io.containerd.grpc.v1.cri""#;
-        let _ = writeln!(t, "version = 2\nroot = {}\nstate = {}", p(&self.root), p(&self.state));
-        let _ = writeln!(t, "disabled_plugins = [");
-        for plugin in [
-            "io.containerd.internal.v1.opt",
-            "io.containerd.internal.v1.restart",
-            "io.containerd.internal.v1.tracing",
-            "io.containerd.monitor.v1.cgroups",
-            "io.containerd.snapshotter.v1.aufs",
-            "io.containerd.snapshotter.v1.blockfile",
-            "io.containerd.snapshotter.v1.btrfs",
-            "io.containerd.snapshotter.v1.devmapper",
-            "io.containerd.snapshotter.v1.zfs",
-            "io.containerd.tracing.processor.v1.otlp",
-        ] {
-            let _ = writeln!(t, "  {},", q(plugin));
+        let mut table = self.generated();
+        for drop_in in &self.drop_ins {
+            drop_in.merge_into(&mut table);
         }
-        let _ = writeln!(t, "]\n\n[grpc]\n  address = {}", p(&self.socket));
-        let _ = writeln!(t, "\n[debug]\n  level = {}", q(&self.log_level));
-        // containerd 2 enables NRI, and would replace the socket of the machine's own containerd with its own.
-        let _ = writeln!(t, "\n[plugins.\"io.containerd.nri.v1.nri\"]\n  disable = true");
-        let _ = writeln!(t, "  socket_path = {}", p(&self.state.join("nri.sock")));
-        let _ = writeln!(t, "\n[{cri}]");
-        let _ = writeln!(t, "  sandbox_image = {}", q(&self.sandbox_image));
-        let _ = writeln!(t, "  restrict_oom_score_adj = {}", self.restrict_oom_score_adj);
-        let _ = writeln!(t, "  max_concurrent_downloads = {}", self.max_concurrent_downloads);
-        let _ = writeln!(t, "  enable_unprivileged_ports = true\n  enable_unprivileged_icmp = true");
-        let _ = writeln!(t, "  disable_tcp_service = true\n  netns_mounts_under_state_dir = true");
-        let _ = writeln!(t, "  stream_server_address = \"127.0.0.1\"\n  stream_server_port = \"0\"");
-        let _ = writeln!(t, "  stream_idle_timeout = {}", q(&self.stream_idle_timeout));
-        let _ = writeln!(t, "\n  [{cri}.cni]");
-        let _ = writeln!(t, "    bin_dir = {}", p(&self.cni_bin_dir));
-        let _ = writeln!(t, "    conf_dir = {}", p(&self.cni_conf_dir));
-        let _ = writeln!(t, "\n  [{cri}.registry]\n    config_path = {}", p(&self.certs_dir()));
-        let _ = writeln!(t, "\n  [{cri}.containerd]\n    snapshotter = {}", q(&self.snapshotter));
-        if let Some(first) = self.runtimes.first() {
-            let _ = writeln!(t, "    default_runtime_name = {}", q(&first.name));
-        }
-        for r in &self.runtimes {
-            let at = format!("{cri}.containerd.runtimes.{}", q(&r.name));
-            let _ = writeln!(t, "\n    [{at}]\n      runtime_type = \"io.containerd.runc.v2\"");
-            let _ = writeln!(t, "      [{at}.options]\n        BinaryName = {}", q(&r.binary));
-            let root = self.state.join("runtimes").join(&r.name);
-            let _ =
-                writeln!(t, "        Root = {}\n        SystemdCgroup = {}", p(&root), self.systemd_cgroup);
-        }
-        t
+        self.complete_runc_runtimes(&mut table);
+        format!(
+            "# Corten overwrites this file at every start. Put your changes into a file of their own in\n\
+             # {:?}, with a name that ends in .toml.\n\n{table}",
+            self.drop_in_dir()
+        )
     }
-}
 
-impl Mirror {
-    /// The `hosts.toml` of this registry.
-    pub fn hosts_toml(&self) -> String {
-        let mut t = String::new();
-        let server = match self.registry.as_str() {
-            "_default" => None,
-            "docker.io" => Some("https://registry-1.docker.io".to_owned()),
-            other => Some(format!("https://{other}")),
+    /// The configuration without drop-ins.
+    pub(super) fn generated(&self) -> Table {
+        let path = |path: &Path| Value::from(path.to_string_lossy().as_ref());
+        let mut file = Table::new();
+        let mut set = |section: &[&str], key: &str, value: Value| {
+            table_at(&mut file, section).insert(key.to_owned(), value);
         };
-        if let Some(server) = server {
-            let _ = writeln!(t, "server = {}", quote(&server));
+        set(&[], "version", 2.into());
+        set(&[], "root", path(&self.root));
+        set(&[], "state", path(&self.state));
+        let snapshotter = format!("{}{}", super::snapshotter::PLUGIN_PREFIX, self.snapshotter);
+        let unused: Vec<&str> = UNUSED_PLUGINS.into_iter().filter(|plugin| *plugin != snapshotter).collect();
+        set(&[], "disabled_plugins", unused.into());
+        set(&["grpc"], "address", path(&self.socket));
+        set(&["debug"], "level", self.log_level.as_str().into());
+
+        // containerd 2 enables NRI, and would replace the socket of the machine's own containerd with its own.
+        let nri = ["plugins", "io.containerd.nri.v1.nri"];
+        set(&nri, "disable", true.into());
+        set(&nri, "socket_path", path(&self.state.join("nri.sock")));
+        if self.snapshotter != "overlayfs" {
+            // The transfer service, through which containerd 2.1 pulls, unpacks for overlayfs only.
+            set(&["plugins", "io.containerd.cri.v1.images"], "use_local_image_pull", true.into());
         }
-        for endpoint in &self.endpoints {
-            let _ = writeln!(t, "\n[host.{}]\n  capabilities = [\"pull\", \"resolve\"]", quote(endpoint));
-            if self.skip_verify {
-                let _ = writeln!(t, "  skip_verify = true");
+
+        let cri = ["plugins", CRI];
+        set(&cri, "sandbox_image", self.sandbox_image.as_str().into());
+        set(&cri, "restrict_oom_score_adj", self.restrict_oom_score_adj.into());
+        set(&cri, "max_concurrent_downloads", self.max_concurrent_downloads.into());
+        set(&cri, "enable_unprivileged_ports", true.into());
+        set(&cri, "enable_unprivileged_icmp", true.into());
+        set(&cri, "disable_tcp_service", true.into());
+        set(&cri, "netns_mounts_under_state_dir", true.into());
+        set(&cri, "stream_server_address", "127.0.0.1".into());
+        set(&cri, "stream_server_port", "0".into());
+        set(&cri, "stream_idle_timeout", self.stream_idle_timeout.as_str().into());
+        set(&["plugins", CRI, "cni"], "bin_dir", path(&self.cni_bin_dir));
+        set(&["plugins", CRI, "cni"], "conf_dir", path(&self.cni_conf_dir));
+        set(&["plugins", CRI, "registry"], "config_path", path(&self.certs_dir()));
+        // hosts.toml has no place for credentials.
+        for (host, credentials) in &self.credentials {
+            let auth = ["plugins", CRI, "registry", "configs", host, "auth"];
+            match credentials {
+                Credentials::Password { username, password } => {
+                    set(&auth, "username", username.as_str().into());
+                    set(&auth, "password", password.as_str().into());
+                }
+                Credentials::IdentityToken(token) => set(&auth, "identitytoken", token.as_str().into()),
             }
         }
-        t
+
+        let containerd = ["plugins", CRI, "containerd"];
+        set(&containerd, "snapshotter", self.snapshotter.as_str().into());
+        if let Some(first) = self.runtimes.first() {
+            set(&containerd, "default_runtime_name", first.name.as_str().into());
+        }
+        for Runtime { name, binary } in &self.runtimes {
+            set(&[&RUNTIMES[..], &[name]].concat(), "runtime_type", "io.containerd.runc.v2".into());
+            set(&[&RUNTIMES[..], &[name, "options"]].concat(), "BinaryName", binary.as_str().into());
+        }
+        file
+    }
+
+    /// Every runtime behind the runc shim gets the cluster's cgroup driver and a private state directory, unless it
+    /// has its own.
+    fn complete_runc_runtimes(&self, file: &mut Table) {
+        for (name, runtime) in table_at(file, &RUNTIMES).iter_mut() {
+            let kind = runtime.get("runtime_type").and_then(Value::as_str);
+            let is_runc = kind.is_some_and(|kind| kind.starts_with("io.containerd.runc."));
+            if let Some(runtime) = runtime.as_table_mut().filter(|_| is_runc) {
+                let options = table_at(runtime, &["options"]);
+                let root = self.state.join("runtimes").join(name);
+                options.entry("Root").or_insert(root.to_string_lossy().as_ref().into());
+                options.entry("SystemdCgroup").or_insert(self.systemd_cgroup.into());
+            }
+        }
     }
 }
 
-/// A basic TOML string.
-fn quote(s: &str) -> String {
-    let mut out = String::with_capacity(s.len() + 2);
-    out.push('"');
-    for c in s.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            c if c.is_control() => {
-                let _ = write!(out, "\\u{:04X}", u32::from(c));
-            }
-            c => out.push(c),
-        }
+/// The table at this path. What is missing on the way, or is no table, becomes an empty one.
+fn table_at<'a>(table: &'a mut Table, path: &[&str]) -> &'a mut Table {
+    let Some((key, rest)) = path.split_first() else { return table };
+    if !table.get(*key).is_some_and(Value::is_table) {
+        table.insert((*key).to_owned(), Table::new().into());
     }
-    out.push('"');
-    out
+    match table.get_mut(*key) {
+        Some(Value::Table(inner)) => table_at(inner, rest),
+        _ => unreachable!("a table was just put there"),
+    }
+}
+
+/// The value at this path.
+pub(super) fn value_at<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
+    let (first, rest) = path.split_first()?;
+    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn strings_are_quoted() {
-        for (input, expect) in [("a", r#""a""#), ("a\"b\\c", r#""a\"b\\c""#), ("a\nb", r#""a\u000Ab""#)] {
-            assert_eq!(quote(input), expect);
-        }
+    fn read(config: &Config, path: &[&str]) -> Option<Value> {
+        value_at(&config.toml().parse().unwrap(), path).cloned()
     }
 
     #[test]
-    fn mirrors_name_the_registry_last() {
-        let m = Mirror {
-            registry: "docker.io".into(),
-            endpoints: vec!["http://127.0.0.1:5000".into()],
-            skip_verify: true,
-        };
-        assert_eq!(
-            m.hosts_toml(),
-            "server = \"https://registry-1.docker.io\"\n\n[host.\"http://127.0.0.1:5000\"]\n  capabilities = [\"pull\", \"resolve\"]\n  skip_verify = true\n"
-        );
-        let default = Mirror { registry: "_default".into(), ..m };
-        assert!(!default.hosts_toml().contains("server"));
+    fn no_path_is_the_machines() {
+        let config = Config::below(Path::new("/d/\"x\n"));
+        let text = config.toml();
+        let mut pending = vec![Value::Table(text.parse().unwrap())];
+        while let Some(value) = pending.pop() {
+            match value {
+                Value::Table(table) => pending.extend(table.into_iter().map(|(_, value)| value)),
+                Value::String(path) if path.starts_with('/') => {
+                    assert!(path.starts_with("/d/\"x\n/") || path == "/usr/lib/cni", "{path}");
+                }
+                _ => {}
+            }
+        }
+        assert_eq!(read(&config, &["plugins", "io.containerd.nri.v1.nri", "disable"]), Some(true.into()));
+        assert!(text.starts_with("# Corten overwrites this file") && text.contains("config.d"), "{text}");
     }
 
     #[test]
-    fn directories_are_all_below_one() {
-        let config = Config::below(std::path::Path::new("/d/\"x"));
-        for line in config.toml().lines().filter(|l| l.contains("/d/")) {
-            assert!(line.contains(r#""/d/\"x/"#), "{line}");
-        }
-        assert!(config.toml().contains("nri\"]\n  disable = true\n  socket_path = \"/d/"));
-        assert!(config.toml().contains("restrict_oom_score_adj = true"));
-        assert_eq!(config.path(), std::path::Path::new("/d/\"x/containerd.toml"));
+    fn the_snapshotter_in_use_is_not_disabled() {
+        let config = Config { snapshotter: "btrfs".into(), ..Config::below(Path::new("/d")) };
+        let disabled = read(&config, &["disabled_plugins"]).unwrap().to_string();
+        assert!(!disabled.contains("btrfs") && disabled.contains("zfs"), "{disabled}");
+    }
+
+    #[test]
+    fn a_password_stays_text_and_out_of_debug_output() {
+        let mut config = Config::below(Path::new("/d"));
+        let password = "s3cret\"'\\\n[grpc]";
+        let credentials = Credentials::Password { username: "u".into(), password: password.into() };
+        config.credentials.insert("r.test:5000".into(), credentials);
+        let path = ["plugins", CRI, "registry", "configs", "r.test:5000", "auth", "password"];
+        assert_eq!(read(&config, &path), Some(password.into()));
+        assert!(!format!("{config:?}").contains("s3cret"));
     }
 }

@@ -1,52 +1,85 @@
-//! Importing image archives.
+//! What the CRI has no call for: importing image archives, and removing one name of an image.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use super::{Config, Error};
+use tokio::process::Command;
+use tokio::sync::OnceCell;
+
+use super::{Config, Error, archive, snapshotter};
 use crate::Client;
+use crate::client::CONTAINERD_NAMESPACE;
 
-/// The namespace in which the CRI keeps its images.
-const NAMESPACE: &str = "k8s.io";
-
-/// Imports archives into a containerd, by its own client program.
+/// The images of a containerd, by its own client program.
 #[derive(Debug, Clone)]
 pub struct Images {
     ctr: PathBuf,
     socket: PathBuf,
-    snapshotter: String,
+    /// Where it is not known, the CRI is asked.
+    snapshotter: Option<String>,
+    has_local_flag: OnceCell<bool>,
 }
 
 impl Images {
     pub fn new(config: &Config) -> Images {
+        let snapshotter = Some(config.snapshotter.clone());
+        Images { ctr: config.ctr.clone(), snapshotter, ..Images::at(&config.socket) }
+    }
+
+    /// For a containerd that another process runs.
+    pub fn at(socket: &Path) -> Images {
         Images {
-            ctr: config.ctr.clone(),
-            socket: config.socket.clone(),
-            snapshotter: config.snapshotter.clone(),
+            ctr: "ctr".into(),
+            socket: socket.to_owned(),
+            snapshotter: None,
+            has_local_flag: OnceCell::new(),
         }
     }
 
-    /// For a containerd that others run.
-    pub fn at(socket: &Path) -> Images {
-        Images { ctr: "ctr".into(), socket: socket.to_owned(), snapshotter: "overlayfs".into() }
+    /// Imports a `docker save` or OCI archive (tar: plain, gzip or zstd) and returns the names of its images, once the
+    /// CRI knows them. They are then on their way to the disk: see [`Client::sync_images`].
+    pub async fn import(&self, path: &Path) -> Result<Vec<String>, Error> {
+        self.import_counting(path, Arc::default()).await
     }
 
-    /// Imports a `docker save` or OCI archive (plain or gzipped tar) and answers with the names of its images,
-    /// once the CRI knows them. They are then on their way to the disk: see [`Client::sync_images`].
-    pub async fn import(&self, path: &Path) -> Result<Vec<String>, Error> {
+    /// The same, counting in `read` the bytes of the file that have been read. The file may be a pipe.
+    pub async fn import_counting(&self, path: &Path, read: Arc<AtomicU64>) -> Result<Vec<String>, Error> {
         let fail = |message: String| Error::Import { path: path.to_owned(), message };
         // The client program would wait for ever on a socket on which nobody listens.
-        let client = Client::connect(&format!("unix://{}", self.socket.display())).await?;
-        if let Err(source) = std::fs::File::open(path) {
-            return Err(Error::Io { doing: "opening the image archive", path: path.to_owned(), source });
+        let client = Client::lazy(&format!("unix://{}", self.socket.display()))?;
+        let runtime = client.version().await?.runtime_name;
+        if runtime != "containerd" {
+            return Err(fail(format!(
+                "archives can be imported into containerd only, and this is {runtime}"
+            )));
         }
-        // Since containerd 2 the daemon imports, unless told otherwise, and the names in its table of progress are
-        // cut short and have blanks for hyphens. Before 1.7 there is no such flag, and no need for it.
-        let mut output = self.run(path, &["--local"]).await?;
-        if String::from_utf8_lossy(&output.stderr).contains("not defined: -local") {
-            output = self.run(path, &[]).await?;
+        let file = std::fs::File::open(path).map_err(|source| Error::Io {
+            doing: "opening the image archive",
+            path: path.to_owned(),
+            source,
+        })?;
+        let mut command = self.command();
+        command.args(["images", "import"]);
+        if let Some(name) = self.snapshotter(&client).await? {
+            command.args(["--snapshotter", &name]);
         }
+        if *self.has_local_flag.get_or_try_init(|| self.find_local_flag()).await? {
+            command.arg("--local");
+        }
+        let (reader, writer) = std::io::pipe().map_err(|error| fail(error.to_string()))?;
+        let child = command.arg("-").stdin(reader).spawn().map_err(|error| self.not_started(error))?;
+        // It holds the pipe open, and writing has to fail once the program has exited.
+        drop(command);
+        let feed = linux::aside(move || archive::decompress(file, writer, read));
+        let (fed, output) = tokio::join!(feed, child.wait_with_output());
+        if let Some(error) = fed.err().filter(|error| error.kind() != ErrorKind::BrokenPipe) {
+            return Err(fail(error.to_string()));
+        }
+        let output = output.map_err(|error| fail(error.to_string()))?;
         if !output.status.success() {
             return Err(fail(complaint(&String::from_utf8_lossy(&output.stderr)).to_owned()));
         }
@@ -56,40 +89,65 @@ impl Images {
         }
         client.sync_images().await;
         for name in &names {
-            self.await_known(&client, name).await.map_err(|e| fail(e.to_string()))?;
+            await_status(&client, name, true).await.map_err(|e| fail(e.to_string()))?;
         }
         Ok(names)
     }
 
-    async fn run(&self, path: &Path, flags: &[&str]) -> Result<Output, Error> {
-        linux::program::command(&self.ctr)
-            .args(["--namespace", NAMESPACE, "--address"])
-            .arg(&self.socket)
-            .args(["images", "import", "--snapshotter", &self.snapshotter])
-            .args(flags)
-            .arg(path)
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await
-            .map_err(|e| match e.kind() {
-                std::io::ErrorKind::NotFound => {
-                    Error::NotInstalled { program: "ctr", binary: self.ctr.clone(), package: "containerd" }
-                }
-                _ => Error::Import { path: path.to_owned(), message: e.to_string() },
-            })
+    /// Removes one full name of an image. The CRI's `RemoveImage` would remove all the others too.
+    pub async fn untag(&self, client: &Client, name: &str) -> Result<(), Error> {
+        let output = self.command().args(["images", "rm", name]).output().await;
+        let output = output.map_err(|error| self.not_started(error))?;
+        if !output.status.success() {
+            let why = complaint(&String::from_utf8_lossy(&output.stderr)).to_owned();
+            return Err(Error::Failed(format!("removing {name}: {why}")));
+        }
+        Ok(await_status(client, name, false).await?)
     }
 
-    /// The CRI learns of an import through an event, a moment later.
-    async fn await_known(&self, client: &Client, name: &str) -> Result<(), crate::Error> {
-        for _ in 0..200 {
-            if client.image_status(name).await?.is_some() {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(25)).await;
+    async fn snapshotter(&self, client: &Client) -> Result<Option<String>, Error> {
+        if self.snapshotter.is_some() {
+            return Ok(self.snapshotter.clone());
         }
-        Err(crate::Error::Incomplete { call: "ImageStatus", what: "the image that was imported" })
+        // The default snapshotter comes first.
+        let first = client.image_fs_info().await?.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
+        Ok(first.and_then(|id| snapshotter::of_image_filesystem(&id.mountpoint).map(str::to_owned)))
     }
+
+    /// Since containerd 2 the daemon imports, unless told otherwise, and the names in its table of progress are cut
+    /// short and have blanks for hyphens. Before 1.7 there is no such flag, and no need for it.
+    async fn find_local_flag(&self) -> Result<bool, Error> {
+        let help = self.command().args(["images", "import", "--help"]).output().await;
+        Ok(String::from_utf8_lossy(&help.map_err(|error| self.not_started(error))?.stdout)
+            .contains("--local"))
+    }
+
+    fn command(&self) -> Command {
+        let mut command = linux::program::command(&self.ctr);
+        command.args(["--namespace", CONTAINERD_NAMESPACE, "--address"]).arg(&self.socket);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+    }
+
+    fn not_started(&self, source: std::io::Error) -> Error {
+        match source.kind() {
+            ErrorKind::NotFound => {
+                Error::NotInstalled { program: "ctr", binary: self.ctr.clone(), package: "containerd" }
+            }
+            _ => Error::Io { doing: "starting", path: self.ctr.clone(), source },
+        }
+    }
+}
+
+/// The CRI learns of a change through an event, a moment later.
+async fn await_status(client: &Client, name: &str, present: bool) -> Result<(), crate::Error> {
+    for _ in 0..2400 {
+        if client.image_status(name).await?.is_some() == present {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(25)).await;
+    }
+    Err(crate::Error::Incomplete { call: "ImageStatus", what: "the change that was made to the image" })
 }
 
 /// The names in what the client program prints: `unpacking NAME (sha256:…)...done`.

@@ -70,6 +70,17 @@ pub(super) fn tail(path: &Path) -> String {
     lines[lines.len().saturating_sub(3)..].join(" | ")
 }
 
+/// Why the CRI plugin was not loaded, as far as the log says.
+pub(super) fn cri_failure(path: &Path) -> String {
+    let mut bytes = Vec::new();
+    let _ = last(path, 64 << 10).and_then(|mut end| end.read_to_end(&mut bytes));
+    let text = String::from_utf8_lossy(&bytes);
+    let this_start = text.rsplit("msg=\"starting containerd\"").next().unwrap_or_default();
+    let failure =
+        this_start.lines().find(|line| line.contains("failed to load plugin") && line.contains(".cri"));
+    failure.and_then(|line| line.split_once("error=")).map_or_else(|| tail(path), |(_, why)| why.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;

@@ -1,19 +1,25 @@
-//! A containerd of our own: its configuration as pure text ([`Config::toml`]), its process ([`Containerd`]) and
-//! the import of image archives ([`Images`]).
+//! A containerd of our own: its configuration as pure text ([`Config::toml`], [`DropIn`], [`Hosts`]), its process
+//! ([`Containerd`]) and the import of image archives ([`Images`]).
 //!
 //! **Invariants.** Containers outlive everything here: the process that supervises containerd, and containerd.
 //! A containerd that an earlier run left behind is taken over when its configuration still fits, and replaced
 //! when not. Two of them with different directories never touch each other.
 
+mod archive;
 mod config;
+mod drop_in;
+mod hosts;
 mod images;
 mod log;
 mod pid;
 mod process;
+pub mod snapshotter;
 
-pub use config::{Config, Mirror, Runtime};
+pub use config::{Config, Credentials, Runtime};
+pub use drop_in::DropIn;
+pub use hosts::{Endpoint, Hosts, Mirror, Tls, write_hosts};
 pub use images::Images;
-pub use process::{Containerd, Handle, remove_all};
+pub use process::{Containerd, Handle, remove_all, run_during};
 
 use std::path::PathBuf;
 
@@ -29,15 +35,18 @@ pub enum Error {
     /// A file could not be written or read.
     #[error("{doing} {}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: std::io::Error },
+    /// A file of additions to the configuration cannot be used.
+    #[error("{}, line {line}: {message}", path.display())]
+    DropIn { path: PathBuf, line: usize, message: String },
     /// The process ended before it answered.
     #[error("containerd ended ({status}) before it was ready; the end of {}: {tail}", log.display())]
     Ended { status: String, log: PathBuf, tail: String },
     /// The process runs but does not answer.
-    #[error("containerd has not become ready within {seconds} s ({last}); its log is {}", log.display())]
-    NotReady { seconds: u64, last: String, log: PathBuf },
+    #[error("containerd has not become ready within {seconds} s; its log is {}", log.display())]
+    NotReady { seconds: u64, log: PathBuf },
     /// The process runs, without the interface.
-    #[error("containerd runs without its CRI plugin; the end of {}: {tail}", log.display())]
-    NoCri { log: PathBuf, tail: String },
+    #[error("containerd runs without its CRI plugin: {reason}; its log is {}", log.display())]
+    NoCri { log: PathBuf, reason: String },
     /// What the supervisor last met.
     #[error("{0}")]
     Failed(String),

@@ -14,11 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::log::{self, tail};
 use super::pid::{alive, left_over, write_down};
-use super::{Config, Error};
+use super::{Config, Error, hosts};
 use crate::Client;
 
-/// How long a containerd may take to answer. A cold disk with many snapshots needs its time.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+/// How long [`run_during`] waits for containerd. A supervised one is waited for as long as it lives.
+const READY_WITHIN: Duration = Duration::from_secs(600);
+/// How often a slow start is logged.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 /// How long it may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -104,6 +106,7 @@ impl Containerd {
         if config.socket.as_os_str().len() > 101 {
             return Err(Error::SocketPath { path: config.socket.clone() });
         }
+        config.check_drop_ins()?;
         let changed = write_all(&config)?;
         let (state, receiver) = watch::channel(State::Starting);
         let handle = Handle { state: receiver, client: Client::lazy(&config.endpoint())? };
@@ -207,6 +210,8 @@ impl Containerd {
         let mut command = program::command(&self.binary);
         // Under a stricter one only root could read a container's files.
         linux::process::usual_umask(command.as_std_mut());
+        // Or it would tell systemd that our service is ready, and later that it stops.
+        command.env_remove("NOTIFY_SOCKET");
         // In a process group of its own, so that Ctrl-C in a terminal does not reach it: it is stopped in order.
         let child = command
             .arg("--config")
@@ -227,17 +232,24 @@ impl Containerd {
     }
 
     async fn await_ready(&self, process: &mut Process) -> Result<(), Error> {
-        let deadline = tokio::time::Instant::now() + READY_WITHIN;
+        let mut warned = tokio::time::Instant::now();
         let mut last = "no answer".to_owned();
         let mut pause = Duration::from_millis(10);
-        while tokio::time::Instant::now() < deadline {
+        loop {
+            if warned.elapsed() > WARN_EVERY {
+                tracing::warn!(
+                    "still waiting for containerd ({last}); its log is {}",
+                    self.config.log.display()
+                );
+                warned = tokio::time::Instant::now();
+            }
             if self.config.socket.exists() {
                 match self.handle.client.condition("RuntimeReady").await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(message)) => last = message,
                     Err(error) if error.is_unimplemented() => {
                         let log = self.config.log.clone();
-                        return Err(Error::NoCri { tail: tail(&log), log });
+                        return Err(Error::NoCri { reason: log::cri_failure(&log), log });
                     }
                     Err(error) => last = error.to_string(),
                 }
@@ -253,31 +265,37 @@ impl Containerd {
             tokio::time::sleep(pause).await;
             pause = (pause * 3 / 2).min(Duration::from_millis(250));
         }
-        Err(Error::NotReady { seconds: READY_WITHIN.as_secs(), last, log: self.config.log.clone() })
     }
 }
 
 /// Ends a containerd that an earlier run left, with all its sandboxes and containers, and removes what it keeps
 /// below its state directory. For taking a cluster down for good; the root directory is the caller's to delete.
 pub async fn remove_all(config: &Config) -> Result<(), Error> {
-    let shutdown = CancellationToken::new();
-    let containerd = Containerd::build(config.clone())?;
-    let handle = containerd.handle();
-    let work = async {
-        handle.ready().await?;
-        let client = handle.client();
+    let remove = |client: Client| async move {
         for sandbox in client.list_pod_sandboxes(None).await? {
             client.stop_pod_sandbox(&sandbox.id).await?;
             client.remove_pod_sandbox(&sandbox.id).await?;
         }
-        Ok::<(), Error>(())
+        Ok(())
     };
-    let running = containerd.run(shutdown.clone());
-    let (ran, worked) = tokio::join!(running, async {
-        let worked = work.await;
-        shutdown.cancel();
-        worked
-    });
+    run_during(config, remove).await?
+}
+
+/// Starts containerd, or takes over one that is left from an earlier run, and stops it once `work` is done.
+pub async fn run_during<T, F: Future<Output = T>>(
+    config: &Config,
+    work: impl FnOnce(Client) -> F,
+) -> Result<T, Error> {
+    let shutdown = CancellationToken::new();
+    let containerd = Containerd::build(config.clone())?;
+    let handle = containerd.handle();
+    let work = async {
+        let _stop = shutdown.drop_guard_ref();
+        let late = |_| Error::NotReady { seconds: READY_WITHIN.as_secs(), log: config.log.clone() };
+        tokio::time::timeout(READY_WITHIN, handle.ready()).await.map_err(late)??;
+        Ok(work(handle.client()).await)
+    };
+    let (ran, worked) = tokio::join!(containerd.run(shutdown.clone()), work);
     ran?;
     worked
 }
@@ -291,10 +309,8 @@ fn write_all(config: &Config) -> Result<bool, Error> {
             source,
         })
     };
-    let write = |path: &Path, text: &str| {
-        fs::write(path, text).map_err(|source| Error::Io { doing: "writing", path: path.to_owned(), source })
-    };
-    for dir in [&config.root, &config.state, &config.cni_conf_dir, &config.certs_dir()] {
+    for dir in [&config.root, &config.state, &config.cni_conf_dir, &config.certs_dir(), &config.drop_in_dir()]
+    {
         make(dir)?;
     }
     for path in [&config.socket, &config.log] {
@@ -302,18 +318,8 @@ fn write_all(config: &Config) -> Result<bool, Error> {
             make(dir)?;
         }
     }
-    // Read by containerd at each pull: no restart needed when they change.
-    for mirror in &config.mirrors {
-        let dir = config.certs_dir().join(&mirror.registry);
-        make(&dir)?;
-        write(&dir.join("hosts.toml"), &mirror.hosts_toml())?;
-    }
-    let (path, text) = (config.path(), config.toml());
-    if fs::read_to_string(&path).is_ok_and(|old| old == text) {
-        return Ok(false);
-    }
-    write(&path, &text)?;
-    Ok(true)
+    let path = config.path();
+    hosts::replace(&path, &config.toml()).map_err(|source| Error::Io { doing: "writing", path, source })
 }
 
 /// Waits for the end of the process.
@@ -367,6 +373,18 @@ async fn stop(process: &mut Process) {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_process_is_waited_for() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = Config::below(directory.path());
+        (config.binary, config.runtimes) = ("sleep".into(), Vec::new());
+        let containerd = Containerd::build(config).unwrap();
+        let slow = program::command("sleep").arg("600").kill_on_drop(true).spawn().unwrap();
+        let mut process = Process::Child(slow);
+        let waited = tokio::time::timeout(READY_WITHIN * 2, containerd.await_ready(&mut process)).await;
+        assert!(waited.is_err(), "{waited:?}");
+    }
 
     #[tokio::test]
     async fn a_process_that_cannot_be_written_down_is_ended() {

@@ -1,0 +1,109 @@
+//! A runtime that `--container-runtime-endpoint` names. It has its own configuration, and may have other users.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use cri::containerd::Images;
+
+use super::config::{drop_in_files, given};
+use super::{archives, cni_file, registries, trial_sandbox};
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::options::NodeOptions;
+use crate::cluster::problems::{Problem, Problems};
+use crate::wiring::node::Parts;
+
+/// The start goes on without a runtime that is silent for longer. The node is not Ready then, and says why.
+const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const RETRY: Duration = Duration::from_secs(1);
+
+pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
+    for (flag, is_given) in [
+        ("--snapshotter", given(&node.snapshotter).is_some()),
+        ("--pause-image", given(&node.pause_image).is_some()),
+        ("--private-registry", node.private_registry.as_ref().is_some_and(|it| !it.as_os_str().is_empty())),
+    ] {
+        if is_given {
+            bail!(
+                "{flag} configures the built-in containerd, and cannot be used with --container-runtime-endpoint; \
+                 set it in that runtime's configuration (--reset {} forgets it)",
+                flag.trim_start_matches('-')
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Settings that are not refused, since earlier versions accepted them or they apply without being asked for.
+pub fn unused_settings(directory: &Directory, settings: &Settings) -> Option<Problem> {
+    let files = registries::file(directory, &settings.node)
+        .into_iter()
+        .chain(drop_in_files(directory).unwrap_or_default());
+    let mut unused: Vec<String> = files.map(|file| file.display().to_string()).collect();
+    unused.extend((!settings.registry_mirrors.is_empty()).then(|| "--registry-mirror".to_owned()));
+    (!unused.is_empty()).then(|| {
+        Problem::warning(
+            "containerd configuration",
+            format!("not used with --container-runtime-endpoint: {}", unused.join(", ")),
+            "move these settings into that runtime's configuration",
+        )
+    })
+}
+
+/// Gives the runtime the cluster's CNI configuration and images, and reports what will not work.
+///
+/// # Errors
+/// When what listens at the endpoint does not serve the CRI.
+pub async fn prepare(
+    directory: &Directory,
+    settings: &Settings,
+    client: &cri::Client,
+    parts: &Parts,
+) -> Result<()> {
+    if let Some(problem) = unused_settings(directory, settings) {
+        Problems::of(directory).report(&problem);
+    }
+    if let Ok(connected) = tokio::time::timeout(ANSWER_WITHIN, connect(client)).await {
+        return set_up(directory, client, connected?, parts).await;
+    }
+    let (directory, client, later) = (directory.clone(), client.clone(), parts.clone());
+    parts.spawn_vital("preparing the container runtime", async move {
+        let work = async { set_up(&directory, &client, connect(&client).await?, &later).await };
+        later.shutdown.run_until_cancelled(work).await.unwrap_or(Ok(()))
+    });
+    Ok(())
+}
+
+/// containerd's CRI configuration; null with other runtimes. It may hold passwords.
+pub async fn configuration(client: &cri::Client) -> Result<tree::Value, cri::Error> {
+    let info = client.info().await?;
+    Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+}
+
+/// Waits until the runtime answers, and returns its [`configuration`].
+async fn connect(client: &cri::Client) -> Result<tree::Value> {
+    loop {
+        match configuration(client).await {
+            Ok(configuration) => return Ok(configuration),
+            Err(error) if error.is_unimplemented() => bail!(
+                "{} does not serve the CRI v1 ({error}). Docker's containerd has it switched off: remove \"cri\" from \
+                 disabled_plugins in /etc/containerd/config.toml and run `systemctl restart containerd`. Or leave \
+                 --container-runtime-endpoint out, and Corten starts a containerd of its own",
+                client.path().display()
+            ),
+            Err(_) => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
+async fn set_up(
+    directory: &Directory,
+    client: &cri::Client,
+    configuration: tree::Value,
+    parts: &Parts,
+) -> Result<()> {
+    cni_file::keep(directory, &configuration, parts)?;
+    archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
+    trial_sandbox::check(directory, client, None, parts).await;
+    Ok(())
+}

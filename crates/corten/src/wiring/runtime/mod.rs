@@ -1,0 +1,118 @@
+//! The container runtime of `up` and `join`: our own containerd or the user's, and the images that it starts with.
+
+mod archives;
+mod cni_file;
+mod config;
+mod external;
+mod registries;
+mod trial_sandbox;
+
+use anyhow::{Context, Result};
+use cri::containerd::{Containerd, Images};
+use network::cni;
+
+pub use cni_file::remove as remove_cni_file;
+pub use config::{pause_image, teardown_configs};
+pub use registries::forget_mirrors;
+
+use super::network::cni_config;
+use super::node::Parts;
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::options::NodeOptions;
+use crate::cluster::problems::{Problem, Problems};
+
+/// The image that holds a pod's namespaces open; built by this program at the first start.
+pub const PAUSE: &str = "corten.local/pause:1";
+
+/// The container runtime of a node that is starting.
+pub struct Runtime {
+    client: cri::Client,
+    /// `None` with `--container-runtime-endpoint`.
+    own: Option<OwnContainerd>,
+    parts: Parts,
+}
+
+struct OwnContainerd {
+    handle: cri::containerd::Handle,
+    config: cri::containerd::Config,
+}
+
+impl Runtime {
+    pub fn endpoint(&self, _directory: &Directory) -> String {
+        format!("unix://{}", self.client.path().display())
+    }
+}
+
+/// Refuses settings, and files that they name, with which the runtime could not do what they ask for.
+pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
+    match &settings.container_runtime_endpoint {
+        Some(_) => external::refuse_containerd_flags(&settings.node),
+        None => config::plan(directory, &settings.node, &settings.registry_mirrors).map(drop),
+    }
+}
+
+/// What is wrong with the runtime's configuration and snapshotter, as far as that shows without starting it. `settings` is
+/// `None` before the first start.
+pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
+    if let Some(settings) = settings.filter(|settings| settings.container_runtime_endpoint.is_some()) {
+        return external::unused_settings(directory, settings).into_iter().collect();
+    }
+    let defaults = NodeOptions::default();
+    let (node, mirrors) = settings.map_or((&defaults, &[][..]), |it| (&it.node, &it.registry_mirrors[..]));
+    match config::plan(directory, node, mirrors) {
+        Ok(plan) => plan.problems,
+        Err(error) => vec![Problem::error(
+            "containerd configuration",
+            format!("{error:#}"),
+            "correct it; the node does not start until then",
+        )],
+    }
+}
+
+/// Starts containerd, unless another runtime is given.
+pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
+    cni::sweep(&cni_config(directory, settings));
+    if let Some(endpoint) = &settings.container_runtime_endpoint {
+        external::refuse_containerd_flags(&settings.node)?;
+        return Ok(Runtime { client: cri::Client::lazy(endpoint)?, own: None, parts: parts.clone() });
+    }
+    // The last start may have used another runtime.
+    cni_file::remove(directory)?;
+    let config::Plan { mut config, hosts, mut problems } =
+        config::plan(directory, &settings.node, &settings.registry_mirrors)?;
+    config.systemd_cgroup = super::cgroups::uses_systemd(settings);
+    problems.extend(registries::write(directory, &settings.registry_mirrors, &hosts)?);
+    for problem in &problems {
+        Problems::of(directory).report(problem);
+    }
+    let containerd = Containerd::build(config.clone()).context("preparing containerd")?;
+    let handle = containerd.handle();
+    let shutdown = parts.shutdown.clone();
+    parts.spawn_vital("running containerd", async move { Ok(containerd.run(shutdown).await?) });
+    Ok(Runtime { client: handle.client(), own: Some(OwnContainerd { handle, config }), parts: parts.clone() })
+}
+
+/// Gets the runtime ready for pods: imports the pause image and the archives of `D/images`, and reports what does not work.
+pub async fn import_images(directory: &Directory, settings: &Settings, runtime: &Runtime) -> Result<()> {
+    let Runtime { client, own, parts } = runtime;
+    let Some(OwnContainerd { handle, config }) = own else {
+        return external::prepare(directory, settings, client, parts).await;
+    };
+    handle.ready().await.context("starting containerd")?;
+    let images = Images::new(config);
+    if config.sandbox_image == PAUSE && client.image_status(PAUSE).await?.is_none() {
+        let file = directory.containerd().join("pause.tar");
+        oci::pause(PAUSE)?.write_to(&file)?;
+        let context = || format!("importing the pause image with the snapshotter {}", config.snapshotter);
+        images.import(&file).await.with_context(context)?;
+    }
+    archives::import(directory, &images, None).await?;
+    // The defaults are known to work by now, and a trial would slow every start down.
+    let is_default =
+        config.sandbox_image == PAUSE && config.snapshotter == "overlayfs" && config.drop_ins.is_empty();
+    if !is_default {
+        trial_sandbox::check(directory, client, Some(config), parts).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Finds out whether the runtime can run a pod, by running an empty sandbox: that needs the sandbox image, a mount by the
+//! snapshotter and the default runtime handler. A runtime calls itself ready without any of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cri::containerd::Config;
+use cri::v1;
+use tokio::sync::oneshot;
+
+use crate::cluster::Directory;
+use crate::cluster::problems::{Problem, Problems};
+use crate::wiring::node::Parts;
+
+const SUBJECT: &str = "pod sandboxes";
+/// Its value is the data directory's id. Without a pod's labels the kubelet leaves the sandbox alone.
+const LABEL: &str = "corten.dev/trial";
+/// How long a start waits for the first result. A pull from a registry that cannot be reached takes longer to fail.
+const FIRST_RESULT_WITHIN: Duration = Duration::from_secs(40);
+const FIRST_RETRY: Duration = Duration::from_secs(2);
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+/// Returns with the first result reported. After a failure it goes on trying, and clears the problem once it works.
+/// `own` is the configuration of the cluster's own containerd.
+pub async fn check(directory: &Directory, client: &cri::Client, own: Option<&Config>, parts: &Parts) {
+    let (directory, client, own) = (directory.clone(), client.clone(), own.cloned());
+    let problems = Problems::of(&directory);
+    let (sender, first_result) = oneshot::channel::<()>();
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+        let (mut sender, mut pause) = (Some(sender), FIRST_RETRY);
+        loop {
+            let mut trial = std::pin::pin!(run(&directory, &client, own.as_ref()));
+            let outcome = match tokio::time::timeout(FIRST_RESULT_WITHIN, trial.as_mut()).await {
+                Ok(outcome) => outcome,
+                Err(_) => {
+                    if let Some(_waiting) = sender.take() {
+                        let message =
+                            "the first one has not started yet; its image may still be being pulled";
+                        problems.report(&Problem::warning(SUBJECT, message, image_remedy(own.as_ref())));
+                    }
+                    trial.await
+                }
+            };
+            match outcome {
+                Ok(()) => return problems.clear(SUBJECT),
+                Err(error) => problems.report(&problem(&error, own.as_ref())),
+            }
+            drop(sender.take());
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_RETRY);
+        }
+    }));
+    // The sender is only ever dropped.
+    let _ = first_result.await;
+}
+
+async fn run(directory: &Directory, client: &cri::Client, own: Option<&Config>) -> Result<(), cri::Error> {
+    let labels = BTreeMap::from([(LABEL.to_owned(), directory.id())]);
+    // One that a crash has left would hold the name.
+    remove(client, &labels).await?;
+    let uses_systemd = match own {
+        Some(config) => config.systemd_cgroup,
+        None => uses_systemd(client).await?,
+    };
+    let namespaces = v1::NamespaceOption { network: v1::NamespaceMode::Node.into(), ..Default::default() };
+    let owner = (kubelet::pod::labels::OWNER.to_owned(), directory.kubelet().to_string_lossy().into_owned());
+    let config = v1::PodSandboxConfig {
+        metadata: Some(v1::PodSandboxMetadata {
+            name: "corten-trial".into(),
+            uid: directory.id(),
+            namespace: "kube-system".into(),
+            attempt: 0,
+        }),
+        labels: labels.clone(),
+        annotations: [owner].into(),
+        linux: Some(v1::LinuxPodSandboxConfig {
+            // A parent that exists, so that nothing stays behind.
+            cgroup_parent: if uses_systemd { "system.slice" } else { "/" }.into(),
+            security_context: Some(v1::LinuxSandboxSecurityContext {
+                namespace_options: Some(namespaces),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let started = client.run_pod_sandbox(config, "").await;
+    let removed = remove(client, &labels).await;
+    started.and(removed)
+}
+
+async fn remove(client: &cri::Client, labels: &BTreeMap<String, String>) -> Result<(), cri::Error> {
+    let filter = v1::PodSandboxFilter { label_selector: labels.clone(), ..Default::default() };
+    for sandbox in client.list_pod_sandboxes(Some(filter)).await? {
+        client.stop_pod_sandbox(&sandbox.id).await?;
+        client.remove_pod_sandbox(&sandbox.id).await?;
+    }
+    Ok(())
+}
+
+async fn uses_systemd(client: &cri::Client) -> Result<bool, cri::Error> {
+    match client.runtime_config().await {
+        Ok(config) => {
+            Ok(config.linux.is_some_and(|linux| linux.cgroup_driver() == v1::CgroupDriver::Systemd))
+        }
+        // containerd 1 has it in its configuration only.
+        Err(error) if error.is_unimplemented() => {
+            let config = super::external::configuration(client).await?;
+            let handler = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
+            Ok(config["containerd"]["runtimes"][handler]["options"]["SystemdCgroup"].as_bool() == Some(true))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn problem(error: &cri::Error, own: Option<&Config>) -> Problem {
+    let message = format!("none can start: {error}");
+    let remedy = match own {
+        _ if message.contains("sandbox image") || message.contains("pulling image") => image_remedy(own),
+        Some(config) => format!(
+            "check --snapshotter (now {}), --pause-image and the drop-ins in {}; containerd's log is {}",
+            config.snapshotter,
+            config.drop_in_dir().display(),
+            config.log.display()
+        ),
+        None => "see the runtime's log (journalctl -u containerd) and correct its configuration".to_owned(),
+    };
+    Problem::error(SUBJECT, message, remedy)
+}
+
+fn image_remedy(own: Option<&Config>) -> String {
+    let setting = match own {
+        Some(_) => "--pause-image",
+        None => "the runtime's configuration (sandbox_image in /etc/containerd/config.toml)",
+    };
+    format!(
+        "import the sandbox image with `corten image import`, or name one that can be pulled in {setting}"
+    )
+}

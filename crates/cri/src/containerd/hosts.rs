@@ -1,0 +1,219 @@
+//! The `hosts.toml` files that tell containerd where a registry's images are pulled from. It reads them at each pull.
+//!
+//! **Invariant.** A file that does not begin with [`HEADER`] is the user's, and is neither replaced nor removed.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::Error;
+
+const HEADER: &str =
+    "# Corten replaces or removes this file at every start. Delete this line to keep your changes.\n";
+const FILE: &str = "hosts.toml";
+
+/// How one registry is reached.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hosts {
+    /// In the order in which they are tried. The registry itself comes last.
+    pub mirrors: Vec<Endpoint>,
+    /// The registry's own URL, where containerd's default does not do.
+    pub server: Option<String>,
+    /// For the registry itself.
+    pub tls: Tls,
+}
+
+/// A mirror.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub url: String,
+    /// The URL's path is the root of the registry API. Otherwise containerd appends `/v2`.
+    pub override_path: bool,
+    pub tls: Tls,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tls {
+    pub ca_file: Option<PathBuf>,
+    /// The client's certificate and key.
+    pub client: Option<(PathBuf, PathBuf)>,
+    pub skip_verify: bool,
+}
+
+impl Hosts {
+    /// Written line by line, since the order of the tables is the order of the mirrors.
+    pub fn toml(&self) -> String {
+        let mut text = HEADER.to_owned();
+        if let Some(server) = &self.server {
+            let _ = writeln!(text, "server = {}", quote(server));
+        }
+        self.tls.write(&mut text);
+        if self.mirrors.is_empty() {
+            // containerd 1.6 ignores a file without this table.
+            text.push_str("\n[host]\n");
+        }
+        for mirror in &self.mirrors {
+            let _ = writeln!(text, "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]", quote(&mirror.url));
+            if mirror.override_path {
+                text.push_str("override_path = true\n");
+            }
+            mirror.tls.write(&mut text);
+        }
+        text
+    }
+}
+
+impl Tls {
+    fn write(&self, text: &mut String) {
+        let path = |path: &Path| quote(&path.to_string_lossy());
+        if let Some(ca) = &self.ca_file {
+            let _ = writeln!(text, "ca = {}", path(ca));
+        }
+        if let Some((certificate, key)) = &self.client {
+            let _ = writeln!(text, "client = [[{}, {}]]", path(certificate), path(key));
+        }
+        if self.skip_verify {
+            text.push_str("skip_verify = true\n");
+        }
+    }
+}
+
+/// Writes a file for each registry (`docker.io`, `registry.local:5000`, or `_default` for all others) and removes those
+/// written earlier for other registries. Returns the registries for which the user's own file counts instead.
+pub fn write_hosts(
+    certs_dir: &Path,
+    registries: &BTreeMap<String, Hosts>,
+) -> Result<Vec<(String, PathBuf)>, Error> {
+    let failed = |doing, path: &Path, source| Error::Io { doing, path: path.to_owned(), source };
+    for entry in fs::read_dir(certs_dir).into_iter().flatten().flatten() {
+        let file = entry.path().join(FILE);
+        if !registries.contains_key(entry.file_name().to_string_lossy().as_ref()) && is_generated(&file) {
+            fs::remove_file(&file).map_err(|source| failed("removing", &file, source))?;
+            // containerd does not look at `_default` for a registry that has a directory. Other files keep it.
+            let _ = fs::remove_dir(entry.path());
+        }
+    }
+    let mut overridden = Vec::new();
+    for (registry, hosts) in registries {
+        let file = certs_dir.join(registry).join(FILE);
+        // containerd looks for `host_port_` before `host:port`.
+        let preferred =
+            registry.rsplit_once(':').map(|(host, port)| certs_dir.join(format!("{host}_{port}_")));
+        let own = (file.exists() && !is_generated(&file)).then(|| file.clone());
+        if let Some(users) = preferred.filter(|directory| directory.exists()).or(own) {
+            overridden.push((registry.clone(), users));
+            continue;
+        }
+        replace(&file, &hosts.toml()).map_err(|source| failed("writing", &file, source))?;
+    }
+    Ok(overridden)
+}
+
+/// An empty file is what a power cut leaves of a generated one.
+fn is_generated(file: &Path) -> bool {
+    fs::read(file).is_ok_and(|bytes| bytes.is_empty() || bytes.starts_with(HEADER.as_bytes()))
+}
+
+/// Replaces a file whole, for root alone to read, and returns whether its content has changed. A file that is right
+/// already is not written, so that this works on a full disk.
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<bool> {
+    use std::io::Write as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
+
+    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
+        return Ok(false);
+    }
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let draft = path.with_added_extension("new");
+    let mut file = fs::File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+    file.write_all(text.as_bytes())?;
+    fs::rename(&draft, path).map(|()| true)
+}
+
+/// The mirrors of one registry in the form that earlier versions wrote, without [`HEADER`]. Such a file is recognised by
+/// its exact text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mirror {
+    pub registry: String,
+    pub endpoints: Vec<String>,
+    pub skip_verify: bool,
+}
+
+impl Mirror {
+    pub fn hosts_toml(&self) -> String {
+        let mut text = match self.registry.as_str() {
+            "_default" => String::new(),
+            "docker.io" => "server = \"https://registry-1.docker.io\"\n".to_owned(),
+            other => format!("server = {}\n", quote(&format!("https://{other}"))),
+        };
+        for endpoint in &self.endpoints {
+            let _ = writeln!(text, "\n[host.{}]\n  capabilities = [\"pull\", \"resolve\"]", quote(endpoint));
+            if self.skip_verify {
+                text.push_str("  skip_verify = true\n");
+            }
+        }
+        text
+    }
+}
+
+/// A basic TOML string, which is a valid key too.
+fn quote(s: &str) -> String {
+    let mut out = String::with_capacity(s.len() + 2);
+    out.push('"');
+    for c in s.chars() {
+        match c {
+            '"' => out.push_str("\\\""),
+            '\\' => out.push_str("\\\\"),
+            c if c.is_control() => {
+                let _ = write!(out, "\\u{:04X}", u32::from(c));
+            }
+            c => out.push(c),
+        }
+    }
+    out.push('"');
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strings_are_quoted() {
+        for (input, expect) in [("a", r#""a""#), ("a\"b\\c", r#""a\"b\\c""#), ("a\nb", r#""a\u000Ab""#)] {
+            assert_eq!(quote(input), expect);
+        }
+    }
+
+    #[test]
+    fn the_earlier_form_is_unchanged() {
+        let endpoints = vec!["http://127.0.0.1:5000".into()];
+        assert_eq!(
+            Mirror { registry: "docker.io".into(), endpoints, skip_verify: false }.hosts_toml(),
+            "server = \"https://registry-1.docker.io\"\n\n[host.\"http://127.0.0.1:5000\"]\n  capabilities = [\"pull\", \"resolve\"]\n"
+        );
+    }
+
+    #[test]
+    fn generated_files_come_and_go_and_the_users_stay() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        for name in ["mine.test", "port.test_5000_"] {
+            fs::create_dir(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join(FILE), "# mine").unwrap();
+        }
+        let write = |names: &[&str]| {
+            let all = names.iter().map(|name| ((*name).to_owned(), Hosts::default())).collect();
+            write_hosts(dir, &all).unwrap().into_iter().map(|(name, _)| name).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            write(&["a.test", "b.test", "mine.test", "port.test:5000"]),
+            ["mine.test", "port.test:5000"]
+        );
+        assert!(dir.join("a.test").exists());
+        assert!(write(&["b.test"]).is_empty());
+        assert!(!dir.join("a.test").exists() && is_generated(&dir.join("b.test").join(FILE)));
+        assert_eq!(fs::read_to_string(dir.join("mine.test").join(FILE)).unwrap(), "# mine");
+    }
+}
