@@ -78,10 +78,15 @@ fn until_warned(c: &Cluster, expect: &str) {
 
 #[test]
 fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
-    let Some(c) = Cluster::start() else { return };
+    let Some(c) = Cluster::prepare(&[]) else { return };
     let folder = c.dir.join("manifests");
     let write = |name: &str, text: &str| fs::write(folder.join(name), text).unwrap();
     let remove = |name: &str| fs::remove_file(folder.join(name)).unwrap();
+
+    step("the first start names a bad file");
+    fs::create_dir(&folder).unwrap();
+    write("broken.yaml", "kind: Pod\n a: b\n");
+    c.up().ok().has(&["error: manifest broken.yaml", "line 2"]);
 
     step("good files are applied beside bad ones");
     fs::create_dir(folder.join("sub")).unwrap();
@@ -90,7 +95,6 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     write("one.yaml", &config_maps(&["a", "b", "c", "d"]));
     write("skipped.yaml.skip", "");
     write("skipped.yaml", &config_maps(&["skipped"]));
-    write("broken.yaml", "kind: Pod\n a: b\n");
     write("typo.yaml", &(config_maps(&["e", "typo"]) + "dat: {}\n"));
     write(
         "chart.json",
