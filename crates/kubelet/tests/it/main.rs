@@ -4,6 +4,7 @@ mod api;
 mod faults;
 mod node;
 mod reserved;
+mod stop_pods;
 mod volumes;
 
 use std::time::Duration;
