@@ -175,3 +175,18 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     routes.context("removing the routes to other nodes")?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_waits_for_the_dns_only_if_rules_can_lead_to_it() {
+        let mut results = Results::new();
+        assert_eq!(pending(&results), [Part::Bridge, Part::ServiceRules, Part::NodeRoutes, Part::Dns]);
+        results.extend([(Part::Bridge, None), (Part::NodeRoutes, None), (Part::ServiceRules, None)]);
+        assert_eq!(pending(&results), [Part::Dns]);
+        results.insert(Part::ServiceRules, Some(Failure::error("refused", "")));
+        assert_eq!(pending(&results), []);
+    }
+}

@@ -155,6 +155,21 @@ fn in_a_network_of_its_own() {
         "ok: cluster: reports no problem",
     ]);
 
+    step("without root");
+    let copy = c.home.join("corten");
+    // Other users may not be able to enter the build directory.
+    fs::hard_link(CORTEN, &copy).or_else(|_| fs::copy(CORTEN, &copy).map(drop)).unwrap();
+    for directory in [c.home.parent().unwrap(), &c.home] {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut as_user = Command::new("setpriv");
+    as_user.args(["--reuid=65534", "--clear-groups"]).arg(copy).args(["check", "--data-dir"]).arg(&c.dir);
+    run(&mut as_user, "").ok().has(&[
+        "ok: kernel",
+        "skipped: firewall: needs root",
+        "skipped: cluster: needs root",
+    ]);
+
     step("firewalld is reloaded");
     nft(FIREWALLD);
     eventually("it is opened again", || {
