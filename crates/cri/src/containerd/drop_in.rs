@@ -128,7 +128,11 @@ impl DropIn {
         for name in keys(&RUNTIMES).into_iter().flatten() {
             let runtime = [&RUNTIMES[..], &[name]].concat();
             let kind = [&runtime[..], &["runtime_type"]].concat();
-            if value_at(&self.table, &kind).or(value_at(base, &kind)).and_then(Value::as_str).is_none() {
+            if value_at(&self.table, &kind)
+                .or(value_at(base, &kind))
+                .and_then(Value::as_str)
+                .is_none_or(str::is_empty)
+            {
                 let message =
                     format!("the runtime {name} needs a runtime_type, such as \"io.containerd.runc.v2\"");
                 return Err(self.error(&runtime, message));
@@ -235,6 +239,7 @@ mod tests {
             ("[CRI.containerd]\n\nsnapshotter = 'native'\n", "line 3: snapshotter cannot be changed here"),
             ("root = '/elsewhere'\n", "line 1: root cannot"),
             ("[CRI]\ncni = 1\n", "line 2: plugins.io.containerd.grpc.v1.cri.cni must be of type table"),
+            ("[CRI.containerd.runtimes.runc]\nruntime_type = ''\n", "line 1: the runtime runc needs"),
             ("[plugins.cri]\n", "line 1: cri is not the full name"),
             ("[plugins.io.containerd.grpc.v1.cri]\n", "line 1: io is not the full name"),
             (

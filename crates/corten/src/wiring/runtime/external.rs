@@ -75,7 +75,7 @@ pub async fn prepare(
 }
 
 /// containerd's CRI configuration; null with other runtimes. It may hold passwords.
-pub async fn configuration(client: &cri::Client) -> Result<tree::Value, cri::Error> {
+async fn configuration(client: &cri::Client) -> Result<tree::Value, cri::Error> {
     let info = client.info().await?;
     Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cri::containerd::Config;
 use cri::v1;
+use kubelet::config::CgroupDriver;
 use tokio::sync::oneshot;
 
 use crate::cluster::Directory;
@@ -60,7 +61,7 @@ async fn run(directory: &Directory, client: &cri::Client, own: Option<&Config>) 
     remove(client, &labels).await?;
     let uses_systemd = match own {
         Some(config) => config.systemd_cgroup,
-        None => uses_systemd(client).await?,
+        None => kubelet::runtime_cgroup_driver(client).await? == Some(CgroupDriver::Systemd),
     };
     let namespaces = v1::NamespaceOption { network: v1::NamespaceMode::Node.into(), ..Default::default() };
     let owner = (kubelet::pod::labels::OWNER.to_owned(), directory.kubelet().to_string_lossy().into_owned());
@@ -96,21 +97,6 @@ async fn remove(client: &cri::Client, labels: &BTreeMap<String, String>) -> Resu
         client.remove_pod_sandbox(&sandbox.id).await?;
     }
     Ok(())
-}
-
-async fn uses_systemd(client: &cri::Client) -> Result<bool, cri::Error> {
-    match client.runtime_config().await {
-        Ok(config) => {
-            Ok(config.linux.is_some_and(|linux| linux.cgroup_driver() == v1::CgroupDriver::Systemd))
-        }
-        // containerd 1 has it in its configuration only.
-        Err(error) if error.is_unimplemented() => {
-            let config = super::external::configuration(client).await?;
-            let handler = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
-            Ok(config["containerd"]["runtimes"][handler]["options"]["SystemdCgroup"].as_bool() == Some(true))
-        }
-        Err(error) => Err(error),
-    }
 }
 
 fn problem(error: &cri::Error, own: Option<&Config>) -> Problem {
