@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zbus::{Connection, OwnedObjectPath, Variant};
+use zbus::{Connection, OwnedObjectPath, Variant, fdo};
 
 use crate::Result;
 use crate::bus::{self, request};
@@ -110,7 +110,7 @@ impl Manager {
             .await
             {
                 Ok(_) => tokio::time::sleep(pause).await,
-                Err(zbus::Error::MethodError(name, ..)) if name.as_str().contains(".Unknown") => {
+                Err(zbus::Error::FDO(error)) if matches!(*error, fdo::Error::UnknownObject(_)) => {
                     return Ok(());
                 }
                 Err(error) => return Err(error),

@@ -18,6 +18,8 @@ const DRIVERS: [CgroupDriver; 2] = [CgroupDriver::Cgroupfs, CgroupDriver::System
 const DRIVER_SUBJECT: &str = "cgroup driver";
 /// How long killed processes may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A silent runtime does not delay the start: the kubelet asks it again.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(2);
 /// At a shutdown ordinary pods have 60 s and critical ones 30 s. It waits only while pods run.
 const SHUTDOWN_PERIOD: Duration = Duration::from_secs(90);
 const CRITICAL_SHUTDOWN_PERIOD: Duration = Duration::from_secs(30);
@@ -106,7 +108,8 @@ pub async fn configure(config: &mut kubelet::Config, settings: &Settings) -> Res
     config.cgroup_root = cgroup_root(settings);
     config.cgroup_driver = driver(settings);
     if let Some(endpoint) = &settings.container_runtime_endpoint
-        && let Ok(Some(driver)) = kubelet::runtime_cgroup_driver(&cri::Client::lazy(endpoint)?).await
+        && let runtime = cri::Client::lazy(endpoint)?.with_timeout(RUNTIME_TIMEOUT)
+        && let Ok(Some(driver)) = kubelet::runtime_cgroup_driver(&runtime).await
     {
         config.cgroup_driver = driver;
     }
