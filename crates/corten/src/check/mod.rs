@@ -16,6 +16,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems, Severity};
 use crate::cluster::{Directory, routing};
 use crate::commands::process;
+use crate::wiring;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,6 +145,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         let routes = routing::table();
         [
             kernel::examine(),
+            Finding::problems_or_ok(wiring::cgroups::problems(), "cgroups", "all controllers are there"),
             disk::examine(target.directory),
             network::examine(target, &routes),
             vec![name_servers::examine(target.settings)],
@@ -151,7 +153,12 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         .concat()
     };
     let (programs, clock, files) = tokio::join!(programs::examine(target), clock::examine(target), files);
-    [programs, files, vec![clock]].concat()
+    // A start finds these by itself, and reports them.
+    let runtime = (!target.is_quick).then(|| {
+        let problems = wiring::runtime::problems(target.directory, target.settings);
+        Finding::problems_or_ok(problems, "container runtime", "its configuration is usable")
+    });
+    [programs, files, runtime.unwrap_or_default(), vec![clock]].concat()
 }
 
 /// On a thread of its own, because the caller's may be a runtime's.

@@ -25,9 +25,8 @@ pub async fn examine(target: Target<'_>) -> Vec<Finding> {
     let (directory, root) = (target.directory, target.directory.root.display());
     let settings = match (target.settings, target.state) {
         (_, ClusterState::Unknown) => return vec![Finding::skipped("cluster", NEEDS_ROOT)],
-        (None, _) => return vec![Finding::skipped("cluster", format!("there is none in {root} yet"))],
-        (Some(_), ClusterState::Stopped) => {
-            return vec![Finding::skipped("cluster", format!("the one in {root} is stopped"))];
+        (None, _) | (_, ClusterState::Stopped) => {
+            return vec![Finding::skipped("cluster", format!("none runs in {root}"))];
         }
         (Some(settings), ClusterState::Running) => settings,
     };

@@ -133,7 +133,7 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_node_port_range: Option<String>,
-    /// The file mode of the administrator's kubeconfig, in octal [default: 600]
+    /// The file mode of the administrator's kubeconfig, in octal [default: 600; 640 with a group]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_kubeconfig_mode: Option<String>,

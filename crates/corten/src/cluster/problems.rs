@@ -110,6 +110,15 @@ impl Problems {
         all.sort();
         all
     }
+
+    /// These and the `examined` ones, which are newer where both have a subject.
+    pub fn list_with(&self, mut examined: Vec<Problem>) -> Vec<Problem> {
+        let mut all = self.list();
+        all.retain(|old| !examined.iter().any(|new| new.subject == old.subject));
+        all.append(&mut examined);
+        all.sort();
+        all
+    }
 }
 
 #[cfg(test)]

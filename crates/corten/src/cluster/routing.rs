@@ -66,16 +66,6 @@ pub fn of_other_cluster<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route])
         .find(|route| route.interface.starts_with(own.all_bridges.trim_end_matches('*')))
 }
 
-/// What to tell the user about [`of_other_cluster`].
-pub fn clash(ranges: Ranges, own: &Names, routes: &[Route]) -> Option<String> {
-    let Route { range, interface, .. } = of_other_cluster(ranges, own, routes)?;
-    Some(format!(
-        "another cluster on this machine uses {range} too (on its bridge {interface}), so pods and Services may not \
-         be reached: end one of the two with corten down, or make one anew with another --cluster-cidr and \
-         --service-cluster-ip-range"
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,9 +98,7 @@ mod tests {
         ] {
             let route =
                 Route { range: range.parse().unwrap(), interface: interface.to_owned(), has_gateway: false };
-            let told = clash(ranges, &own, &[route]);
-            assert_eq!(told.is_some(), expect, "{range} {interface}");
-            assert!(told.is_none_or(|told| told.contains(range)));
+            assert_eq!(of_other_cluster(ranges, &own, &[route]).is_some(), expect, "{range} {interface}");
         }
     }
 }

@@ -55,7 +55,12 @@ pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> 
     // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
     let id =
         if crate::wiring::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
-    Ok(Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings })
+    let settings = Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings };
+    // Here, so that a setting that cannot work is never remembered.
+    crate::wiring::args::validate(directory, &settings)?;
+    crate::wiring::cgroups::validate(&settings)?;
+    crate::wiring::runtime::validate(directory, &settings)?;
+    Ok(settings)
 }
 
 /// The keys that the configuration file had at the last start, and that nothing sets now.

@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde::Serialize;
 
-use super::Which;
+use super::config::NextStart;
+use super::{Output, Which, process};
 use crate::check::{self, Finding};
 use crate::cluster::problems::{Problem, Severity};
 
@@ -14,15 +15,8 @@ use crate::cluster::problems::{Problem, Severity};
 pub struct Flags {
     #[command(flatten)]
     which: Which,
-    /// The output format
-    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
-    output: Format,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum Format {
-    Text,
-    Json,
+    #[command(flatten)]
+    output: Output,
 }
 
 #[derive(Serialize)]
@@ -58,19 +52,32 @@ fn entry(finding: &Finding) -> Entry<'_> {
 /// Exit code 1 if there is an error; warnings do not count.
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
-    let settings = directory.settings();
-    let mut findings = check::everything(&directory, settings.as_ref().ok().and_then(Option::as_ref));
-    findings.extend(settings.err().map(|error| unreadable_settings(&error)));
+    let (kept, next) = (directory.settings(), NextStart::of(&flags.which, Vec::new()));
+    let is_stopped = matches!(process::running(&directory.pid_file()), Ok(None));
+    let next_settings = next.as_ref().ok().map(|next| &next.settings).filter(|_| is_stopped);
+    let mut findings =
+        check::everything(&directory, next_settings.or(kept.as_ref().ok().and_then(Option::as_ref)));
+    findings.extend(match (kept, next) {
+        (Err(error), _) => Some(unusable(
+            "data directory",
+            &error,
+            "restore cluster.json from a backup, or choose another --data-dir",
+        )),
+        (_, Err(error)) => {
+            Some(unusable("configuration", &error, "correct it; the next start fails until then"))
+        }
+        _ => None,
+    });
     // What needs attention is last, where a terminal shows it.
     findings.sort_by_key(|finding| (finding.problem().is_some(), finding.is_error()));
     let errors = findings.iter().filter(|finding| finding.is_error()).count();
     let warnings = findings.iter().filter_map(Finding::problem).count() - errors;
-    match flags.output {
-        Format::Json => {
+    match flags.output.is_json() {
+        true => {
             let report = Report { errors, warnings, findings: findings.iter().map(entry).collect() };
             println!("{}", serde_json::to_string_pretty(&report)?);
         }
-        Format::Text => {
+        false => {
             findings.iter().for_each(|finding| println!("{finding}"));
             let count =
                 |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
@@ -80,14 +87,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(if errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn unreadable_settings(error: &anyhow::Error) -> Finding {
-    let (subject, message) = ("data directory".to_owned(), format!("{error:#}"));
+fn unusable(subject: &str, error: &anyhow::Error, remedy: &str) -> Finding {
+    let (subject, message) = (subject.to_owned(), format!("{error:#}"));
     match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
         Some(std::io::ErrorKind::PermissionDenied) => Finding::Skipped { subject, reason: message },
-        _ => Finding::Problem(Problem::error(
-            subject,
-            message,
-            "restore cluster.json from a backup, or choose another --data-dir",
-        )),
+        _ => Finding::Problem(Problem::error(subject, message, remedy)),
     }
 }

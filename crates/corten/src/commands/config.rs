@@ -40,22 +40,38 @@ struct Row {
     source: String,
 }
 
-pub fn run(Command::Show(own): Command) -> Result<ExitCode> {
-    let directory = own.which.directory()?;
-    let mut words: Vec<String> = own.config.iter().map(|file| format!("--config={file}")).collect();
-    words.extend(own.flags);
-    let service = Service::of(&directory).filter(|_| words.is_empty());
-    match &service {
-        Some(service) => words.clone_from(&service.arguments),
-        None => words.extend(own.which.data_dir.iter().map(|root| format!("--data-dir={}", root.display()))),
+/// What the next start would use.
+pub struct NextStart {
+    pub flags: up::Flags,
+    pub settings: Settings,
+    /// The service whose flags these are.
+    pub service: Option<Service>,
+}
+
+impl NextStart {
+    /// With these flags of `up`; without any, with those of the installed service. Changes nothing.
+    ///
+    /// # Errors
+    /// What that start would refuse.
+    pub fn of(which: &Which, mut words: Vec<String>) -> Result<NextStart> {
+        let service = Service::of(&which.directory()?).filter(|_| words.is_empty());
+        match &service {
+            Some(service) => words.clone_from(&service.arguments),
+            None => words.extend(which.data_dir.iter().map(|root| format!("--data-dir={}", root.display()))),
+        }
+        let flags = up::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
+        let directory = flags.which.directory()?;
+        let settings = settings::wanted(&directory, directory.settings()?.as_ref(), &flags)?;
+        Ok(NextStart { flags, settings, service })
     }
-    let flags = up::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
+}
+
+pub fn run(Command::Show(own): Command) -> Result<ExitCode> {
+    let words = own.config.iter().map(|file| format!("--config={file}")).chain(own.flags).collect();
+    let NextStart { flags, settings, service } = NextStart::of(&own.which, words)?;
     let directory = flags.which.directory()?;
-    let kept = directory.settings()?;
-    // Refuses what a start would refuse.
-    let wanted = settings::wanted(&directory, kept.as_ref(), &flags)?;
     let flag = if service.is_some() { "flag of the service" } else { "flag" };
-    let mut rows = rows(&flags.sources, kept.is_some(), &wanted, flag);
+    let mut rows = rows(&flags.sources, directory.settings_path().exists(), &settings, flag);
     if let Some(row) = rows.iter_mut().find(|row| row.key == "data-dir") {
         row.values = vec![directory.root.display().to_string()];
     }

@@ -1,7 +1,6 @@
 //! `corten stop` and `corten restart`: the cluster's process, through its service manager if it has one. Containers
 //! keep running.
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,9 +9,10 @@ use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::config::NextStart;
 use super::{Which, detach, process, require_root, up};
+use crate::cluster::Directory;
 use crate::cluster::run_record::{Outcome, RunRecord};
-use crate::cluster::{Directory, settings};
 use crate::service::{Service, units};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +41,8 @@ pub fn stop(flags: Flags) -> Result<ExitCode> {
 
 pub fn restart(flags: Flags) -> Result<ExitCode> {
     require_root("corten restart")?;
-    let directory = flags.which.or_service()?.directory()?;
+    let which = flags.which.or_service()?;
+    let directory = which.directory()?;
     let service = Service::of(&directory);
     if service.is_none()
         && let Some(unit) = process::running(&directory.pid_file())?.and_then(units::supervising)
@@ -50,20 +51,19 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
         println!("restarted {unit}");
         return Ok(ExitCode::SUCCESS);
     }
-    let kept = directory.settings()?;
-    let words: Vec<OsString> = match &service {
-        Some(service) => service.arguments.iter().map(OsString::from).collect(),
-        None if kept.is_none() => bail!("no cluster in {}: corten up creates one", directory.root.display()),
-        None => vec!["--data-dir".into(), directory.root.clone().into()],
-    };
+    if service.is_none() && !directory.settings_path().exists() {
+        bail!("no cluster in {}: corten up creates one", directory.root.display());
+    }
     // A mistake in the configuration must not take a running cluster down.
-    let check =
-        || up::check_machine(&settings::wanted(&directory, kept.as_ref(), &up::Flags::parse(&words)?)?);
+    let check = || up::check_machine(&NextStart::of(&which, Vec::new())?.settings);
     check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
     stop_process(&directory)?;
     match service {
         Some(service) => start_service(&service, &directory)?,
-        None => detach::run(&directory, std::iter::once("up".into()).chain(words))?,
+        None => detach::run(
+            &directory,
+            ["up".into(), "--data-dir".into(), directory.root.clone().into()].into_iter(),
+        )?,
     }
     Ok(ExitCode::SUCCESS)
 }

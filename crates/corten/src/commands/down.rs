@@ -98,6 +98,9 @@ fn purge(directory: &Directory) -> Result<()> {
         bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
+    // What is stored elsewhere first: the data directory says what that is.
+    wiring::volumes::purge(directory)?;
+    wiring::pod_logs::purge(directory)?;
     // Only an empty one goes.
     let _ = std::fs::remove_dir(directory.manifests());
     for file in remove_all_but_the_last(directory)? {

@@ -4,7 +4,7 @@ pub mod arguments;
 pub mod check;
 pub mod config;
 pub mod control;
-mod detach;
+pub mod detach;
 pub mod down;
 pub mod etcdctl;
 pub mod etcdutl;

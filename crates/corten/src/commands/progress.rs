@@ -28,6 +28,7 @@ pub fn is_last_line(line: &str) -> bool {
 
 pub struct Progress {
     begin: Instant,
+    pub started: jiff::Timestamp,
     /// How long to wait for the node to be Ready; `None` where the user sees why it is not, and can stop it.
     pub ready_within: Option<Duration>,
     directory: Directory,
@@ -39,7 +40,13 @@ impl Progress {
     pub fn new(directory: &Directory, log: Log, ready_within: Option<Duration>) -> Progress {
         let record = RunRecord::new(log);
         record.write(directory);
-        Progress { begin: Instant::now(), ready_within, directory: directory.clone(), record: record.into() }
+        Progress {
+            begin: Instant::now(),
+            started: jiff::Timestamp::now(),
+            ready_within,
+            directory: directory.clone(),
+            record: record.into(),
+        }
     }
 
     /// Waits for something that may take long or never happen, saying what it is and, in the words of `why`, what
@@ -80,9 +87,13 @@ impl Progress {
     pub fn finish(&self, problems: &[Problem], usage: &str) {
         let last = last_line(problems, self.begin.elapsed(), usage);
         notify::status(&last);
-        let lines: Vec<String> = problems.iter().map(Problem::to_string).chain([last]).collect();
-        self.print(&lines, Outcome::Started);
+        self.list(problems);
+        self.print(&[last], Outcome::Started);
         notify::ready();
+    }
+
+    pub fn list(&self, problems: &[Problem]) {
+        self.print(&problems.iter().map(Problem::to_string).collect::<Vec<_>>(), Outcome::Starting);
     }
 
     pub fn fail(&self, error: &anyhow::Error) {

@@ -126,7 +126,7 @@ fn observe(directory: &Directory) -> Result<Status> {
         Log::Journal(unit) => format!("journalctl -u {unit}"),
         Log::StandardError => "the process's standard error".to_owned(),
     });
-    status.problems = Problems::of(directory).list();
+    status.problems = Problems::of(directory).list_with(crate::check::host(directory, Some(&settings)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asked = runtime.block_on(async {
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, ask(directory, &settings, &mut status)).await;

@@ -15,10 +15,10 @@ use super::{detach, process};
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::Problems;
 use crate::cluster::run_record::Log;
-use crate::cluster::{Directory, address, preflight, reserve, routing, settings};
+use crate::cluster::{Directory, address, preflight, reserve, settings};
 use crate::service::{Manager, notify, units};
 use crate::text::shell_quote;
-use crate::{logging, wiring};
+use crate::{check, logging, wiring};
 
 /// A cluster that cannot become Ready does not keep the starts of others waiting for longer.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -82,11 +82,6 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         progress.say(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }
     check_machine(&settings)?;
-    if let Some(clash) =
-        routing::clash(settings.ranges, &network::cni::names(&directory.root), &routing::table().routes)
-    {
-        progress.say(&clash);
-    }
     let address = settings.advertise_address;
     if address::is_missing(&settings) {
         progress.say(&format!(
@@ -103,11 +98,18 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             tokio::time::sleep(BOOT_TIMEOUT).await;
             notify::ready();
         });
-        let cluster = wiring::cluster::start(directory, &settings, flags.moved, progress, &shutdown).await?;
+        let host = {
+            let (directory, settings) = (directory.clone(), settings.clone());
+            tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
+        };
+        let cluster = wiring::cluster::start(directory, &settings, flags.moved, progress, &shutdown).await;
+        let host = host.await.unwrap_or_default();
+        // One of them may be why it has failed.
+        let cluster = cluster.inspect_err(|_| progress.list(&host))?;
         boot.abort();
         drop(turn);
         if !shutdown.is_cancelled() {
-            progress.finish(&Problems::of(directory).list(), &usage(directory, &settings));
+            progress.finish(&Problems::of(directory).list_with(host), &usage(directory, &settings));
         }
         let moving = shutdown.run_until_cancelled(async {
             let _stop = shutdown.drop_guard_ref();
@@ -124,10 +126,12 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         }
     });
     notify::stopping();
-    // Without logind, nothing has stopped the pods before.
-    let pods_stop = units::machine_is_stopping();
     runtime.shutdown_timeout(Duration::from_secs(2));
-    if !pods_stop {
+    if units::machine_is_stopping() {
+        // Without logind, or if it was not asked, nothing has stopped them yet.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(wiring::teardown::stop_pods(directory, &settings, None))?;
+    } else {
         let which = directory.as_flag();
         let _ =
             writeln!(std::io::stdout(), "stopped; containers keep running (corten down{which} stops them)");

@@ -126,6 +126,9 @@ pub struct Flags {
     /// [default: /]
     #[arg(long, value_name = "GROUP")]
     cgroup_root: Option<String>,
+    /// The cgroup driver, if the container runtime does not name its own: cgroupfs or systemd [default: cgroupfs]
+    #[arg(long, value_name = "DRIVER")]
+    cgroup_driver: Option<kubelet::config::CgroupDriver>,
     /// Manifests of static pods
     #[arg(long, value_name = "D")]
     pod_manifest_path: Option<PathBuf>,
@@ -319,6 +322,7 @@ fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Co
     config.cluster_domain = flags.cluster_domain.unwrap_or(config.cluster_domain);
     config.resolver_config = flags.resolv_conf.unwrap_or(config.resolver_config);
     config.max_pods = flags.max_pods.unwrap_or(config.max_pods);
+    config.cgroup_driver = flags.cgroup_driver.unwrap_or(config.cgroup_driver);
     config.cgroup_root = flags.cgroup_root.unwrap_or(config.cgroup_root);
     config.static_pod_path = flags.pod_manifest_path.or(config.static_pod_path);
     let logs = &mut config.log_rotation;

@@ -22,8 +22,6 @@ use super::{duration, kubelet_reserved, read, tls_names};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
     pub rotate_certificates: bool,
-    /// Control groups through systemd.
-    pub systemd: bool,
     pub protect_kernel_defaults: bool,
     pub fail_swap_on: bool,
     pub oom_score_adj: Option<i32>,
@@ -363,7 +361,6 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     )?;
     Ok(Asked {
         rotate_certificates: file.rotate_certificates.unwrap_or(false),
-        systemd: config.cgroup_driver == CgroupDriver::Systemd,
         protect_kernel_defaults: file.protect_kernel_defaults.unwrap_or(false),
         fail_swap_on: file.fail_swap_on.unwrap_or(false),
         oom_score_adj: file.oom_score_adj,
@@ -554,7 +551,7 @@ volumeStatsAggPeriod: 0s
     fn what_kubeadm_writes() {
         let mut config = Config::new("n");
         let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();
-        assert_eq!(asked, Asked { rotate_certificates: true, systemd: true, ..Asked::default() });
+        assert_eq!(asked, Asked { rotate_certificates: true, ..Asked::default() });
         let fresh = Config::new("n");
         // What is empty or zero is the default.
         assert_eq!(config.container_runtime_endpoint, fresh.container_runtime_endpoint);
@@ -620,7 +617,7 @@ volumeStatsAggPeriod: 0s
         assert!(asked("protectKernelDefaults: true").protect_kernel_defaults);
         assert!(asked("failSwapOn: true").fail_swap_on);
         assert_eq!(asked("oomScoreAdj: -450").oom_score_adj, Some(-450));
-        let both = Asked { rotate_certificates: true, systemd: true, ..Asked::default() };
+        let both = Asked { rotate_certificates: true, ..Asked::default() };
         assert_eq!(asked("rotateCertificates: true\ncgroupDriver: systemd"), both);
         assert!(apply("kind: Pod\napiVersion: v1\n", Path::new(""), &mut config).is_err());
     }

@@ -51,7 +51,7 @@ pub fn systemd_unit(program: &str, data_dir: &str, arguments: &[String]) -> Resu
 Description=Corten Kubernetes
 Documentation=man:corten(1)
 Wants=network-online.target
-After=network-online.target firewalld.service containerd.service crio.service
+After=network-online.target dbus.service systemd-logind.service firewalld.service containerd.service crio.service
 RequiresMountsFor={data_dir}
 StartLimitIntervalSec=0
 

@@ -39,7 +39,7 @@ fn logind_drop_in(settings: &Settings) -> PathBuf {
 }
 
 fn requested_driver(settings: &Settings) -> Option<CgroupDriver> {
-    settings.node.cgroup_driver.map(|driver| match driver {
+    super::args::cgroup_driver(settings).map(|driver| match driver {
         options::CgroupDriver::Cgroupfs => CgroupDriver::Cgroupfs,
         options::CgroupDriver::Systemd => CgroupDriver::Systemd,
     })
@@ -90,7 +90,6 @@ pub fn validate(settings: &Settings) -> Result<()> {
 
 /// Makes the machine's cgroups usable. Must be called before containerd starts.
 pub fn prepare(settings: &Settings) -> Result<()> {
-    validate(settings)?;
     let cgroups = Cgroups::discover()?;
     cgroups
         .evacuate_namespace_root()

@@ -8,6 +8,7 @@ use api::core::v1::{Node, NodeCondition};
 use apiserver::authentication::request_header;
 use client::{Client, Informer, ListParams, SharedInformers};
 use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
+use jiff::Timestamp;
 use kinds::jwt::SigningKey;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
@@ -47,6 +48,7 @@ pub async fn start(
     progress: &Progress,
     shutdown: &CancellationToken,
 ) -> Result<Cluster> {
+    super::cgroups::prepare(settings)?;
     let parts = TaskTracker::new();
     let started = match &settings.server {
         None => begin(directory, settings, moved, progress, &parts, shutdown).await,
@@ -212,7 +214,10 @@ async fn start_node(
             .await?;
         pod_logs::prepare(directory, parts);
         let node = node::start(directory, settings, clients, runtime, world, parts);
-        let log = || format!("its log is {}", directory.containerd().join("containerd.log").display());
+        let log = || match &settings.container_runtime_endpoint {
+            Some(endpoint) => format!("see the log of the runtime at {endpoint}"),
+            None => format!("its log is {}", directory.containerd().join("containerd.log").display()),
+        };
         progress.patiently("the container runtime and its images", log, None, node).await?
     };
     tokio::select! {
@@ -236,7 +241,9 @@ impl Cluster {
         let shutdown = &parts.shutdown;
         let node = async {
             node_ready(client.clone(), &settings.node_name, world, progress, shutdown).await?;
-            node_metadata::reconcile(directory, settings, client, parts).await
+            node_metadata::reconcile(directory, settings, client, parts).await?;
+            network::settled(directory).await;
+            Ok(())
         };
         let ready = tokio::select! {
             biased;
@@ -388,10 +395,12 @@ async fn node_ready(
     let nodes: Informer<Node> = Informer::new(client, "", own, world.entropy.clone());
     // `None` once it is ready, else why not.
     let (told, ready) = tokio::sync::watch::channel(Some("the kubelet has not reported yet".to_owned()));
+    let (clock, started) = (world.clock.clone(), progress.started);
     nodes.add_handler(move |event| {
         let status = event.object().status.as_ref();
         let conditions = status.and_then(|status| status.conditions.as_ref());
         if let Some(condition) = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready")
+            && is_of_this_start(condition, started, clock.now())
         {
             let why = condition.message.clone().unwrap_or_default();
             told.send_replace((condition.status != "True").then_some(why));
@@ -416,10 +425,33 @@ async fn node_ready(
     waited
 }
 
+/// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut. Heartbeats have
+/// whole seconds, and the clock may be set back during a boot.
+fn is_of_this_start(condition: &NodeCondition, started: Timestamp, now: Timestamp) -> bool {
+    let since = if now < started { now.as_second() - 10 } else { started.as_second() };
+    condition.last_heartbeat_time.as_ref().is_some_and(|time| time.0.as_second() >= since)
+}
+
 /// What keeps a node from taking new pods though it is Ready: `DiskPressure (kubelet has disk pressure)`.
 pub fn pressures(node: &Node) -> Vec<String> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let pressing = conditions.filter(|c| c.type_.ends_with("Pressure") && c.status == "True");
     let text = |c: &NodeCondition| format!("{} ({})", c.type_, c.message.as_deref().unwrap_or_default());
     pressing.map(|c| format!("{}: it takes no new pods", text(c))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ready_condition_of_an_earlier_run_does_not_count() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        for (heartbeat, now, expect) in [(99, 101, false), (100, 100, true), (105, 500, true), (49, 50, true)]
+        {
+            let last_heartbeat_time = Some(api::meta::v1::Time(at(heartbeat)));
+            let condition = NodeCondition { last_heartbeat_time, ..NodeCondition::default() };
+            assert_eq!(is_of_this_start(&condition, at(100), at(now)), expect, "{heartbeat} at {now}");
+        }
+    }
 }

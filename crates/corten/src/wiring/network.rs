@@ -17,7 +17,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::ranges::{Range, Ranges};
-use crate::components::{kube_proxy_checks, kube_proxy_pages};
+use crate::components::kube_proxy_checks;
 
 pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -83,16 +83,14 @@ pub async fn start(
 ) -> Result<()> {
     let informers = SharedInformers::new(client.clone(), world.entropy.clone());
     let status = status(directory);
-    let proxy = proxy::Proxy::build(proxy_config(directory, settings), &informers, world.entropy.clone())
+    let setup = super::args::proxy(directory, settings, proxy_config(directory, settings)).await?;
+    let proxy = proxy::Proxy::build(setup.config.clone(), &informers, world.entropy.clone())
         .with_status(status.clone());
     let services = proxy.handle();
     // Otherwise these ports are left to the proxy that takes its place.
     if settings.is_enabled(Feature::KubeProxy) {
         kube_proxy_checks::start(proxy.handle(), client.clone(), &settings.node_name, world, &parts.shutdown);
-        // Nobody has asked for a port to the outside, and there is no flag to shut it.
-        let ports = [kube_proxy_pages::HEALTH, kube_proxy_pages::METRICS]
-            .map(|at| std::net::SocketAddr::from(([127, 0, 0, 1], at.port())));
-        kube_proxy_pages::start_where_free(ports, proxy.handle(), world.clock.clone(), &parts.shutdown).await;
+        super::args::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, &parts.shutdown).await;
     }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
     let routes =

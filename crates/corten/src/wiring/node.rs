@@ -106,7 +106,7 @@ pub async fn start(
     world: &World,
     parts: &Parts,
 ) -> Result<()> {
-    let endpoint = runtime.endpoint(directory);
+    let endpoint = runtime.endpoint();
     // Before the kubelet: after a reboot it starts pods at once.
     runtime::import_images(directory, settings, &runtime).await?;
     let mut config = super::kubelet::config(directory, settings, &endpoint)?;

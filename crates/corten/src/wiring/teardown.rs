@@ -72,30 +72,6 @@ pub async fn stop_pods(
     Ok(())
 }
 
-/// Removes the cluster's logs from `/var/log/pods` and `/var/log/containers`, which other kubelets may use too. To be
-/// called while `D/kubelet` still says which pods are the cluster's.
-pub fn remove_pod_logs(directory: &Directory) -> Result<()> {
-    if directory.is_default() { remove_logs(&pod_uids(directory), Path::new("/var/log")) } else { Ok(()) }
-}
-
-fn remove_logs(uids: &BTreeSet<String>, logs: &Path) -> Result<()> {
-    let pods = logs.join("pods");
-    // `pods/NAMESPACE_NAME_UID/CONTAINER/N.log`
-    let is_own = |path: &Path| {
-        let pod =
-            path.strip_prefix(&pods).ok().and_then(|rest| rest.iter().next()?.to_str()?.rsplit_once('_'));
-        pod.is_some_and(|(_, uid)| uids.contains(uid))
-    };
-    for link in entries(&logs.join("containers")).filter(|link| link.read_link().is_ok_and(|to| is_own(&to)))
-    {
-        fs::remove_file(&link).with_context(|| format!("removing {}", link.display()))?;
-    }
-    for pod in entries(&pods).filter(|pod| is_own(pod)) {
-        fs::remove_dir_all(&pod).with_context(|| format!("removing {}", pod.display()))?;
-    }
-    Ok(())
-}
-
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
 }
@@ -256,23 +232,6 @@ mod tests {
         check("grep containerd-shim-runc-v2 -address /d/c.sock", false);
         check("/usr/bin/containerd-shim-runc-v2 -address", false);
         check("", false);
-    }
-
-    #[test]
-    fn only_the_clusters_own_logs_are_removed() {
-        let temporary = tempfile::tempdir().unwrap();
-        let logs = temporary.path();
-        fs::create_dir(logs.join("containers")).unwrap();
-        for uid in ["own", "other"] {
-            let container = logs.join(format!("pods/default_web_{uid}/c"));
-            fs::create_dir_all(&container).unwrap();
-            std::os::unix::fs::symlink(container.join("0.log"), logs.join(format!("containers/{uid}.log")))
-                .unwrap();
-        }
-        remove_logs(&["own".to_owned()].into(), logs).unwrap();
-        let left: Vec<PathBuf> =
-            entries(&logs.join("pods")).chain(entries(&logs.join("containers"))).collect();
-        assert_eq!(left, [logs.join("pods/default_web_other"), logs.join("containers/other.log")]);
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Arguments {
         flags.common.absent.note();
         flags.other.note();
         flags.tls.sni_files().try_for_each(|file| require_absolute("tls-sni-cert-key", file))?;
-        if last_value(arguments, "audit-log-path") == Some("-") && crate::commands::up::is_detached() {
+        if last_value(arguments, "audit-log-path") == Some("-") && crate::commands::detach::is_detached() {
             warn("--audit-log-path=- loses the events: with --detach there is no standard output");
         }
         // The tokens of running pods stay valid when another issuer takes over.

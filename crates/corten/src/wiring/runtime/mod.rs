@@ -39,7 +39,7 @@ struct OwnContainerd {
 }
 
 impl Runtime {
-    pub fn endpoint(&self, _directory: &Directory) -> String {
+    pub fn endpoint(&self) -> String {
         format!("unix://{}", self.client.path().display())
     }
 }
