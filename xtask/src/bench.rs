@@ -1,5 +1,5 @@
 //! `cargo xtask bench`: what starts, requests, watches and pods cost, beside the goals. Prints numbers and
-//! asserts none. `docs/PERFORMANCE.md` records a run.
+//! asserts none. `docs/performance.md` has the current figures.
 
 pub mod bed;
 mod cluster;

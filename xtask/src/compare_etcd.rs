@@ -23,7 +23,7 @@ use script::{Step, read};
 const USAGE: &str = "cargo xtask compare-etcd [--part clients|servers] [--api 2|3] [--etcd FILE] [--etcdctl FILE] \
                      [--corten FILE]";
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What may differ, by how the command ends, and why; `docs/ETCD.md` has all of it.
+/// What may differ, by how the command ends, and why; `docs/compatibility/etcd.md` has all of it.
 type Known = &'static [(&'static str, &'static str)];
 /// Between servers.
 const KNOWN: Known = &[

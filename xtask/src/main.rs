@@ -30,7 +30,7 @@ cargo xtask dist [--counted]                       the program as it is given ou
 cargo xtask bench [--no-build] [--dist] [MEASURE...] what starts, requests, watches and pods cost
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    the same of our etcd, beside upstream's
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
-cargo xtask conformance REPORT.xml...            docs/CONFORMANCE.md from upstream's e2e.test
+cargo xtask conformance REPORT.xml...            docs/conformance.tsv from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  etcdctl's commands by upstream's client and ours, or over both servers
 cargo xtask swap --upstream D --etcd FILE ...      one part of upstream's control plane replaced by ours
 cargo xtask simulate [--seeds N] [--seed SEED]     the control plane in one thread, with faults, by seeds

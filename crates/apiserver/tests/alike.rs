@@ -1,4 +1,4 @@
-//! Small things by which a client could tell this server from upstream's (docs/ORACLE.md).
+//! Small things by which a client could tell this server from upstream's (docs/compatibility/api-server.md).
 
 use tree::{Value, json};
 

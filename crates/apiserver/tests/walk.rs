@@ -1,7 +1,7 @@
 //! Authorization is closed by default: every resource, subresource and verb, asked by an outsider, by somebody
 //! without a role, as each role of the beginning, and as a node. What each may do stands in `walk.txt` and
 //! `walk_roles.txt`; with `BLESS=1` the tests write them. Upstream's server has given the same answers
-//! (`docs/ORACLE.md`), so a line that changes needs a reason.
+//! (`docs/dev/testing.md`), so a line that changes needs a reason.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

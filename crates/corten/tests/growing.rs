@@ -1,5 +1,5 @@
 //! A cluster outgrows its machine: the store that `corten up` has written becomes the first of three members, as
-//! docs/ETCD.md describes it, and the other two go on without it.
+//! docs/datastore.md describes it, and the other two go on without it.
 
 use std::net::TcpListener;
 use std::path::Path;

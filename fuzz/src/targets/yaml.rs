@@ -12,7 +12,7 @@ pub fn run(bytes: &[u8]) {
         return;
     }
     let text = yaml::to_string(&value);
-    // Line ends to YAML 1.1, by which it is written, and characters like others to the parser: docs/ORACLE.md.
+    // Line ends to YAML 1.1, by which it is written, and characters like others to the parser: docs/compatibility/api-server.md.
     if text.contains(['\u{2028}', '\u{2029}']) {
         return;
     }

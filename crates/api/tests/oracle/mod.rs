@@ -1,4 +1,4 @@
-//! What upstream's own program made of objects that nobody would write: `docs/ORACLE.md` says how it was asked.
+//! What upstream's own program made of objects that nobody would write: `docs/dev/testing.md` says how it was asked.
 
 use apimachinery::codec::protobuf::{self, Head, envelope};
 use apimachinery::codec::{json, yaml};

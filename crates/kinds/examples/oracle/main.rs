@@ -1,5 +1,5 @@
 //! Made-up objects of every kind, for upstream's own libraries to say what they make of them, and the comparison
-//! of that with what we make of them. [docs/ORACLE.md](../../../../docs/ORACLE.md) says how to go about it.
+//! of that with what we make of them. [docs/dev/testing.md](../../../../docs/dev/testing.md) says how to go about it.
 //!
 //! ```text
 //! oracle write SEED COUNT [SUBJECT...] > cases.jsonl

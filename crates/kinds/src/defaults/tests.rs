@@ -248,7 +248,7 @@ fn empty_texts() {
     }
 }
 
-/// What upstream's own program puts into objects that nobody would write: `docs/ORACLE.md` says how it was asked.
+/// What upstream's own program puts into objects that nobody would write: `docs/dev/testing.md` says how it was asked.
 #[test]
 fn upstreams_own_program_agrees() {
     use apimachinery::codec::json;

@@ -1,4 +1,4 @@
-//! Upstream's decisions, recorded (docs/ORACLE.md says how), against ours: which nodes fit, why others do not, what every
+//! Upstream's decisions, recorded (docs/dev/testing.md says how), against ours: which nodes fit, why others do not, what every
 //! plugin gives them, which are best, and what preemption does where none fits.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -256,7 +256,7 @@ fn best(answer: &Answer) -> String {
     best.collect::<Vec<_>>().join(" ")
 }
 
-/// Where ours is another answer on purpose (docs/ORACLE.md says why): a pod whose terms select namespaces by what they do
+/// Where ours is another answer on purpose (docs/compatibility/controllers.md says why): a pod whose terms select namespaces by what they do
 /// not have, and pods whose neighbours use claims that are not theirs.
 fn is_meant(pod: &Value, theirs: &Answer) -> bool {
     let affinity = &pod["spec"]["affinity"];

@@ -20,7 +20,7 @@ fn holds(seed: u64) {
     }
 }
 
-/// See `docs/SIMULATION.md`. They guard their mends only as long as seeds play as they did.
+/// See `docs/dev/testing.md`. They guard their mends only as long as seeds play as they did.
 #[test]
 fn seeds_that_have_broken_a_rule() {
     [61181, 61257].into_iter().for_each(holds);
