@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
 use kubelet::config::{
-    Authorization, CgroupDriver, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior, Verification,
+    Authorization, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior, Verification,
 };
 use serde::Deserialize;
 
@@ -500,7 +500,7 @@ volumeStatsAggPeriod: 0s
 
     #[test]
     fn cgroup_driver_and_swap() {
-        check("cgroupDriver: systemd", Ok(|c| c.cgroup_driver == CgroupDriver::Systemd));
+        check("cgroupDriver: systemd", Ok(|c| c.cgroup_driver == kubelet::config::CgroupDriver::Systemd));
         check(
             "memorySwap: {swapBehavior: LimitedSwap}",
             Ok(|c| c.swap_behavior == SwapBehavior::LimitedSwap),
