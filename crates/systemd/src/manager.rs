@@ -123,3 +123,83 @@ impl Manager {
 fn properties(limits: &[SliceLimit]) -> Properties {
     limits.iter().map(|(name, value)| (*name, Variant::from(*value))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Stdio;
+
+    use futures::StreamExt as _;
+    use tokio::io::AsyncReadExt as _;
+    use zbus::{MessageStream, ObjectPath};
+
+    use super::*;
+
+    /// Replies as a systemd that has the unit `old.slice`, and finishes each job at once.
+    async fn serve(connection: &Connection, mut calls: MessageStream, seen: &mut Vec<String>) {
+        while let Some(Ok(call)) = calls.next().await {
+            if call.message_type() != zbus::message::Type::MethodCall {
+                continue;
+            }
+            let (header, body) = (call.header(), call.body());
+            let method = header.member().unwrap().as_str();
+            let unit: &str = body.deserialize_ignore_signature().unwrap();
+            let error = match (method, unit) {
+                ("Get", _) => Some("org.freedesktop.DBus.Error.UnknownObject"),
+                ("StartTransientUnit", "old.slice") => Some("org.freedesktop.systemd1.UnitExists"),
+                ("StopUnit", "none.slice") => Some("org.freedesktop.systemd1.NoSuchUnit"),
+                (_, "bad") => Some("org.freedesktop.DBus.Error.InvalidArgs"),
+                _ => None,
+            };
+            if method != "Get" {
+                seen.push(format!("{method} {unit}"));
+            }
+            match error {
+                Some(name) => connection.reply_error(&header, name, &"refused").await.unwrap(),
+                None => connection.reply(&header, &ObjectPath::try_from("/job/1").unwrap()).await.unwrap(),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn slices_are_started_updated_and_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (address, config) = (format!("unix:path={}/bus", dir.path().display()), dir.path().join("conf"));
+        let policy = r#"<policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy>"#;
+        std::fs::write(&config, format!("<busconfig><listen>{address}</listen>{policy}</busconfig>"))
+            .unwrap();
+        let mut command = tokio::process::Command::new("dbus-daemon");
+        command.arg("--print-address").arg("--config-file").arg(config).stdout(Stdio::piped());
+        let Ok(mut bus) = command.kill_on_drop(true).spawn() else {
+            assert!(std::env::var_os("CI").is_none(), "this machine lacks dbus-daemon");
+            return eprintln!("skipped: this machine lacks dbus-daemon");
+        };
+        bus.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        let connect = || zbus::connection::Builder::address(address.as_str()).build();
+        let (fake, connection) = (connect().await.unwrap(), connect().await.unwrap());
+        let daemon = Some("org.freedesktop.DBus");
+        fake.call_method(daemon, "/org/freedesktop/DBus", daemon, "RequestName", &(SERVICE, 0u32))
+            .await
+            .unwrap();
+        let (calls, manager, mut seen) = (MessageStream::from(&fake), Manager { connection }, Vec::new());
+        let requests = async {
+            for name in ["new.slice", "old.slice"] {
+                manager.start_slice(name, &[("MemoryMax", 1)]).await.unwrap();
+            }
+            for name in ["old.slice", "none.slice"] {
+                manager.stop_slice(name).await.unwrap();
+            }
+            manager.start_slice("bad", &[]).await.unwrap_err().to_string()
+        };
+        let error = tokio::select! {
+            biased;
+            error = requests => error,
+            () = serve(&fake, calls, &mut seen) => panic!("the bus has closed"),
+        };
+        assert_eq!(error, "starting bad: org.freedesktop.DBus.Error.InvalidArgs: refused");
+        assert_eq!(
+            seen.join(", "),
+            "StartTransientUnit new.slice, StartTransientUnit old.slice, SetUnitProperties old.slice, \
+             StartUnit old.slice, StopUnit old.slice, StopUnit none.slice, StartTransientUnit bad"
+        );
+    }
+}
