@@ -155,6 +155,9 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
     let (programs, clock, files) = tokio::join!(programs::examine(target), clock::examine(target), files);
     // A start finds these by itself, and reports them.
     let runtime = (!target.is_quick).then(|| {
+        if !nix::unistd::geteuid().is_root() {
+            return vec![Finding::skipped("container runtime", NEEDS_ROOT)];
+        }
         let problems = wiring::runtime::problems(target.directory, target.settings);
         Finding::problems_or_ok(problems, "container runtime", "its configuration is usable")
     });

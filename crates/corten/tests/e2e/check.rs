@@ -139,8 +139,11 @@ fn in_a_network_of_its_own() {
         let always = ["up", "--detach", "--node-name", "box", "--resolv-conf", resolv_conf.to_str().unwrap()];
         corten(&[&always[..], more].concat()).ok()
     };
-    up(&[]);
-    eventually("the refusal is reported", || saying(check(), "error: Service rules")).fails().has(&[
+    let started = up(&[]).has(&["error: Service rules", "running after"]);
+    assert!(!started.out.contains("ready after"), "{started}");
+    corten(&["status"]).has(&["error: Service rules"]);
+    check().fails().has(&[
+        "error: Service rules",
         "Operation not supported",
         "error: Service kube-dns",
         "error: Service kubernetes",

@@ -33,6 +33,8 @@ struct Known {
 struct Writers {
     known: Vec<Arc<Mutex<Known>>>,
     acknowledged: Arc<AtomicU64>,
+    /// The writers pause at this count, so that a slow start does not grow the store that the next start reads.
+    limit: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
 
@@ -59,11 +61,16 @@ async fn write(
     writer: usize,
     known: Arc<Mutex<Known>>,
     count: Arc<AtomicU64>,
+    limit: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 ) {
     let name = format!("changing-{writer}");
     let mut next = 0;
     while !stop.load(Ordering::Relaxed) {
+        if count.load(Ordering::Relaxed) >= limit.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            continue;
+        }
         next += 1;
         // What the server has may be either of two things after an error; so look before writing on.
         let unsure = known.lock().unwrap().pending.is_some();
@@ -117,11 +124,12 @@ impl Writers {
         let writers = Writers {
             known: (0..WRITERS).map(|_| Arc::default()).collect(),
             acknowledged: Arc::default(),
+            limit: Arc::default(),
             stop: Arc::default(),
         };
         let tasks = writers.known.iter().enumerate().map(|(writer, known)| {
             let (count, stop) = (writers.acknowledged.clone(), writers.stop.clone());
-            runtime.spawn(write(client(c), writer, known.clone(), count, stop))
+            runtime.spawn(write(client(c), writer, known.clone(), count, writers.limit.clone(), stop))
         });
         let tasks = tasks.collect();
         (writers, tasks)
@@ -172,6 +180,7 @@ fn crash() {
     let mut times = Vec::new();
     for round in 1..=ROUNDS {
         let begin = writers.count();
+        writers.limit.store(u64::MAX, Ordering::Relaxed);
         // Not always at the same distance from the start.
         let wanted = begin + 20 + (round as u64 * 37) % 150;
         eventually("writes go on", || match writers.count() {
@@ -192,6 +201,7 @@ fn crash() {
                 .map_err(|(_, error)| error.to_string())
         });
         let count = writers.count();
+        writers.limit.store(count + 100, Ordering::Relaxed);
         let start = Instant::now();
         let (up, usable) = std::thread::scope(|scope| {
             let up = scope.spawn(|| c.up());
