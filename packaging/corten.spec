@@ -2,7 +2,6 @@
 %global __os_install_post %{nil}
 %global debug_package %{nil}
 %global _build_id_links none
-%global _binary_payload w6.xzdio
 
 Name: corten
 Version: @VERSION@

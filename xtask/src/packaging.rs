@@ -17,6 +17,13 @@ pub use self::program::Program;
 use crate::run::{command, output, remove_directory, root, run as execute, step, target};
 use crate::{dist, packages};
 
+/// xz takes minutes for an unoptimized program.
+#[derive(Clone, Copy)]
+pub enum Compression {
+    Small,
+    Quick,
+}
+
 pub fn run(args: &[String]) -> Result<()> {
     let given = match args {
         [] => None,
@@ -30,7 +37,9 @@ pub fn run(args: &[String]) -> Result<()> {
     };
     let program = Program::inspect(&path)?;
     let directory = target().join("packages");
-    step("packages", || write_all(&program, &directory))?;
+    let for_users = matches!(given, None | Some(("--profile", "release" | "dist")));
+    let compression = if for_users { Compression::Small } else { Compression::Quick };
+    step("packages", || write_all(&program, compression, &directory))?;
     println!("{} has, for glibc {} or newer:", directory.display(), program.glibc);
     print!("{}", std::fs::read_to_string(directory.join("SHA256SUMS"))?);
     Ok(())
@@ -49,18 +58,17 @@ pub fn build(profile: &str) -> Result<PathBuf> {
 }
 
 /// Replaces the directory with one that has everything that is given out.
-fn write_all(program: &Program, directory: &Path) -> Result<()> {
+fn write_all(program: &Program, compression: Compression, directory: &Path) -> Result<()> {
     remove_directory(directory)?;
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
-    write_deb(program, "xz", directory)?;
-    write_rpm(program, directory)?;
+    write_deb(program, compression, directory)?;
+    write_rpm(program, compression, directory)?;
     write_archive("corten", program, directory, |top| layout::corten(program, top, layout::ZSH))?;
     write_archive("corten-etcd", program, directory, |top| layout::etcd(program, top))?;
     finish(directory)
 }
 
-/// `compression` is `dpkg-deb`'s name for it.
-pub fn write_deb(program: &Program, compression: &str, directory: &Path) -> Result<()> {
+pub fn write_deb(program: &Program, compression: Compression, directory: &Path) -> Result<()> {
     let stage = tempfile::tempdir()?;
     let (top, debian) = (stage.path().join("root"), stage.path().join("root/DEBIAN"));
     layout::corten(program, &top.join("usr"), layout::ZSH_ON_DEBIAN)?;
@@ -75,11 +83,15 @@ pub fn write_deb(program: &Program, compression: &str, directory: &Path) -> Resu
     copy_scripts(&debian)?;
     layout::normalize_modes(&top)?;
     let file = format!("corten_{}_{}.deb", program.version, program.architecture);
-    let mut dpkg = command("dpkg-deb", &["--root-owner-group", &format!("-Z{compression}"), "--build"]);
+    let [method, level] = match compression {
+        Compression::Small => ["-Zxz", "-z6"],
+        Compression::Quick => ["-Zzstd", "-z1"],
+    };
+    let mut dpkg = command("dpkg-deb", &["--root-owner-group", method, level, "--build"]);
     output(dpkg.arg(top).arg(directory.join(file))).map(drop)
 }
 
-fn write_rpm(program: &Program, directory: &Path) -> Result<()> {
+fn write_rpm(program: &Program, compression: Compression, directory: &Path) -> Result<()> {
     let stage = tempfile::tempdir()?;
     let (sources, spec) = (stage.path().join("SOURCES"), stage.path().join("corten.spec"));
     layout::corten(program, &sources.join("usr"), layout::ZSH)?;
@@ -93,6 +105,10 @@ fn write_rpm(program: &Program, directory: &Path) -> Result<()> {
         rpmbuild.arg("--define").arg(format!("{name} {}", value.display()));
     }
     rpmbuild.args(["--define", "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm"]);
+    rpmbuild.arg("--define").arg(match compression {
+        Compression::Small => "_binary_payload w6.xzdio",
+        Compression::Quick => "_binary_payload w1.zstdio",
+    });
     output(rpmbuild.arg(spec)).map(drop)
 }
 

@@ -40,7 +40,7 @@ impl Release {
         };
         write_script(&program.path, PROGRAM);
         let packages = temporary.path().join("the packages");
-        write_all(&program, &packages).unwrap();
+        write_all(&program, Compression::Small, &packages).unwrap();
         Release { temporary, packages, program }
     }
 
@@ -185,7 +185,7 @@ fn the_installer_refuses_bad_input_and_installs_nothing() {
 fn a_program_that_does_not_run_here_replaces_nothing() {
     let release = Release::new();
     write_script(&release.program.path, &PROGRAM.replace("*) printf", "*) exit 1; printf"));
-    write_all(&release.program, &release.packages).unwrap();
+    write_all(&release.program, Compression::Quick, &release.packages).unwrap();
     let installed = release.prefix().join("bin/corten");
     write_script(&installed, "the old one");
     assert_has(

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 
 use self::guest::Guest;
-use crate::packaging::{self, Program};
-use crate::run::{command, remove_directory, root, run as execute, step, target};
+use crate::packaging::{self, Compression, Program};
+use crate::run::{command, output, remove_directory, root, run as execute, step, target};
 use crate::{packages, sample};
 
 type Step = (&'static str, &'static str, fn(&Scenario) -> Result<()>);
@@ -95,26 +95,21 @@ pub fn run(args: &[String]) -> Result<()> {
     let program = Program::inspect(&options.program.map_or_else(|| packaging::build("ci"), Ok)?)?;
     let work = target().join("vm-test");
     let files = work.join("files");
-    step("the package and the images", || write_files(&program, &files))?;
-
-    let scenario =
-        Scenario { guest: Guest::new(&work), manifests: files.join("manifests"), previous: options.previous };
-    let all = options.steps.is_empty();
+    let manifests = files.join("manifests");
+    let scenario = Scenario { guest: Guest::new(&work), manifests, previous: options.previous };
+    let (guest, all) = (&scenario.guest, options.steps.is_empty());
     step("the guest", || {
         if all {
-            scenario.guest.delete()?;
+            guest.delete()?;
         }
-        scenario.guest.start()?;
-        scenario.guest.put(&files, guest::FILES)
+        guest.start()
     })?;
-    let done =
-        step("install: the package starts nothing", || service::install_package(&scenario)).and_then(|()| {
-            let mut chosen =
-                STEPS.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
-            chosen.try_for_each(|(name, what, act)| {
-                step(&format!("{name}: {what}"), || act(&scenario)).with_context(|| format!("step {name}"))
-            })
-        });
+    let done = install(&program, &files, &scenario).and_then(|()| {
+        let mut chosen = STEPS.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
+        chosen.try_for_each(|(name, what, act)| {
+            step(&format!("{name}: {what}"), || act(&scenario)).with_context(|| format!("step {name}"))
+        })
+    });
     if done.is_err() {
         let log = scenario.guest.sh("journalctl --unit corten --lines 30 --no-pager");
         println!("{}", log.unwrap_or_else(|error| format!("no log: {error}")));
@@ -126,13 +121,30 @@ pub fn run(args: &[String]) -> Result<()> {
     done
 }
 
+/// Installs the package, unless the guest has this program from an earlier run.
+fn install(program: &Program, files: &Path, scenario: &Scenario) -> Result<()> {
+    const DIGEST: &str = "/root/installed";
+    let guest = &scenario.guest;
+    let digest = output(command("sha256sum", &[]).stdin(std::fs::File::open(&program.path)?))?;
+    if !files.exists()
+        || guest.expect(&format!("test -e /usr/bin/corten; cat {DIGEST}"), digest.trim()).is_err()
+    {
+        step("the package and the images", || {
+            write_files(program, files)?;
+            guest.put(files, guest::FILES)
+        })?;
+        step("install: the package starts nothing", || service::install_package(scenario))?;
+        guest.sh(&format!("echo '{}' >{DIGEST}; sync", digest.trim()))?;
+    }
+    Ok(())
+}
+
 /// All that is copied into the guest.
 fn write_files(program: &Program, files: &Path) -> Result<()> {
     remove_directory(files)?;
     let [packages, images, manifests] = ["packages", "images", "manifests"].map(|name| files.join(name));
     [&packages, &images, &manifests].into_iter().try_for_each(std::fs::create_dir_all)?;
-    // Quick to unpack under emulation.
-    packaging::write_deb(program, "zstd", &packages)?;
+    packaging::write_deb(program, Compression::Quick, &packages)?;
     packaging::finish(&packages)?;
     execute(&mut command("cargo", &["build", "--quiet", "--profile", "ci", "-p", "guestbook"]))?;
     sample::write_images(&target().join("ci/guestbook"), &images)?;

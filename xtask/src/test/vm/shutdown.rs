@@ -31,7 +31,7 @@ pub fn reboot(Scenario { guest, .. }: &Scenario) -> Result<()> {
 fn is_about_a_leftover(line: &str) -> bool {
     let has = |parts: &[&str]| parts.iter().any(|part| line.contains(part));
     has(&[
-        "Waiting for process",
+        "Waiting for process:",
         "Killing process",
         "SIGKILL to PID",
         "Stopping timed out",
@@ -63,6 +63,7 @@ mod tests {
             ("Stopping cri-containerd-1f.scope - libcontainer container 1f...", true),
             ("cri-containerd-1f.scope: Deactivated successfully.", false),
             ("Stopping corten.service - Corten...", false),
+            ("Session 1 logged out. Waiting for processes to exit.", false),
         ] {
             assert_eq!(super::is_about_a_leftover(line), expected, "{line}");
         }
