@@ -13,7 +13,7 @@ use super::{ClusterState, Finding, NEEDS_ROOT, Target};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::{Directory, address, routing};
-use crate::wiring::cluster::pressures;
+use crate::wiring::node_ready::pressures;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RESTART: &str = "fix the other findings first; then see `corten logs`, and try `corten restart`";

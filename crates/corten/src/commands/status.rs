@@ -185,7 +185,7 @@ fn node_status(node: &Node) -> NodeStatus {
             Some(ready) => ready.message.clone().unwrap_or_default(),
             None => "its kubelet has not reported yet".to_owned(),
         },
-        pressures: wiring::cluster::pressures(node),
+        pressures: wiring::node_ready::pressures(node),
     }
 }
 

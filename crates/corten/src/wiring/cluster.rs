@@ -4,11 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use api::core::v1::{Node, NodeCondition};
 use apiserver::authentication::request_header;
-use client::{Client, Informer, ListParams, SharedInformers};
+use client::{Client, SharedInformers};
 use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
-use jiff::Timestamp;
 use kinds::jwt::SigningKey;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
@@ -16,8 +14,8 @@ use tokio_util::task::TaskTracker;
 
 use super::kubeconfigs::Kubeconfigs;
 use super::{
-    World, api_server, args, joined, manifests, network, node, node_metadata, pod_logs, runtime, store,
-    transport, volumes,
+    World, api_server, args, joined, manifests, network, node, node_metadata, node_ready, pod_logs, runtime,
+    store, transport, volumes,
 };
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
@@ -240,20 +238,22 @@ impl Cluster {
     ) -> Result<Cluster> {
         let shutdown = &parts.shutdown;
         let node = async {
-            node_ready(client.clone(), &settings.node_name, world, progress, shutdown).await?;
+            let is_ready =
+                node_ready::wait(client.clone(), directory, &settings.node_name, world, progress, parts)
+                    .await?;
             node_metadata::reconcile(directory, settings, client, parts).await?;
             network::settled(directory).await;
-            Ok(())
+            Ok(is_ready)
         };
         let ready = tokio::select! {
             biased;
-            () = shutdown.cancelled() => Ok(()),
+            () = shutdown.cancelled() => Ok(false),
             error = self.failed.recv() => Err(error.unwrap_or_else(|| anyhow::anyhow!("a part ended"))),
             ready = node => ready,
         };
         match ready {
-            Ok(()) => {
-                if !shutdown.is_cancelled() {
+            Ok(is_ready) => {
+                if is_ready {
                     progress.say(&format!("node {} is Ready", settings.node_name));
                 }
                 Ok(self)
@@ -381,77 +381,4 @@ fn start_scheduler(
     let scheduler = Scheduler::build(config, client, world.clock.clone(), world.entropy.clone(), informers)?;
     parts.spawn(scheduler.run(shutdown.clone()));
     Ok(())
-}
-
-/// Waits for the Ready condition of the node, telling what its kubelet says meanwhile.
-async fn node_ready(
-    client: Client,
-    name: &str,
-    world: &World,
-    progress: &Progress,
-    shutdown: &CancellationToken,
-) -> Result<()> {
-    let own = ListParams::fields(format!("metadata.name={name}"));
-    let nodes: Informer<Node> = Informer::new(client, "", own, world.entropy.clone());
-    // `None` once it is ready, else why not.
-    let (told, ready) = tokio::sync::watch::channel(Some("the kubelet has not reported yet".to_owned()));
-    let (clock, started) = (world.clock.clone(), progress.started);
-    nodes.add_handler(move |event| {
-        let status = event.object().status.as_ref();
-        let conditions = status.and_then(|status| status.conditions.as_ref());
-        if let Some(condition) = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready")
-            && is_of_this_start(condition, started, clock.now())
-        {
-            let why = condition.message.clone().unwrap_or_default();
-            told.send_replace((condition.status != "True").then_some(why));
-        }
-    });
-    let done = shutdown.child_token();
-    let following = tokio::spawn({
-        let (nodes, done) = (nodes.clone(), done.clone());
-        async move { nodes.run(done).await }
-    });
-    let why = || ready.borrow().clone().unwrap_or_default();
-    let mut changing = ready.clone();
-    let wait = async { changing.wait_for(Option::is_none).await.map(|_| ()) };
-    let what = format!("node {name} to be Ready");
-    let waited = progress.patiently(&what, why, progress.ready_within, wait).await;
-    let waited = waited.and_then(|waited| waited.context("waiting for the node"));
-    done.cancel();
-    following.await.context("waiting for the node")?;
-    for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {
-        progress.say(&format!("but node {name} has {pressure}"));
-    }
-    waited
-}
-
-/// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut. Heartbeats have
-/// whole seconds, and the clock may be set back during a boot.
-fn is_of_this_start(condition: &NodeCondition, started: Timestamp, now: Timestamp) -> bool {
-    let since = if now < started { now.as_second() - 10 } else { started.as_second() };
-    condition.last_heartbeat_time.as_ref().is_some_and(|time| time.0.as_second() >= since)
-}
-
-/// What keeps a node from taking new pods though it is Ready: `DiskPressure (kubelet has disk pressure)`.
-pub fn pressures(node: &Node) -> Vec<String> {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let pressing = conditions.filter(|c| c.type_.ends_with("Pressure") && c.status == "True");
-    let text = |c: &NodeCondition| format!("{} ({})", c.type_, c.message.as_deref().unwrap_or_default());
-    pressing.map(|c| format!("{}: it takes no new pods", text(c))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_ready_condition_of_an_earlier_run_does_not_count() {
-        let at = |second| Timestamp::from_second(second).unwrap();
-        for (heartbeat, now, expect) in [(99, 101, false), (100, 100, true), (105, 500, true), (49, 50, true)]
-        {
-            let last_heartbeat_time = Some(api::meta::v1::Time(at(heartbeat)));
-            let condition = NodeCondition { last_heartbeat_time, ..NodeCondition::default() };
-            assert_eq!(is_of_this_start(&condition, at(100), at(now)), expect, "{heartbeat} at {now}");
-        }
-    }
 }

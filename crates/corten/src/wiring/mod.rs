@@ -12,6 +12,7 @@ mod manifests;
 pub mod network;
 pub mod node;
 mod node_metadata;
+pub mod node_ready;
 pub mod pod_logs;
 mod pod_network;
 pub mod runtime;

@@ -135,7 +135,7 @@ fn a_start_waits_for_iptables_but_not_for_ever() {
     let at = |words: &str| said.out.find(words).unwrap_or_else(|| panic!("no {words:?} in {said}"));
     assert!(at("still waiting for iptables") < at("kubelet, proxy and DNS"), "{said}");
     let log = std::fs::read_to_string(c.dir.join("logs/corten.log")).unwrap();
-    assert!(log.contains("iptables does not answer"), "{log}");
+    assert!(log.contains("iptables does not respond"), "{log}");
 }
 
 const ENDED: &str = r#"
@@ -263,13 +263,10 @@ fn a_webhook_that_is_down_locks_nobody_out() {
     eventually("the Service of the DNS is there, and goes", || dns("delete"));
     c.apply(WEBHOOK);
     c.corten(&["down"], &[]).ok();
-    c.up().ok();
-    eventually("its Service is refused", || {
-        let log = std::fs::read_to_string(c.dir.join("logs/corten.log")).unwrap();
-        if log.contains("making the Service kube-dns") { Ok(()) } else { Err(log) }
-    });
+    c.up().ok().has(&["error: node status", "creating the Service kube-system/kube-dns", "running after"]);
     c.kubectl(&["delete", "validatingwebhookconfiguration/down"]).ok();
     eventually("the Service is back", || dns("get"));
+    eventually("the problems are gone", || c.corten(&["check"], &[]).done());
 }
 
 #[test]

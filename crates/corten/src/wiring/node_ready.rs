@@ -1,0 +1,127 @@
+//! Waits at a start until the kubelet of this run says that its node is Ready.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use api::core::v1::{Node, NodeCondition};
+use client::{Client, Informer, ListParams};
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::World;
+use super::node::Parts;
+use crate::cluster::Directory;
+use crate::cluster::problems::{Problem, Problems};
+use crate::commands::up::Progress;
+
+/// How long the kubelet may take to replace the status of an earlier run. A webhook that is down can refuse that for
+/// good, and the user needs a running API server to remove it.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+const SUBJECT: &str = "node status";
+
+#[derive(Clone, PartialEq, Eq)]
+enum State {
+    Unseen,
+    /// The Node has the status of an earlier run.
+    Stale,
+    NotReady(String),
+    Ready,
+}
+
+/// Returns whether the node is Ready. If not, its status cannot be written, and that is a reported problem.
+pub async fn wait(
+    client: Client,
+    directory: &Directory,
+    name: &str,
+    world: &World,
+    progress: &Progress,
+    parts: &Parts,
+) -> Result<bool> {
+    let own = ListParams::fields(format!("metadata.name={name}"));
+    let nodes: Informer<Node> = Informer::new(client, "", own, world.entropy.clone());
+    let (sender, state) = watch::channel(State::Unseen);
+    let (clock, started) = (world.clock.clone(), progress.started);
+    nodes.add_handler(move |event| {
+        let conditions = event.object().status.iter().flat_map(|status| status.conditions.iter().flatten());
+        for ready in conditions.filter(|condition| condition.type_ == "Ready") {
+            sender.send_replace(match ready.status.as_str() {
+                _ if !is_of_this_start(ready, started, clock.now()) => State::Stale,
+                "True" => State::Ready,
+                _ => State::NotReady(ready.message.clone().unwrap_or_default()),
+            });
+        }
+    });
+    let (problems, done) = (Problems::of(directory), parts.shutdown.child_token());
+    parts.tracker.spawn({
+        let (nodes, done) = (nodes.clone(), done.clone());
+        async move { nodes.run(done).await }
+    });
+
+    let why = || match &*state.borrow() {
+        State::NotReady(message) => message.clone(),
+        _ => "the kubelet has not reported yet".to_owned(),
+    };
+    let what = format!("node {name} to be Ready");
+    let is_ready = progress.patiently(&what, why, progress.ready_within, outcome(state.clone())).await??;
+    for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {
+        progress.say(&format!("but node {name} has {pressure}"));
+    }
+    if is_ready {
+        done.cancel();
+        return Ok(true);
+    }
+    problems.report(&Problem::error(
+        SUBJECT,
+        format!("the kubelet has not updated the Node {name} since this start"),
+        format!("see corten logs{}; an admission webhook that is down may refuse it", directory.as_flag()),
+    ));
+    let mut state = state;
+    parts.tracker.spawn(done.clone().run_until_cancelled_owned(async move {
+        if state.wait_for(|state| *state != State::Stale).await.is_ok() {
+            problems.clear(SUBJECT);
+        }
+        done.cancel();
+    }));
+    Ok(false)
+}
+
+async fn outcome(mut state: watch::Receiver<State>) -> Result<bool> {
+    let mut until =
+        async |is: fn(&State) -> bool| state.wait_for(is).await.map(drop).context("waiting for the node");
+    until(|state| *state != State::Unseen).await?;
+    if tokio::time::timeout(FIRST_REPORT_TIMEOUT, until(|state| *state != State::Stale)).await.is_err() {
+        return Ok(false);
+    }
+    until(|state| *state == State::Ready).await.map(|()| true)
+}
+
+/// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut. Heartbeats have
+/// whole seconds, and the clock may be set back during a boot.
+fn is_of_this_start(condition: &NodeCondition, started: Timestamp, now: Timestamp) -> bool {
+    let since = if now < started { now.as_second() - 10 } else { started.as_second() };
+    condition.last_heartbeat_time.as_ref().is_some_and(|time| time.0.as_second() >= since)
+}
+
+/// What keeps a node from taking new pods though it is Ready: `DiskPressure (kubelet has disk pressure)`.
+pub fn pressures(node: &Node) -> Vec<String> {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let pressing = conditions.filter(|c| c.type_.ends_with("Pressure") && c.status == "True");
+    let text = |c: &NodeCondition| format!("{} ({})", c.type_, c.message.as_deref().unwrap_or_default());
+    pressing.map(|c| format!("{}: it takes no new pods", text(c))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ready_condition_of_an_earlier_run_does_not_count() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        for (heartbeat, now, expect) in [(99, 101, false), (100, 100, true), (105, 500, true), (49, 50, true)]
+        {
+            let last_heartbeat_time = Some(api::meta::v1::Time(at(heartbeat)));
+            let condition = NodeCondition { last_heartbeat_time, ..NodeCondition::default() };
+            assert_eq!(is_of_this_start(&condition, at(100), at(now)), expect, "{heartbeat} at {now}");
+        }
+    }
+}
