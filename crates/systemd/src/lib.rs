@@ -7,11 +7,11 @@
 
 mod bus;
 mod logind;
-mod manager;
+mod slices;
 
 pub use bus::has_system_bus;
 pub use logind::{InhibitorLock, Logind, ShutdownSignals, remove_drop_in};
-pub use manager::{Manager, SliceLimit};
+pub use slices::{Manager, SliceLimit};
 
 use std::path::{Path, PathBuf};
 
