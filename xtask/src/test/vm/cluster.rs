@@ -1,6 +1,6 @@
 //! The cluster in the guest, with the guestbook and the witness pod of `tests/vm/witness.yaml`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 use super::guest::{FILES, Guest, eventually};
@@ -34,6 +34,20 @@ pub fn ensure_driver(guest: &Guest, driver: &str) -> Result<()> {
     }
     ensure!(cgroup_driver(guest)? == driver, "the pods' cgroups are not those of the {driver} driver");
     Ok(())
+}
+
+/// containerd gives a pod's shim 100 ms to accept a connection, which an emulated machine can miss. It then starts a second
+/// one at the same address, and at its next start takes the sandbox for dead. Such pods are started anew.
+pub fn ensure_one_shim_per_pod(guest: &Guest) -> Result<()> {
+    for _ in 0..3 {
+        if guest.sh("pgrep -cx containerd-shim")? == PODS.to_string() {
+            return Ok(());
+        }
+        println!("    containerd has started a second shim for a pod; starting the pods again");
+        guest.sh("corten down --grace-period 1; corten restart")?;
+        wait_for_pods(guest)?;
+    }
+    bail!("there are more shims than pods:\n{}", guest.sh("pgrep -ax containerd-shim")?)
 }
 
 /// As the witness's cgroup shows it.

@@ -7,6 +7,10 @@ use super::cluster::{self, DATA, Marker, UNIT};
 use super::guest::{FILES, Guest};
 use super::service::{self, BASELINE};
 
+/// Directories that all container runtimes and kubelets of a machine share. They may stay, but nothing in them.
+const SHARED: &[&str] =
+    &["/run/containerd/s", "/var/lib/cni", "/var/lib/cni/results", "/var/log/containers", "/var/log/pods"];
+
 pub fn uninstall(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
     let marker = Marker::write(guest)?;
@@ -50,8 +54,11 @@ pub fn remove_package(Scenario { guest, .. }: &Scenario) -> Result<()> {
 /// Compares the machine with how it was before the first cluster.
 fn ensure_nothing_left(guest: &Guest, but_for_data: bool) -> Result<()> {
     let (before, now) = (guest.sh(&format!("cat {BASELINE}"))?, guest.sh(&format!("{FILES}/machine-state"))?);
-    let data = format!("file {DATA}");
-    let is_kept = |line: &str| but_for_data && line.starts_with(&data);
+    let is_data =
+        |path: &str| [DATA, "/var/log/pods", "/var/log/containers"].iter().any(|it| path.starts_with(it));
+    let is_kept = |line: &str| {
+        line.strip_prefix("file ").is_some_and(|path| SHARED.contains(&path) || but_for_data && is_data(path))
+    };
     let only_in = |one: &str, other: &str| {
         let other: std::collections::HashSet<&str> = other.lines().collect();
         one.lines().filter(|line| !other.contains(line) && !is_kept(line)).collect::<Vec<_>>().join("\n")

@@ -28,7 +28,8 @@ pub fn install_package(Scenario { guest, .. }: &Scenario) -> Result<()> {
     }
     guest
         .expect("bash -c '. /usr/share/bash-completion/completions/corten; complete -p corten'", "_corten")?;
-    guest.sh(&format!("{FILES}/machine-state >{BASELINE}")).map(drop)
+    // The machine's own containerd writes a file when it is first asked.
+    guest.sh(&format!("ctr version; {FILES}/machine-state >{BASELINE}")).map(drop)
 }
 
 pub fn guestbook(Scenario { guest, .. }: &Scenario) -> Result<()> {
@@ -100,6 +101,7 @@ pub fn restart(Scenario { guest, .. }: &Scenario) -> Result<()> {
 }
 
 fn ensure_restarts_keep_containers(guest: &Guest, scripts: &[&str]) -> Result<()> {
+    cluster::ensure_one_shim_per_pod(guest)?;
     let containers = Containers::of(guest)?;
     let main_process = || guest.sh("systemctl is-active --quiet corten; systemctl show corten -P MainPID");
     for script in scripts {
@@ -116,6 +118,7 @@ fn ensure_restarts_keep_containers(guest: &Guest, scripts: &[&str]) -> Result<()
 
 pub fn stop(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
+    cluster::ensure_one_shim_per_pod(guest)?;
     let containers = Containers::of(guest)?;
     guest.expect("corten stop; systemctl show corten --property SubState", "SubState=dead")?;
     ensure!(guest.sh("corten status").is_err(), "status succeeds while the service is stopped");

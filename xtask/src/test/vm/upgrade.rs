@@ -15,9 +15,8 @@ pub fn from_previous_release(scenario @ Scenario { guest, previous, .. }: &Scena
     cluster::purge(guest)?;
     guest.put(&previous.clone().map_or_else(build_previous_release, Ok)?, "/root/corten")?;
     guest.sh(&format!(
-        "mkdir -p {DATA}/manifests; cp -r {FILES}/images {DATA}
-         echo '{{apiVersion: v1, kind: Namespace, metadata: {{name: unasked}}}}' >{DATA}/manifests/own.yaml
-         /root/corten up --detach"
+        "mkdir {DATA}; cp -r {FILES}/images {DATA}; /root/corten up --detach; mkdir {DATA}/manifests
+         echo '{{apiVersion: v1, kind: Namespace, metadata: {{name: unasked}}}}' >{DATA}/manifests/own.yaml"
     ))?;
     guest.fetch_kubeconfig()?;
     guest.kubectl(&["create", "--validate=false", "-f", &scenario.manifests.to_string_lossy()])?;
