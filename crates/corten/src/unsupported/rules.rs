@@ -180,7 +180,7 @@ pub fn storage_class(class: &Value) -> Vec<String> {
             class.map(|class| local_path::unsupported_in_class(&class)).unwrap_or_default()
         }
         Some("rancher.io/local-path") => vec![format!(
-            "the provisioner rancher.io/local-path is not built in, and claims stay Pending unless you have installed \
+            "the provisioner rancher.io/local-path is not part of Corten, and claims stay Pending unless you have installed \
              it: create the class with the provisioner {}",
             local_path::PROVISIONER
         )],

@@ -123,7 +123,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     config.tls_private_key_file = directory.pki().join("kubelet.key");
     config.client_ca_file = Some(directory.authority());
     config.node_ips = vec![settings.advertise_address];
-    // What was imported cannot be pulled again, and the runtime may be somebody else's too.
+    // What was imported cannot be pulled again, and the runtime may have other users.
     config.image_gc.only_pulled = true;
     // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, no image would stay and every
     // pod would be evicted. Of a small disk no more is asked than upstream asks.
