@@ -26,33 +26,33 @@ const HOLDS: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
 pub struct Delegation {
-    /// Who signs the certificates of clients that want the metrics
+    /// The CA of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
     #[command(flatten)]
     proxies: RequestHeaderFlags,
-    /// Who is asked whose a token is, when somebody wants the metrics
+    /// Kubeconfig for TokenReview requests
     #[arg(long, value_name = "FILE")]
     authentication_kubeconfig: Option<PathBuf>,
     /// Do not take the authorities that no flag names from the cluster
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
     authentication_skip_lookup: bool,
-    /// Start although the cluster does not say who signs the certificates of proxies
+    /// Start even if the front proxy's CA cannot be read from the cluster
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     authentication_tolerate_lookup_failure: bool,
-    /// Who is asked whether somebody may see the metrics
+    /// Kubeconfig for SubjectAccessReview requests
     #[arg(long, value_name = "FILE")]
     authorization_kubeconfig: Option<PathBuf>,
     /// Pages that anybody may see; a * at the end stands for any rest
     #[arg(long, value_name = "PATHS", value_delimiter = ',', default_values = ["/healthz", "/readyz", "/livez"], value_parser = open_path)]
     authorization_always_allow_paths: Vec<String>,
-    /// How long it is believed whose a token is, or that it is nobody's
+    /// How long the result of a TokenReview is cached
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     authentication_token_webhook_cache_ttl: Duration,
-    /// How long it is believed that somebody may see the metrics
+    /// How long an 'allowed' response is cached
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     authorization_webhook_cache_authorized_ttl: Duration,
-    /// How long it is believed that they may not
+    /// How long a 'denied' response is cached
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     authorization_webhook_cache_unauthorized_ttl: Duration,
 }

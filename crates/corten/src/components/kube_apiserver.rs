@@ -123,7 +123,7 @@ pub struct Flags {
 /// Who asks, and whether they may.
 #[derive(Args)]
 struct AuthenticationFlags {
-    /// Who signs clients' certificates
+    /// The CA of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE")]
@@ -154,7 +154,7 @@ struct AuthenticationFlags {
     api_audiences: Vec<String>,
     #[command(flatten)]
     proxies: RequestHeaderFlags,
-    /// What this server shows to extension servers, which then believe it who asks
+    /// The client certificate for requests to aggregated API servers
     #[arg(long, value_name = "FILE", requires = "proxy_client_key_file")]
     proxy_client_cert_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE", requires = "proxy_client_cert_file")]
@@ -223,7 +223,7 @@ struct LoadFlags {
 /// The way to the kubelets.
 #[derive(Args)]
 struct KubeletFlags {
-    /// Who signs the kubelets' serving certificates [default: not checked]
+    /// The CA of kubelets' serving certificates [default: they are not verified]
     #[arg(long, value_name = "FILE")]
     kubelet_certificate_authority: Option<PathBuf>,
     #[arg(long, value_name = "FILE", requires = "kubelet_client_key")]

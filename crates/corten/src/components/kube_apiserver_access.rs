@@ -21,7 +21,7 @@ pub struct AccessFlags {
     /// Whose tokens are good, and which paths are open to anybody; read again when it changes
     #[arg(long, value_name = "FILE")]
     authentication_config: Option<PathBuf>,
-    /// Who is asked what users may do; read again when it changes
+    /// An AuthorizationConfiguration; it is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
     /// Let requests without a credential in; never with the mode AlwaysAllow [default: true]
@@ -30,7 +30,7 @@ pub struct AccessFlags {
     /// Asked one after the other: ABAC, AlwaysAllow, AlwaysDeny, Node, RBAC, Webhook [default: Node,RBAC]
     #[arg(long, value_name = "MODES", value_delimiter = ',')]
     authorization_mode: Vec<String>,
-    /// Who may do what, for the mode ABAC: a policy in JSON a line
+    /// The ABAC policies, one JSON object per line
     #[arg(long, value_name = "FILE")]
     authorization_policy_file: Option<PathBuf>,
     #[command(flatten)]
@@ -72,7 +72,7 @@ struct OidcFlags {
     /// Whom they must be for
     #[arg(long, value_name = "ID")]
     oidc_client_id: Option<String>,
-    /// Who signs the issuer's certificate [default: those that the machine believes]
+    /// The CA of the issuer's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     oidc_ca_file: Option<PathBuf>,
     /// [default: sub]

@@ -17,11 +17,13 @@ pub struct EtcdFlags {
     /// Keep the data in an etcd, upstream's or Corten's, at these addresses [default: the built-in store]
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     etcd_servers: Vec<String>,
-    /// Who signs the certificates of etcd's members
+    /// The CA of etcd's serving certificates
     #[arg(long, value_name = "FILE", requires = "etcd_servers")]
     etcd_cafile: Option<PathBuf>,
+    /// The client certificate for etcd
     #[arg(long, value_name = "FILE", requires = "etcd_keyfile")]
     etcd_certfile: Option<PathBuf>,
+    /// The key of that certificate
     #[arg(long, value_name = "FILE", requires = "etcd_certfile")]
     etcd_keyfile: Option<PathBuf>,
     /// What the keys in etcd begin with

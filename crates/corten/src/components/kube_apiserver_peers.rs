@@ -15,7 +15,7 @@ use crate::certificates::tls::Authorities;
 
 #[derive(Args)]
 pub struct PeerFlags {
-    /// Who signs the other API servers' certificates. With it, what only they serve can be asked of this one
+    /// The CA of the other API servers. With it, requests for resources that only they serve are proxied to them
     #[arg(long, value_name = "FILE", requires = "proxy_client_cert_file")]
     peer_ca_file: Option<PathBuf>,
     /// Where they reach this server; counts only with the port [default: the advertised address]

@@ -24,7 +24,7 @@ pub struct Autoscaler {
     /// The least change of a metric, from its target as 1, that is worth scaling
     #[arg(long, value_name = "SHARE", default_value_t = 0.1)]
     horizontal_pod_autoscaler_tolerance: f64,
-    /// After its start a pod's use of the processor may not count for this long
+    /// How long after a pod's start its CPU samples may be skipped
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     horizontal_pod_autoscaler_cpu_initialization_period: Duration,
     /// A change of readiness this soon after a pod's start is taken for its first

@@ -26,7 +26,7 @@ pub struct Flags {
     /// A KubeProxyConfiguration; flags come before what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The kubeconfig that says where the API server is and who this is
+    /// Kubeconfig with the API server's address and this component's credentials
     #[arg(long, value_name = "FILE", required_unless_present_any = ["cleanup", "config"])]
     kubeconfig: Option<PathBuf>,
     /// The node's name [default: the host name]
@@ -49,7 +49,7 @@ pub struct Flags {
     /// Where the metrics are; port 0 for nowhere [default: 127.0.0.1:10249]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = |text: &str| bind_address(text, pages::METRICS.port()))]
     metrics_bind_address: Option<SocketAddr>,
-    /// How many connections the kernel follows for each processor; 0 leaves that alone [default: 0]
+    /// How many connections the kernel tracks per CPU; 0 leaves that alone [default: 0]
     #[arg(long, value_name = "N")]
     conntrack_max_per_core: Option<u32>,
     /// How eagerly the kernel kills this process for memory: -1000 to 1000

@@ -28,7 +28,7 @@ pub struct Flags {
     /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* come before what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The kubeconfig that says where the API server is and who this is
+    /// Kubeconfig with the API server's address and this component's credentials
     #[arg(long, value_name = "FILE", required_unless_present = "config")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]

@@ -40,10 +40,10 @@ pub struct Flags {
     absent: Absent<OfKubelet>,
     #[command(flatten)]
     features: Features,
-    /// Who asks for the first client certificate when --kubeconfig is not there yet, or has run out
+    /// Kubeconfig for requesting a client certificate when --kubeconfig is missing or has expired
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
-    /// Renew the client certificate through requests that somebody signs
+    /// Renew the client certificate through CertificateSigningRequests
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     rotate_certificates: Option<bool>,
     /// Do not start unless the kernel is set as upstream's kubelet would set it

@@ -75,7 +75,7 @@ pub struct Common {
 /// How a component finds the API server.
 #[derive(Args, Clone, Debug)]
 pub struct Kubeconfig {
-    /// The kubeconfig that says where the API server is and who this is
+    /// Kubeconfig with the API server's address and this component's credentials
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: PathBuf,
 }

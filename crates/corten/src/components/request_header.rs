@@ -10,7 +10,7 @@ use super::read;
 
 #[derive(Args, Clone, Debug)]
 pub struct RequestHeaderFlags {
-    /// Who signs the certificate of a proxy that says in headers whom it speaks for
+    /// The CA of front proxies that name the user in request headers
     #[arg(long, value_name = "FILE")]
     pub requestheader_client_ca_file: Option<PathBuf>,
     /// The names in such a certificate; without any, every name is good

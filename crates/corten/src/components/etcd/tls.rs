@@ -21,7 +21,7 @@ use crate::components::reload::Watched;
 pub struct Files {
     certificate: PathBuf,
     key: PathBuf,
-    /// Who signs clients' certificates; they must have one.
+    /// The CA of client certificates; they must have one.
     authorities: Option<PathBuf>,
     revoked: Option<PathBuf>,
     /// Certificate and key towards other members, where they are others.
