@@ -9,40 +9,37 @@ use crate::run::root;
 
 /// What each crate may name, of our own: the code map of ARCHITECTURE.md. `corten`, `testkit` and `xtask` are
 /// free.
-const MAY_DEPEND: &[(&str, &[&str])] = &[
-    ("tree", &[]),
-    ("apimachinery", &["tree"]),
-    ("cel", &["apimachinery", "tree"]),
-    ("apiextensions", &["apimachinery", "cel", "tree"]),
-    ("linux", &["apimachinery"]),
-    ("oci", &[]),
-    ("outbound", &[]),
-    ("handshake", &[]),
-    ("systemd", &[]),
-    ("api", &["apimachinery", "tree"]),
-    ("kinds", &["apimachinery", "api", "apiextensions", "cel", "tree"]),
-    ("etcd", &["handshake", "linux", "outbound"]),
-    ("client", &["apimachinery", "api", "handshake", "linux", "outbound", "tree"]),
-    ("cri", &["linux", "oci"]),
+const MAY_DEPEND: &[(&str, &str)] = &[
+    ("tree", ""),
+    ("go-compat", ""),
+    ("exposition", ""),
+    ("tls", ""),
+    ("http-plumbing", ""),
+    ("oci", ""),
+    ("systemd", ""),
+    ("apimachinery", "go-compat tree"),
+    ("linux", "apimachinery"),
+    ("streaming", "apimachinery tree"),
+    ("cel", "apimachinery tree"),
+    ("apiextensions", "apimachinery cel tree"),
+    ("api", "apimachinery tree"),
+    ("kinds", "api apiextensions apimachinery cel tree"),
+    ("etcd", "exposition go-compat http-plumbing linux tls"),
+    ("client", "api apimachinery http-plumbing linux tls tree"),
+    ("component-base", "api client"),
+    ("cri", "linux"),
+    ("network", "api apimachinery client exposition linux tree"),
+    ("proxy", "api apimachinery client exposition kinds linux network tree"),
     (
         "apiserver",
-        &[
-            "apimachinery",
-            "api",
-            "apiextensions",
-            "cel",
-            "kinds",
-            "etcd",
-            "client",
-            "linux",
-            "outbound",
-            "tree",
-        ],
+        "api apiextensions apimachinery cel client etcd exposition http-plumbing kinds linux streaming tls tree",
     ),
-    ("controllers", &["apimachinery", "api", "kinds", "client", "tree"]),
-    ("scheduler", &["apimachinery", "api", "cel", "kinds", "client", "tree"]),
-    ("kubelet", &["apimachinery", "api", "kinds", "client", "cri", "linux", "outbound", "systemd", "tree"]),
-    ("network", &["apimachinery", "api", "kinds", "client", "linux", "tree"]),
+    ("controllers", "api apimachinery client exposition kinds tree"),
+    ("scheduler", "api apimachinery client kinds tree"),
+    (
+        "kubelet",
+        "api apimachinery client component-base cri exposition go-compat http-plumbing kinds linux streaming systemd tls tree",
+    ),
 ];
 
 const LONGEST_FILE: usize = 1000;
@@ -50,7 +47,7 @@ const LONGEST_FILE: usize = 1000;
 /// Every breach, in words; empty when the house is in order.
 fn breaches() -> Result<Vec<String>> {
     let mut found = Vec::new();
-    let rules: BTreeMap<&str, &[&str]> = MAY_DEPEND.iter().copied().collect();
+    let rules: BTreeMap<&str, &str> = MAY_DEPEND.iter().copied().collect();
     let own: Vec<String> = crates()?;
     for name in &own {
         let manifest = root().join("crates").join(name).join("Cargo.toml");
@@ -58,7 +55,7 @@ fn breaches() -> Result<Vec<String>> {
             std::fs::read_to_string(&manifest).with_context(|| format!("reading {}", manifest.display()))?;
         if let Some(allowed) = rules.get(name.as_str()) {
             for dependency in dependencies(&text) {
-                if own.contains(&dependency) && !allowed.contains(&dependency.as_str()) {
+                if own.contains(&dependency) && !allowed.split(' ').any(|name| name == dependency) {
                     found.push(format!("crates/{name} must not depend on {dependency}"));
                 }
             }

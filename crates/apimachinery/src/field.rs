@@ -8,6 +8,7 @@ mod room;
 
 use std::fmt;
 
+pub use go_compat::{is_print, quote};
 use indexmap::IndexSet;
 use tree::Value;
 
@@ -321,44 +322,6 @@ pub fn go_json(value: &Value) -> String {
         }
     }
     out
-}
-
-/// Text in double quotes as Go's `%q` writes it.
-pub fn quote(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\x07' => out.push_str("\\a"),
-            '\x08' => out.push_str("\\b"),
-            '\x0c' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\x0b' => out.push_str("\\v"),
-            c if is_print(c) => out.push(c),
-            c if (c as u32) < 0x80 => out.push_str(&format!("\\x{:02x}", c as u32)),
-            c if (c as u32) < 0x10000 => out.push_str(&format!("\\u{:04x}", c as u32)),
-            c => out.push_str(&format!("\\U{:08x}", c as u32)),
-        }
-    }
-    out.push('"');
-    out
-}
-
-/// Whether a character shows on paper, as Go's `unicode.IsPrint` says (format, private and control
-/// characters and spaces other than U+0020 do not).
-pub fn is_print(c: char) -> bool {
-    match c {
-        ' '..='~' => true,
-        c if c.is_control() || c.is_whitespace() => false,
-        '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{feff}' => false,
-        '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => false,
-        '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..='\u{fffb}' | '\u{fffe}'..='\u{ffff}' => false,
-        c => (c as u32) < 0xe0000,
-    }
 }
 
 #[cfg(test)]

@@ -1,66 +1,55 @@
-//! Percent-encoding, as URLs have it.
+//! The variants of percent-encoding that Go's `net/url` and upstream's headers use, on top of `percent-encoding`.
 
-/// The byte of the escape that `text` begins with.
-fn escaped(text: &[u8]) -> Option<u8> {
-    let [b'%', high, low, ..] = *text else { return None };
-    Some((char::from(high).to_digit(16)? * 16 + char::from(low).to_digit(16)?) as u8)
-}
+pub use percent_encoding::AsciiSet;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-/// A broken escape stays as it is.
+/// Decodes `text`. A malformed escape stays as it is.
 pub fn decode_bytes(text: &str, plus_is_space: bool) -> Vec<u8> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some(&first) = rest.first() {
-        let (byte, length) = match escaped(rest) {
-            Some(byte) => (byte, 3),
-            None if plus_is_space && first == b'+' => (b' ', 1),
-            None => (first, 1),
-        };
-        out.push(byte);
-        rest = &rest[length..];
+    if plus_is_space && text.contains('+') {
+        return percent_decode_str(&text.replace('+', " ")).collect();
     }
-    out
+    std::borrow::Cow::from(percent_decode_str(text)).into_owned()
 }
 
-/// [`decode_bytes`] as text: what is not UTF-8 becomes replacement characters.
+/// [`decode_bytes`] as text. Invalid UTF-8 becomes replacement characters.
 pub fn decode(text: &str, plus_is_space: bool) -> String {
-    let encoded = text.contains('%') || plus_is_space && text.contains('+');
-    if !encoded {
-        return text.to_owned();
-    }
     String::from_utf8(decode_bytes(text, plus_is_space))
         .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 
-/// All or nothing: a text with a broken escape, or one that gives no UTF-8, stays as it is. So does `+`.
+/// Decodes `text`, or returns it unchanged if an escape is malformed or the result is not UTF-8. `+` is not decoded.
 pub fn decode_or_keep(text: &str) -> String {
-    if text.match_indices('%').any(|(at, _)| escaped(&text.as_bytes()[at..]).is_none()) {
+    let is_escape =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !text.split('%').skip(1).all(is_escape) {
         return text.to_owned();
     }
     String::from_utf8(decode_bytes(text, false)).unwrap_or_else(|_| text.to_owned())
 }
 
-/// Appends `bytes`, escaped but for letters, digits and those in `kept`.
-pub fn encode_into(out: &mut String, bytes: &[u8], kept: &[u8]) {
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || kept.contains(byte) {
-            out.push(char::from(*byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
+/// The set that escapes everything except letters, digits and `unescaped`.
+pub const fn all_except(mut unescaped: &[u8]) -> AsciiSet {
+    let mut set = NON_ALPHANUMERIC.union(AsciiSet::EMPTY);
+    while let [byte, rest @ ..] = unescaped {
+        set = set.remove(*byte);
+        unescaped = rest;
     }
+    set
 }
 
-/// [`encode_into`] a new text.
-pub fn encode(bytes: &[u8], kept: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len());
-    encode_into(&mut out, bytes, kept);
-    out
+/// Appends `bytes`, with those in `escaped` and all that are not ASCII percent-encoded.
+pub fn encode_into(out: &mut String, bytes: &[u8], escaped: &'static AsciiSet) {
+    out.extend(percent_encode(bytes, escaped));
 }
 
-/// A whole path, as Go escapes it.
+/// [`encode_into`] a new string.
+pub fn encode(bytes: &[u8], escaped: &'static AsciiSet) -> String {
+    percent_encode(bytes, escaped).collect()
+}
+
+/// Encodes a whole path, as Go does.
 pub fn encode_path(path: &str) -> String {
-    encode(path.as_bytes(), b"-_.~$&+,/:;=@")
+    encode(path.as_bytes(), const { &all_except(b"-_.~$&+,/:;=@") })
 }
 
 #[cfg(test)]

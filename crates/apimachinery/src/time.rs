@@ -3,13 +3,10 @@
 //! `metav1.Time` is RFC 3339 in UTC with whole seconds, `metav1.MicroTime` the same with six digits,
 //! `metav1.Duration` is Go's `1h2m3.5s`. Error texts are those of Go's `time.Parse` and `time.ParseDuration`.
 
-use std::borrow::Cow;
-
 use jiff::Timestamp;
 
-mod duration;
-
-pub use duration::{format_duration, parse_duration};
+use go_compat::quote_in_time_error;
+pub use go_compat::{format_duration, parse_duration};
 
 /// Seconds since 1970 of Go's zero `time.Time` (year 1).
 pub const GO_ZERO: i64 = -62_135_596_800;
@@ -37,7 +34,7 @@ impl Moment {
 
 /// Text that is no time. Displayed as Go's `time.ParseError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("parsing time {}{detail}", go_quote(.value))]
+#[error("parsing time {}{detail}", quote_in_time_error(.value))]
 pub struct ParseError {
     value: String,
     /// Begins with ` as "…": cannot parse` or with `: month out of range`.
@@ -175,7 +172,7 @@ impl<'a> Parser<'a> {
         let nanos = if micro { self.micros()? } else { self.fraction() };
         let offset = self.offset()?;
         if !self.rest.is_empty() {
-            return Err(self.out_of_range(&format!("extra text: {}", go_quote(self.rest))));
+            return Err(self.out_of_range(&format!("extra text: {}", quote_in_time_error(self.rest))));
         }
         if !(1..=days_in(year, month)).contains(&day) {
             return Err(self.out_of_range("day out of range"));
@@ -190,9 +187,9 @@ impl<'a> Parser<'a> {
             value: self.value.to_owned(),
             detail: format!(
                 " as {}: cannot parse {} as {}",
-                go_quote(self.layout),
-                go_quote(self.rest),
-                go_quote(element)
+                quote_in_time_error(self.layout),
+                quote_in_time_error(self.rest),
+                quote_in_time_error(element)
             ),
         }
     }
@@ -288,21 +285,6 @@ impl<'a> Parser<'a> {
             }
         }
     }
-}
-
-/// A Go string literal, as its error texts quote their input.
-fn go_quote(text: &str) -> Cow<'static, str> {
-    let mut out = String::with_capacity(text.len() + 2);
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\0'..'\u{20}' | '\u{7f}' => out.push_str(&format!("\\x{:02x}", c as u32)),
-            _ => out.push(c),
-        }
-    }
-    out.push('"');
-    out.into()
 }
 
 #[cfg(test)]

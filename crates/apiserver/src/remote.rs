@@ -81,7 +81,8 @@ impl Endpoint {
         let certificate_authority =
             reach.authorities.as_ref().map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
         // The name of a realm may have spaces, and letters beyond ASCII.
-        let server = percent::encode(url.as_bytes(), b"-._~:/?#[]@!$&'()*+,;=%");
+        let server =
+            percent::encode(url.as_bytes(), const { &percent::all_except(b"-._~:/?#[]@!$&'()*+,;=%") });
         Self::new(Access { server, certificate_authority, ..Access::default() }, reach.clone())
     }
 
@@ -258,7 +259,7 @@ fn with_clean_path(url: &str) -> String {
 /// A webhook is told how long its answer is waited for.
 fn with_timeout(path: &str, patience: Duration) -> String {
     let patience = format_duration(i64::try_from(patience.as_nanos()).unwrap_or(i64::MAX));
-    format!("{path}?timeout={}", percent::encode(patience.as_bytes(), b"."))
+    format!("{path}?timeout={}", percent::encode(patience.as_bytes(), const { &percent::all_except(b".") }))
 }
 
 /// The scheme with the host, and what follows.

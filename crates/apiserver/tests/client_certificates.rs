@@ -247,7 +247,7 @@ async fn a_handshake_names_the_authorities_that_count_now() {
         let connect =
             TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
         let config = acceptor.naming(named.clone());
-        tokio::try_join!(connect, client::handshake::accept(&config, far)).unwrap();
+        tokio::try_join!(connect, ::tls::accept(&config, far)).unwrap();
         assert_eq!(*told.0.lock().unwrap(), named[..expect]);
     }
 }
@@ -263,7 +263,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
     for (cipher_suites, expect) in
         [(vec![AES_256, AES_128], AES_128), (vec![CHACHA, AES_128], CHACHA), (vec![AES_256], AES_256)]
     {
-        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..client::handshake::provider() };
+        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..::tls::provider() };
         let config = ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -273,7 +273,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
             TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("server").unwrap(), near);
-        let (client, _) = tokio::try_join!(connect, client::handshake::accept(&server, far)).unwrap();
+        let (client, _) = tokio::try_join!(connect, ::tls::accept(&server, far)).unwrap();
         assert_eq!(client.get_ref().1.negotiated_cipher_suite(), Some(expect));
     }
 }

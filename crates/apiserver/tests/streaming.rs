@@ -14,13 +14,13 @@ use base64::{
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
 use bytes::Bytes;
-use client::streaming::spdy::{Decoder, Encoder, Frame};
 use futures::{SinkExt as _, StreamExt as _};
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::{body::Incoming, service::service_fn, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
+use streaming::spdy::{Decoder, Encoder, Frame};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,

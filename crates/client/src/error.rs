@@ -33,7 +33,8 @@ impl Error {
         Error::Decode { what: error.to_string() }
     }
 
-    pub(crate) fn request(error: impl std::fmt::Display) -> Error {
+    /// A request that could not be built or encoded.
+    pub fn request(error: impl std::fmt::Display) -> Error {
         Error::Request { what: error.to_string() }
     }
 

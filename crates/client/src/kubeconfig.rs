@@ -427,7 +427,7 @@ impl User {
         said.extend(self.as_groups.iter().map(|group| ("group".to_owned(), group)));
         for (key, values) in &self.as_user_extra {
             // What a header's name can hold stays, but for `%`.
-            let key = percent::encode(key.as_bytes(), b"!#$&'*+-.^_`|~");
+            let key = percent::encode(key.as_bytes(), const { &percent::all_except(b"!#$&'*+-.^_`|~") });
             said.extend(values.iter().map(|value| (format!("extra-{key}"), value)));
         }
         if self.as_user.is_empty() && !said.is_empty() {

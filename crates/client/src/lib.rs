@@ -6,19 +6,13 @@
 //! controller puts keys into. The two transports are [`HttpTransport`] here and the in-process one, which the
 //! binary wires over the API server's own `handle`.
 //!
-//! [`streaming`] is what exec, attach, port-forward and WebSockets are made of, for the servers' side; so are [`Head`],
-//! [`handshake`], [`reviews`] and [`exposition`].
-//!
 //! What is not here: any kind's logic, caching of discovery, protobuf content.
 
 mod backoff;
-mod bearer;
 mod client;
 mod discovery;
 mod dynamic;
 mod error;
-pub mod exposition;
-mod head;
 mod informer;
 mod kubeconfig;
 mod leader;
@@ -30,23 +24,17 @@ mod queue;
 mod recorder;
 mod reflector;
 mod request;
-pub mod reviews;
 pub mod selection;
 mod shared;
 mod store;
-pub mod streaming;
 mod transport;
 mod watch;
 
-pub use handshake;
-
 pub use backoff::Backoff;
-pub use bearer::bearer_token;
 pub use client::{Client, List, Unread, retry_after};
 pub use discovery::{ApiResource, Discovered};
 pub use dynamic::Dynamic;
 pub use error::Error;
-pub use head::Head;
 pub use informer::{Event, Informer};
 pub use kubeconfig::{Access, KubeconfigError, Secret};
 pub use leader::{LeaderConfig, LeaderElector};

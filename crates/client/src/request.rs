@@ -172,7 +172,11 @@ fn segment(path: &mut String, text: &str) -> Result<(), Error> {
 }
 
 fn escape(out: &mut String, text: &str) {
-    apimachinery::percent::encode_into(out, text.as_bytes(), b"-_.~:");
+    apimachinery::percent::encode_into(
+        out,
+        text.as_bytes(),
+        const { &apimachinery::percent::all_except(b"-_.~:") },
+    );
 }
 
 /// A query string under construction.

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use client::exposition::Samples;
-pub(crate) use client::exposition::labels as text;
+use exposition::Samples;
+pub(crate) use exposition::labels as text;
 use tokio::time::Instant;
 
 /// One metric, with all its labels.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::meta::v1::Condition;
 use api::networking::v1::{IPAddress, ServiceCIDR};
 use client::{Client, Key, Patch, Store, WorkQueue, key_of};
+use ipnet::IpNet;
 use jiff::Timestamp;
 use tree::json;
 
@@ -107,10 +108,10 @@ fn is_needed(
     all: &[Arc<ServiceCIDR>],
     mut addresses: impl Iterator<Item = IpAddr>,
 ) -> bool {
-    let others: Vec<Range> =
+    let others: Vec<IpNet> =
         all.iter().filter(|other| name(&***other) != name(cidr)).flat_map(|o| ranges(o)).collect();
-    let own: Vec<Range> = ranges(cidr).collect();
-    if own.iter().all(|range| others.iter().any(|other| other.covers(range))) {
+    let own: Vec<IpNet> = ranges(cidr).collect();
+    if own.iter().all(|range| others.iter().any(|other| other.contains(range))) {
         return false;
     }
     addresses.any(|address| {
@@ -139,33 +140,9 @@ fn changed(
     })
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Range {
-    network: IpAddr,
-    bits: u32,
-}
-
-fn ranges(cidr: &ServiceCIDR) -> impl Iterator<Item = Range> + '_ {
+fn ranges(cidr: &ServiceCIDR) -> impl Iterator<Item = IpNet> + '_ {
     let texts = cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
-    texts.filter_map(|text| {
-        let (network, bits) = text.split_once('/')?;
-        Some(Range { network: network.parse().ok()?, bits: bits.parse().ok()? })
-    })
-}
-
-impl Range {
-    fn contains(&self, address: &IpAddr) -> bool {
-        let top = |address: &IpAddr| match address {
-            IpAddr::V4(v4) => u128::from(u32::from(*v4)) << 96,
-            IpAddr::V6(v6) => u128::from(*v6),
-        };
-        let differ = top(address) ^ top(&self.network);
-        address.is_ipv4() == self.network.is_ipv4() && differ.leading_zeros() >= self.bits.min(128)
-    }
-
-    fn covers(&self, other: &Range) -> bool {
-        self.bits <= other.bits && self.contains(&other.network)
-    }
+    texts.filter_map(|text| text.parse().ok())
 }
 
 impl Controller {

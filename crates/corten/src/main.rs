@@ -20,12 +20,11 @@ use apimachinery::version::GIT_VERSION;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use components::command_line::{as_in_go, without_empty};
 use components::given::WithGiven;
-use linux::allocator::MovesSmall;
 use tikv_jemallocator::Jemalloc;
 
 /// Why not glibc's: docs/decisions/0008-allocator.md.
 #[global_allocator]
-static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
+static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// What a component says before its version. kubeadm reads the kubelet's.
 const KUBERNETES: &str = "Kubernetes";

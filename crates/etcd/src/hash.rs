@@ -2,7 +2,6 @@
 
 use prost::Message as _;
 
-use crate::bbolt::Castagnoli;
 use crate::bbolt::schema::{self, Revision};
 use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
@@ -46,20 +45,20 @@ impl Store {
             }
             next = after;
         }
-        Ok(Hash { revision, compact_revision, hash: hash.crc.finish() })
+        Ok(Hash { revision, compact_revision, hash: hash.crc })
     }
 }
 
 /// Key-values as etcd's database has them: by revision and place in it.
 struct Versions {
-    crc: Castagnoli,
+    /// CRC-32C, as upstream uses.
+    crc: u32,
     buffer: Vec<u8>,
 }
 
 impl Versions {
     fn new() -> Self {
-        let mut crc = Castagnoli::new();
-        crc.update(schema::KEY.as_bytes());
+        let crc = crc32c::crc32c(schema::KEY.as_bytes());
         Versions { crc, buffer: Vec::new() }
     }
 
@@ -71,6 +70,6 @@ impl Versions {
             false => schema::key_value(kv),
         };
         kv.encode_raw(&mut self.buffer);
-        self.crc.update(&self.buffer);
+        self.crc = crc32c::crc32c_append(self.crc, &self.buffer);
     }
 }

@@ -14,7 +14,6 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use crate::certificates::pem;
-use crate::der;
 use crate::private_key::{self, PrivateKey};
 
 /// Why a key or a token cannot be used.
@@ -91,7 +90,12 @@ impl VerifyingKey {
             Algorithm::Es256 => [P256_SPKI, &raw].concat(),
             Algorithm::Es384 => [P384_SPKI, &raw].concat(),
             Algorithm::Es512 => [P521_SPKI, &raw].concat(),
-            Algorithm::Rs256 => der::sequence(&[RSA_ALGORITHM, &der::bits(&raw)]),
+            Algorithm::Rs256 => yasna::construct_der(|der| {
+                der.write_sequence(|spki| {
+                    spki.next().write_der(RSA_ALGORITHM);
+                    spki.next().write_bitvec_bytes(&raw, raw.len() * 8);
+                });
+            }),
         };
         Self { algorithm, id: URL_SAFE_NO_PAD.encode(Sha256::digest(spki)), raw }
     }

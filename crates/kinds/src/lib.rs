@@ -20,7 +20,6 @@ pub mod core;
 pub mod cron;
 mod declared;
 pub mod defaults;
-pub mod der;
 mod discovery;
 mod events;
 mod flowcontrol;

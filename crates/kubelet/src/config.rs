@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::core::v1::Taint;
-use client::handshake::Agreement;
+use tls::Agreement;
 
 pub use crate::cm::CgroupDriver;
 pub use crate::cm::swap::SwapBehavior;

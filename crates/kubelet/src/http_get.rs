@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 use api::core::v1::{Container, HTTPGetAction};
 use api::intstr::IntOrString;
 use bytes::Bytes;
-use client::handshake::{self, AnyServer};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
+use tls::AnyServer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -119,7 +119,10 @@ impl Target {
 
 /// With what may not stand in a request's line in percent-encoding.
 fn escaped(path: &str) -> String {
-    apimachinery::percent::encode(path.as_bytes(), br"!#$%&'()*+,-./:;=?@[\]^_{|}~")
+    apimachinery::percent::encode(
+        path.as_bytes(),
+        const { &apimachinery::percent::all_except(br"!#$%&'()*+,-./:;=?@[\]^_{|}~") },
+    )
 }
 
 /// Why there is no answer. Its text is what a probe's event shows.
@@ -260,7 +263,7 @@ fn any_certificate() -> Arc<rustls::ClientConfig> {
     static CONFIG: OnceLock<Arc<rustls::ClientConfig>> = OnceLock::new();
     CONFIG
         .get_or_init(|| {
-            let provider = Arc::new(handshake::provider());
+            let provider = Arc::new(tls::provider());
             let verifier = Arc::new(AnyServer { algorithms: provider.signature_verification_algorithms });
             let config = rustls::ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
-use client::exposition::{self, Samples};
+use exposition::Samples;
 
 /// By the labels of their series.
 #[derive(Default)]

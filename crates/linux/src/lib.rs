@@ -7,7 +7,6 @@
 //!
 //! It knows no Kubernetes: no pods, no Services, no quality-of-service classes.
 
-pub mod allocator;
 mod aside;
 pub mod cgroup;
 pub mod conntrack;

@@ -3,10 +3,11 @@
 //! [`Netlink::connect`] works in the network namespace of the calling thread and stays in it. The "ensure"
 //! functions say in their result whether they changed anything; what is already so is not touched.
 
-mod prefix;
+mod cidr;
 mod watch;
 
-pub use prefix::{Prefix, PrefixError};
+pub use cidr::IpNetExt;
+pub use ipnet::IpNet;
 pub use watch::RouteWatch;
 
 use crate::netns::Namespace;
@@ -45,13 +46,13 @@ pub struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     pub index: u32,
-    pub prefix: Prefix,
+    pub prefix: IpNet,
 }
 
 /// A unicast route of the main table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    pub destination: Prefix,
+    pub destination: IpNet,
     pub gateway: Option<IpAddr>,
     /// Index of the outgoing interface; `None` for multipath ones.
     pub index: Option<u32>,
@@ -214,7 +215,10 @@ impl Netlink {
                         _ => None,
                     })
                 })?;
-                Some(Address { index: m.header.index, prefix: Prefix::new(address, m.header.prefix_len)? })
+                Some(Address {
+                    index: m.header.index,
+                    prefix: IpNet::new(address, m.header.prefix_len).ok()?,
+                })
             })
             .collect();
         found.sort();
@@ -222,8 +226,8 @@ impl Netlink {
     }
 
     /// Gives the interface an address if it lacks it; `true` when it did.
-    pub async fn ensure_address(&self, index: u32, prefix: Prefix) -> Result<bool> {
-        match self.handle.address().add(index, prefix.address, prefix.length).execute().await {
+    pub async fn ensure_address(&self, index: u32, prefix: IpNet) -> Result<bool> {
+        match self.handle.address().add(index, prefix.addr(), prefix.prefix_len()).execute().await {
             Ok(()) => Ok(true),
             Err(e) if errno(&e) == Some(nix::libc::EEXIST) => Ok(false),
             Err(e) => Err(explain(format!("giving {prefix} to interface {index}"), e)),
@@ -231,14 +235,14 @@ impl Netlink {
     }
 
     /// Takes an address away; one that is not there is success.
-    pub async fn delete_address(&self, index: u32, prefix: Prefix) -> Result<()> {
+    pub async fn delete_address(&self, index: u32, prefix: IpNet) -> Result<()> {
         let mut all = self.handle.address().get().set_link_index_filter(index).execute();
         let doing = || format!("taking {prefix} from interface {index}");
         while let Some(m) = all.try_next().await.map_err(|e| explain(doing(), e))? {
-            let matches = m.header.prefix_len == prefix.length
+            let matches = m.header.prefix_len == prefix.prefix_len()
                 && m.attributes
                     .iter()
-                    .any(|a| matches!(a, AddressAttribute::Address(ip) if *ip == prefix.address));
+                    .any(|a| matches!(a, AddressAttribute::Address(ip) if *ip == prefix.addr()));
             if matches {
                 return match self.handle.address().del(m).execute().await {
                     Err(e) if errno(&e) == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
@@ -275,9 +279,9 @@ impl Netlink {
     pub async fn ensure_route(&self, route: Route) -> Result<()> {
         let doing = || format!("setting the route to {}", route.destination);
         let mixed = || Error::new(doing(), io::Error::other("an IPv4 and an IPv6 address in one route"));
-        let target = route.destination.network();
+        let target = route.destination.trunc();
         let mut builder = RouteMessageBuilder::<IpAddr>::new()
-            .destination_prefix(target.address, target.length)
+            .destination_prefix(target.addr(), target.prefix_len())
             .map_err(|_| mixed())?;
         if let Some(gateway) = route.gateway {
             builder = builder.gateway(gateway).map_err(|_| mixed())?;
@@ -297,7 +301,7 @@ impl Netlink {
     }
 
     /// Removes the routes to exactly `destination` through interface `index`; none is success.
-    pub async fn delete_route(&self, destination: Prefix, index: u32) -> Result<()> {
+    pub async fn delete_route(&self, destination: IpNet, index: u32) -> Result<()> {
         let doing = || format!("removing the route to {destination}");
         let query = if destination.is_ipv4() {
             RouteMessageBuilder::<std::net::Ipv4Addr>::new().build()
@@ -308,7 +312,7 @@ impl Netlink {
             self.handle.route().get(query).execute().try_collect().await.map_err(|e| explain(doing(), e))?;
         for message in messages {
             let found = route_of(&message);
-            if found.is_some_and(|r| r.destination == destination.network() && r.index == Some(index)) {
+            if found.is_some_and(|r| r.destination == destination.trunc() && r.index == Some(index)) {
                 match self.handle.route().del(message).execute().await {
                     Err(e) if errno(&e) == Some(nix::libc::ESRCH) => {}
                     other => other.map_err(|e| explain(doing(), e))?,
@@ -350,7 +354,7 @@ impl Netlink {
     async fn default_route(&self, ipv4: bool) -> Result<Option<Route>> {
         let routes = self.routes().await?.into_iter();
         Ok(routes
-            .filter(|r| r.destination.length == 0 && r.destination.is_ipv4() == ipv4)
+            .filter(|r| r.destination.prefix_len() == 0 && r.destination.is_ipv4() == ipv4)
             .min_by_key(|r| r.metric))
     }
 
@@ -371,7 +375,7 @@ impl Netlink {
         Ok(addresses
             .iter()
             .filter(|a| Some(a.index) == route.index && a.prefix.is_ipv4() == ipv4)
-            .map(|a| a.prefix.address)
+            .map(|a| a.prefix.addr())
             .find(|a| !matches!(a, IpAddr::V6(v6) if v6.is_unicast_link_local())))
     }
 }
@@ -439,7 +443,7 @@ fn route_of(message: &RouteMessage) -> Option<Route> {
         _ => return None,
     };
     let mut route = Route {
-        destination: Prefix::new(unspecified, header.destination_prefix_length)?,
+        destination: IpNet::new(unspecified, header.destination_prefix_length).ok()?,
         gateway: None,
         index: None,
         source: None,
@@ -447,7 +451,9 @@ fn route_of(message: &RouteMessage) -> Option<Route> {
     };
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Destination(address) => route.destination.address = ip_of(address)?,
+            RouteAttribute::Destination(address) => {
+                route.destination = IpNet::new(ip_of(address)?, header.destination_prefix_length).ok()?;
+            }
             RouteAttribute::Gateway(address) => route.gateway = ip_of(address),
             RouteAttribute::PrefSource(address) => route.source = ip_of(address),
             RouteAttribute::Oif(index) => route.index = Some(*index),
@@ -470,7 +476,7 @@ fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn p(text: &str) -> Prefix {
+    fn p(text: &str) -> IpNet {
         text.parse().unwrap()
     }
 

@@ -12,7 +12,6 @@ pub mod dns;
 mod file;
 pub mod firewall;
 mod program;
-pub mod proxy;
 pub mod routes;
 pub mod status;
 

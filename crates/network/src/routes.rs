@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::core::v1::Node;
 use client::{Informer, SharedInformers};
-use linux::netlink::{Netlink, Prefix, Route, RouteWatch};
+use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route, RouteWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use tokio::sync::Notify;
@@ -24,35 +24,37 @@ const RETRY: Duration = Duration::from_secs(10);
 pub struct Config {
     pub node_name: String,
     /// Ranges of all pods of the cluster. Routes by a gateway to parts of them are ours.
-    pub cluster_cidrs: Vec<Prefix>,
+    pub cluster_cidrs: Vec<IpNet>,
 }
 
 /// What leads from the routes that are there to those that are wanted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Destination and gateway.
-    pub set: Vec<(Prefix, IpAddr)>,
+    pub set: Vec<(IpNet, IpAddr)>,
     /// Destination and interface.
-    pub delete: Vec<(Prefix, u32)>,
+    pub delete: Vec<(IpNet, u32)>,
 }
 
 impl Config {
-    fn is_for_pods(&self, range: &Prefix) -> bool {
-        self.cluster_cidrs.iter().any(|all| all.length <= range.length && all.contains(&range.address))
+    fn is_for_pods(&self, range: &IpNet) -> bool {
+        self.cluster_cidrs
+            .iter()
+            .any(|all| all.prefix_len() <= range.prefix_len() && all.contains(&range.addr()))
     }
 }
 
-fn ranges(node: &Node) -> impl Iterator<Item = Prefix> {
+fn ranges(node: &Node) -> impl Iterator<Item = IpNet> {
     let texts = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
     texts.filter_map(|range| range.parse().ok())
 }
 
 /// Pod ranges of other nodes, each with the address of its node. A Node may name any range, and its route would take
 /// the place of the machine's own, even of the default one: so none outside the cluster's, and none to our own pods.
-fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<Prefix, IpAddr> {
+fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<IpNet, IpAddr> {
     let is_here = |node: &Node| node.metadata.name.as_deref() == Some(config.node_name.as_str());
-    let own: Vec<Prefix> = nodes.iter().filter(|node| is_here(node)).flat_map(|node| ranges(node)).collect();
-    let allowed = |range: &Prefix| config.is_for_pods(range) && !own.iter().any(|own| own.overlaps(range));
+    let own: Vec<IpNet> = nodes.iter().filter(|node| is_here(node)).flat_map(|node| ranges(node)).collect();
+    let allowed = |range: &IpNet| config.is_for_pods(range) && !own.iter().any(|own| own.overlaps(range));
     let mut wanted = BTreeMap::new();
     for node in nodes.iter().filter(|node| !is_here(node)) {
         let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
@@ -62,7 +64,7 @@ fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<Prefix, IpAddr> {
             .collect();
         for range in ranges(node).filter(allowed) {
             if let Some(gateway) = addresses.iter().find(|address| address.is_ipv4() == range.is_ipv4()) {
-                wanted.insert(range.network(), *gateway);
+                wanted.insert(range.trunc(), *gateway);
             }
         }
     }
@@ -71,7 +73,7 @@ fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<Prefix, IpAddr> {
 
 pub fn plan(config: &Config, nodes: &[Arc<Node>], routes: &[Route]) -> Plan {
     let wanted = wanted(config, nodes);
-    let there: BTreeSet<(Prefix, IpAddr)> =
+    let there: BTreeSet<(IpNet, IpAddr)> =
         routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect();
     Plan {
         set: wanted.iter().map(|(r, g)| (*r, *g)).filter(|route| !there.contains(route)).collect(),
@@ -79,7 +81,7 @@ pub fn plan(config: &Config, nodes: &[Arc<Node>], routes: &[Route]) -> Plan {
     }
 }
 
-fn ours(config: &Config, routes: &[Route]) -> impl Iterator<Item = (Prefix, u32)> {
+fn ours(config: &Config, routes: &[Route]) -> impl Iterator<Item = (IpNet, u32)> {
     let inside = |route: &&Route| route.gateway.is_some() && config.is_for_pods(&route.destination);
     routes.iter().filter(inside).filter_map(|route| Some((route.destination, route.index?)))
 }

@@ -63,7 +63,7 @@ impl Target {
             .await
             .context("HTTP/2")?;
         // Its end shows in the requests that it carried.
-        let sender = outbound::Sender::spawn(sender, carrier);
+        let sender = http_plumbing::client::Sender::spawn(sender, carrier);
         Ok(Connection { sender, authority: self.address.to_string() })
     }
 }
@@ -123,7 +123,7 @@ impl Ask {
 /// A cheap handle on one connection.
 #[derive(Clone)]
 pub struct Connection {
-    sender: outbound::Http2<Full<Bytes>>,
+    sender: http_plumbing::client::Http2<Full<Bytes>>,
     authority: String,
 }
 

@@ -1,6 +1,6 @@
 //! SPDY/3.1 frames, all that one side of a connection has sent.
 
-use client::streaming::spdy::{Decoder, Encoder, Frame, decode};
+use streaming::spdy::{Decoder, Encoder, Frame, decode};
 
 use crate::{bounded, is_large};
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use apimachinery::status::Status;
-use client::exposition::Samples;
+use exposition::Samples;
 use tokio::time::Instant;
 
 use super::{Chain, Operation, PLUGINS};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::percent;
-use client::streaming::splice;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper_util::rt::TokioIo;
+use streaming::splice;
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
@@ -78,7 +78,10 @@ pub(super) fn identify(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), h
         headers.append("x-remote-group", value(group)?);
     }
     for (key, values) in &user.extra {
-        let name = format!("x-remote-extra-{}", percent::encode(key.as_bytes(), IN_NAMES));
+        let name = format!(
+            "x-remote-extra-{}",
+            percent::encode(key.as_bytes(), const { &percent::all_except(IN_NAMES) })
+        );
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
         for text in values {
             headers.append(name.clone(), value(text)?);

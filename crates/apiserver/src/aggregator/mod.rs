@@ -188,7 +188,7 @@ impl Aggregator {
 
     /// Under upstream's names (`controllers/status/metrics`).
     pub(crate) fn write_metrics(&self, store: &Store, out: &mut String) {
-        use client::exposition::Samples;
+        use exposition::Samples;
         let help = "[ALPHA] 1 for an APIService that is not available, else 0.";
         let mut family = Samples::gauge(out, "aggregator_unavailable_apiservice", help);
         for service in self.services(store) {

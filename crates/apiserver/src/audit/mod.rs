@@ -6,6 +6,7 @@
 
 mod event;
 pub mod ids;
+mod log_file;
 mod policy;
 mod recorded;
 mod sink;
@@ -27,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use tree::Value;
 
 use self::event::{Begun, Event};
+pub use self::log_file::{AuditLog, Rotation};
 pub use self::policy::{Level, Policy};
 use self::policy::{Stage, Wanted};
 use self::recorded::recorded;
@@ -137,7 +139,7 @@ impl Auditor {
 
     /// Upstream's metrics of audit, in the text form.
     pub(crate) fn write_metrics(&self, out: &mut String) {
-        use client::exposition::Samples;
+        use exposition::Samples;
         Samples::counter(out, "apiserver_audit_event_total", "Audit events that were made.")
             .sample(&[], self.events.load(Ordering::Relaxed));
         let help = "Requests that failed because they could not be audited.";

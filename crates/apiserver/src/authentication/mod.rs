@@ -160,7 +160,7 @@ impl Authenticator {
         let mut found = self.by_peer(peer, headers, now).map(|user| user.map(Authenticated::from));
         // The first that is good counts, whatever was bad before it.
         if !matches!(found, Ok(Some(_)))
-            && let Some(token) = client::bearer_token(headers)
+            && let Some(token) = http_plumbing::server::bearer_token(headers)
         {
             found = self.by_token(token, lookup, &catch_up, now).await.map(Some);
         }
@@ -442,7 +442,7 @@ fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (a, b)| d | (a ^ b)) == 0
 }
 
-/// Whether a token may have been meant, and [`client::bearer_token`] has found none because of a blank too many.
+/// Whether a token may have been meant, and [`http_plumbing::server::bearer_token`] has found none because of a blank too many.
 fn has_blank(headers: &HeaderMap) -> bool {
     let value = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
     value.and_then(|value| value.get(..8)).is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  "))

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use client::exposition::Samples;
+use exposition::Samples;
 
 /// Something about a request's credential for its audit event, or for its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -413,7 +413,7 @@ fn tokens_among_protocols() {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONNECTION, "Upgrade".parse().unwrap());
         headers.insert(header::UPGRADE, upgrade.parse().unwrap());
-        let written = protocols.replace('@', client::streaming::websocket::BEARER_PROTOCOL);
+        let written = protocols.replace('@', streaming::websocket::BEARER_PROTOCOL);
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, written.parse().unwrap());
         let found = identify(&a, &Peer::Plain, &headers, &objects, now());
         let found = found.as_ref().map(|user| user.name.as_str()).map_err(|status| status.code);
@@ -436,7 +436,7 @@ fn a_token_among_protocols_is_tried_after_a_bad_one_in_the_header() {
         let mut headers = bearer(first);
         headers.insert(header::CONNECTION, "Upgrade".parse().unwrap());
         headers.insert(header::UPGRADE, "websocket".parse().unwrap());
-        let written = protocols.replace('@', client::streaming::websocket::BEARER_PROTOCOL);
+        let written = protocols.replace('@', streaming::websocket::BEARER_PROTOCOL);
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, written.parse().unwrap());
         let found = identify(&a, &Peer::Plain, &headers, &objects, now());
         let found = found.as_ref().map(|user| user.name.as_str()).map_err(|status| status.code);

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::alphabet::URL_SAFE;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
-use client::streaming::websocket::{BEARER_PROTOCOL, is_request};
 use http::{HeaderMap, header};
+use streaming::websocket::{BEARER_PROTOCOL, is_request};
 
 /// As Go, which does not look at the bits that are left over.
 const ENCODING: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));

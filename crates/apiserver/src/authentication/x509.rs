@@ -144,7 +144,7 @@ impl Verifier {
     pub fn write_metrics(&self, out: &mut String) {
         let name = "apiserver_client_certificate_expiration_seconds";
         let help = "How long the certificates in use have left; each counts about once a minute.";
-        let mut family = client::exposition::Samples::histogram(out, name, help);
+        let mut family = exposition::Samples::histogram(out, name, help);
         self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, &[], &mut family);
     }
 }
@@ -160,7 +160,7 @@ fn end(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Timestamp> {
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
     let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(ca_pem).collect();
     let authorities = authorities.map_err(|e| Error(e.to_string()))?;
-    let verifier = client::handshake::admitting(authorities.clone(), Vec::new()).map_err(Error)?;
+    let verifier = tls::admitting(authorities.clone(), Vec::new()).map_err(Error)?;
     let pem = String::from_utf8_lossy(ca_pem).into_owned();
     Ok(Trust { pem, authorities, verifier, known: RwLock::default() })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::exposition::Samples;
+use exposition::Samples;
 use tokio::time::Instant;
 
 use crate::metrics::Tally;

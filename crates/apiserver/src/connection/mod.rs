@@ -19,10 +19,10 @@ use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use http_plumbing::client::{Dials, Http1, Pool, RETRIES, Seat, is_turned_away};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use outbound::{Dials, Http1, Pool, RETRIES, Seat, is_turned_away};
 use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
@@ -333,7 +333,7 @@ fn bodiless(request: &Request<Body>) -> Request<Body> {
     copy
 }
 
-fn failed(failure: outbound::Failure<Body>) -> Failure {
+fn failed(failure: http_plumbing::client::Failure<Body>) -> Failure {
     match failure.unsent {
         Some(request) => (Some(*request), "EOF".to_owned()),
         None => (None, why(&*failure.error)),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use client::handshake::{self, believing, machines_authorities};
+use ::tls::{believing, machines_authorities};
 use rustls::{
     CertificateError, ClientConfig,
     client::{ResolvesClientCert, danger::ServerCertVerifier},
@@ -72,7 +72,7 @@ pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, Strin
     let chain = chain.map_err(|e| format!("reading a certificate: {e}"))?;
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| format!("reading a private key: {e}"))?;
-    handshake::pair(chain, &key)
+    ::tls::pair(chain, &key)
 }
 
 /// A failed handshake in Go's words.

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use apimachinery::clock::Entropy;
-use client::exposition::Samples;
 use etcd::KeyValue;
+use exposition::Samples;
 
 use super::found::{Found, is_needed_to_start};
 use super::providers::Providers;

@@ -1,7 +1,7 @@
 //! Requests that a node answers: `pods/{log,exec,attach,portforward}`; what is proxied is in [`super::proxied`].
 
+use ::streaming::{NODE_SPEAKS_WEBSOCKET, remote_command, tunnel, websocket};
 use apimachinery::status::Status;
-use client::streaming::{NODE_SPEAKS_WEBSOCKET, remote_command, tunnel, websocket};
 use http::{HeaderValue, Request, Response, header};
 use tree::{Value, json};
 

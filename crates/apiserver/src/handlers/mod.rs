@@ -25,11 +25,11 @@ mod watch;
 
 use std::sync::{Arc, atomic::Ordering};
 
+use ::streaming::websocket;
 use apimachinery::{
     schema::{ResourceRef, Subresource},
     status::Status,
 };
-use client::streaming::websocket;
 use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 

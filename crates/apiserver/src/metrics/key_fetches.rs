@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use client::exposition::Samples;
+use exposition::Samples;
 use jiff::Timestamp;
 
 use super::reloads::hash;

@@ -5,7 +5,6 @@
 pub mod conversions;
 mod key_fetches;
 mod pod_security;
-pub mod process;
 mod reloads;
 mod requests;
 mod series;
@@ -15,11 +14,10 @@ mod waits;
 pub mod webhooks;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::schema::Resource;
-use client::exposition::{Samples, bound};
+use exposition::{Samples, classic, process};
 use http::{Request, Response};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -367,33 +365,6 @@ pub fn handle(
     Some(answer)
 }
 
-/// The older text form, which every reader understands: counters are named with their suffix, bounds are written
-/// as in Go, and nothing marks the end.
-pub fn classic(open_metrics: &str) -> String {
-    let mut out = String::with_capacity(open_metrics.len());
-    let counters: Vec<&str> =
-        open_metrics.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
-    for line in open_metrics.lines().filter(|l| *l != "# EOF") {
-        let mut words = line.splitn(4, ' ');
-        match (words.next(), words.next(), words.next(), words.next()) {
-            (Some("#"), Some(what), Some(name), Some(rest)) if counters.contains(&name) => {
-                let _ = writeln!(out, "# {what} {name}_total {rest}");
-            }
-            _ => {
-                let _ = writeln!(out, "{}", bucket(line).as_deref().unwrap_or(line));
-            }
-        }
-    }
-    out
-}
-
-/// The line of a bucket, with `1` where the registry has written `1.0`; `None` for other lines.
-fn bucket(line: &str) -> Option<String> {
-    let (name, rest) = line.split_once("_bucket{le=\"")?;
-    let (upper, rest) = rest.split_once('"')?;
-    Some(format!("{name}_bucket{{le=\"{}\"{rest}", bound(upper.parse().ok()?)))
-}
-
 /// What runs here.
 fn build(out: &mut String) {
     use apimachinery::version::{GIT_VERSION, MINOR};
@@ -445,18 +416,4 @@ fn stored(server: &ApiServer, out: &mut String) {
     }
     Samples::gauge(out, "apiserver_storage_size_bytes", "Bytes of all revisions that the store has.")
         .sample(&[("storage_cluster_id", "etcd-0")], server.storage.store().size());
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_older_form() {
-        let open = "# HELP a_b Text.\n# TYPE a_b counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n# EOF\n";
-        let expect = "# HELP a_b_total Text.\n# TYPE a_b_total counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n";
-        assert_eq!(classic(open), expect);
-        let open = "h_bucket{le=\"1.0\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
-        assert_eq!(classic(open), "h_bucket{le=\"1\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n");
-    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use client::exposition::Samples;
+use exposition::Samples;
 use kinds::pod_security::{Level, Standard, Version};
 
 use crate::request::{AdmissionAttributes, Operation};

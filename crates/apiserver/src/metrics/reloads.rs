@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use client::exposition::Samples;
+use exposition::Samples;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 

@@ -1,6 +1,6 @@
 //! A histogram without a lock of its own, for who holds one anyway.
 
-use client::exposition::{Samples, labels};
+use exposition::{Samples, labels};
 
 /// Values counted by `N` upper bounds, which whoever counts knows; the last of them is infinite.
 #[derive(Clone, Copy)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use apimachinery::{field::quote, status::Status};
 use bytes::Bytes;
-use client::streaming::{self, Upgraded, splice, websocket};
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use streaming::{Upgraded, splice, websocket};
 
 use crate::connection::{self, Address, Way, trust::Trust, wire::Stream};
 use crate::{

@@ -141,7 +141,7 @@ pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<
 
 /// Percent-encoding for one path segment or query part.
 pub fn escape(text: &str) -> String {
-    percent::encode(text.as_bytes(), b"-_.~")
+    percent::encode(text.as_bytes(), const { &percent::all_except(b"-_.~") })
 }
 
 #[cfg(test)]

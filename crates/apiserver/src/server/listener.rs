@@ -2,9 +2,9 @@
 
 use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use client::Head;
-use etcd::http::{Begun, ReadAhead, Turns, Wire};
 use futures::future::BoxFuture;
+use http_plumbing::server::Head;
+use http_plumbing::server::{Begun, ReadAhead, Turns, Wire};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -144,7 +144,7 @@ async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsS
     stream.peek(&mut first).await?;
     // A method begins with a letter, a record of TLS never.
     if !first[0].is_ascii_uppercase() {
-        return client::handshake::accept(tls, ReadAhead::new(stream)).await;
+        return tls::accept(tls, ReadAhead::new(stream)).await;
     }
     stream
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd::http::Begun;
 use futures::FutureExt as _;
+use http_plumbing::server::Begun;
 use hyper::rt::Executor;
 use tokio::time::{Instant, sleep};
 

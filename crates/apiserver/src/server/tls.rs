@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-pub use client::handshake::Agreement;
-use client::handshake::{AnyClient, AnyServer};
 use rustls::{
     CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
     client::{WantsClientCert, danger::ServerCertVerifier},
     crypto::CryptoProvider,
     server::ResolvesServerCert,
 };
+pub use tls::Agreement;
+use tls::{AnyClient, AnyServer};
 
 /// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
 const MOST_NAMED: usize = 16 << 10;
@@ -85,7 +85,7 @@ fn config(
 
 /// The ring provider, shared by everything here that speaks TLS as a client.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(client::handshake::provider())
+    Arc::new(tls::provider())
 }
 
 /// Takes any server for who it says it is: what upstream does with kubelets when no CA of theirs is given.

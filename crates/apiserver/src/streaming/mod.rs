@@ -1,6 +1,6 @@
 //! WebSockets of clients: commands and port-forwards that kubelets are asked for over SPDY, logs, and watches.
 //!
-//! The protocols themselves are in [`client::streaming`]; here they meet requests. Each stream is a task of its own
+//! The protocols themselves are in [`streaming`]; here they meet requests. Each stream is a task of its own
 //! once the client has its 101.
 
 mod watch;
@@ -10,12 +10,6 @@ use std::sync::Arc;
 use apimachinery::status::Status;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use client::streaming::{
-    PROTOCOL_VERSION,
-    remote_command::{self, Streams},
-    tunnel,
-    websocket::{self, Message},
-};
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
@@ -23,6 +17,12 @@ use futures::{
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
+use streaming::{
+    PROTOCOL_VERSION,
+    remote_command::{self, Streams},
+    tunnel,
+    websocket::{self, Message},
+};
 
 pub(crate) use self::watch::watch;
 use crate::{

@@ -2,9 +2,9 @@
 //! `WatchServer.HandleWS`).
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use client::streaming::websocket::{self, Message};
 use futures::{StreamExt as _, stream};
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
+use streaming::websocket::{self, Message};
 
 use super::take_over;
 use crate::{

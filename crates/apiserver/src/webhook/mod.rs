@@ -280,7 +280,9 @@ impl Client {
         loop {
             let path_and_query = moved.as_deref().unwrap_or(path_and_query);
             let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
-                Err(Fault::Before(why)) if outbound::is_turned_away(&why) && retries.next().is_some() => {
+                Err(Fault::Before(why))
+                    if http_plumbing::client::is_turned_away(&why) && retries.next().is_some() =>
+                {
                     continue;
                 }
                 answer => answer?,

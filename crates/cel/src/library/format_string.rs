@@ -5,11 +5,11 @@ use crate::checker::Checked;
 use crate::error::Error;
 use crate::issues::Issues;
 use crate::library::convert;
-use crate::library::url::quoted;
 use crate::numbers;
 use crate::types::Type;
 use crate::value::{List, Map, Result, Value};
 use crate::work::{self, MADE};
+use apimachinery::field::quote;
 
 /// Digits after the point where none are asked for.
 const PRECISION: usize = 6;
@@ -83,7 +83,7 @@ fn read_clause(rest: &str) -> std::result::Result<(Clause, &str), String> {
             let why = if number.is_empty() { "invalid syntax" } else { "value out of range" };
             format!(
                 "{BAD}error while parsing precision: error while converting precision to integer: strconv.Atoi: parsing {}: {why}",
-                quoted(number)
+                quote(number)
             )
         })?;
         rest = &after[digits..];
@@ -232,11 +232,11 @@ fn raised(digit: char) -> char {
 /// A value within a list or map.
 fn inner(value: &Value<'_>) -> Result<String> {
     Ok(match value {
-        Value::String(text) => quoted(text),
-        Value::Bytes(_) => format!("b{}", quoted(&convert::to_string(value)?)),
+        Value::String(text) => quote(text),
+        Value::Bytes(_) => format!("b{}", quote(&convert::to_string(value)?)),
         Value::Timestamp(time) => format!("timestamp(\"{time}\")"),
         Value::Duration(nanos) => format!("duration(\"{}\")", convert::duration_text(*nanos)),
-        Value::Double(it) if it.is_nan() || it.is_infinite() => quoted(&numbers::go_float(*it, 6)),
+        Value::Double(it) if it.is_nan() || it.is_infinite() => quote(&numbers::go_float(*it, 6)),
         Value::Double(it) => format!("{it:.PRECISION$}"),
         Value::List(list) => in_list(list)?,
         Value::Map(map) => in_map(map)?,

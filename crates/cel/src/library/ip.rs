@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::error::Error;
 use crate::library::string;
-use crate::library::url::quoted;
 use crate::value::{Result, Value};
+use apimachinery::field::quote;
 
 /// An address and how many of its bits are the network's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Cidr {
 }
 
 fn parse_address(text: &str) -> std::result::Result<IpAddr, String> {
-    let fail = |reason: &str| Err(format!("ParseAddr({}): {reason}", quoted(text)));
+    let fail = |reason: &str| Err(format!("ParseAddr({}): {reason}", quote(text)));
     match text.find(['.', ':', '%']).map(|at| text.as_bytes()[at]) {
         Some(b'.') => match text.parse::<Ipv4Addr>() {
             Ok(address) => Ok(address.into()),
@@ -80,7 +80,7 @@ fn v4_fault(text: &str) -> String {
             }
             None if character == '.' => {
                 if at == 0 || at + 1 == text.len() || text.as_bytes()[at - 1] == b'.' {
-                    let rest = quoted(&text[at..]);
+                    let rest = quote(&text[at..]);
                     return format!("IPv4 field must have at least one digit (at {rest})");
                 }
                 if fields == 3 {
@@ -90,7 +90,7 @@ fn v4_fault(text: &str) -> String {
                 value = 0;
                 digits = 0;
             }
-            None => return format!("unexpected character (at {})", quoted(&text[at..])),
+            None => return format!("unexpected character (at {})", quote(&text[at..])),
         }
     }
     "IPv4 address too short".to_owned()
@@ -104,22 +104,22 @@ fn v6_fault(text: &str) -> String {
             } else {
                 let start = text[..at].rfind(':').map_or(0, |it| it + 1);
                 let start = if start == at { at } else { start.max(at) };
-                format!("unexpected character, want colon (at {})", quoted(&text[start..]))
+                format!("unexpected character, want colon (at {})", quote(&text[start..]))
             };
         }
     }
     if let Some(long) = text.split(':').find(|it| it.len() > 4 && !it.contains('.')) {
         let at = text.find(long).unwrap_or(0);
-        return format!("each group must have 4 or fewer digits (at {})", quoted(&text[at..]));
+        return format!("each group must have 4 or fewer digits (at {})", quote(&text[at..]));
     }
     if let Some(at) = text.find(":::") {
-        let rest = quoted(&text[at + 2..]);
+        let rest = quote(&text[at + 2..]);
         return format!("each colon-separated field must have at least one digit (at {rest})");
     }
     match text.rsplit_once("::") {
         Some((before, _)) if before.contains("::") => {
             let at = text.rfind("::").unwrap_or(0);
-            format!("multiple :: in address (at {})", quoted(&text[at..]))
+            format!("multiple :: in address (at {})", quote(&text[at..]))
         }
         _ if text.split(':').count() > 8 => "trailing garbage after address".to_owned(),
         _ => "address string too short".to_owned(),
@@ -131,13 +131,13 @@ fn parse_ip(text: &str) -> std::result::Result<IpAddr, String> {
         && !zone.is_empty()
         && address.parse::<Ipv6Addr>().is_ok()
     {
-        return Err(format!("IP address {} with zone value is not allowed", quoted(text)));
+        return Err(format!("IP address {} with zone value is not allowed", quote(text)));
     }
     let address = parse_address(text).map_err(|it| {
-        format!("IP Address {} parse error during conversion from string: {it}", quoted(text))
+        format!("IP Address {} parse error during conversion from string: {it}", quote(text))
     })?;
     if is_mapped(address) {
-        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", quoted(text)));
+        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", quote(text)));
     }
     Ok(address)
 }
@@ -148,7 +148,7 @@ fn is_mapped(address: IpAddr) -> bool {
 
 fn parse_prefix(text: &str) -> std::result::Result<Cidr, String> {
     let failed = |reason: String| {
-        let fault = format!("netip.ParsePrefix({}): {reason}", quoted(text));
+        let fault = format!("netip.ParsePrefix({}): {reason}", quote(text));
         format!("network address parse error during conversion from string: {fault}")
     };
     let (address, bits) = text.rsplit_once('/').ok_or_else(|| failed("no '/'".to_owned()))?;
@@ -156,7 +156,7 @@ fn parse_prefix(text: &str) -> std::result::Result<Cidr, String> {
         return Err(failed("IPv6 zones cannot be present in a prefix".to_owned()));
     }
     let address = parse_address(address).map_err(failed)?;
-    let bad = || failed(format!("bad bits after slash: {}", quoted(bits)));
+    let bad = || failed(format!("bad bits after slash: {}", quote(bits)));
     let plain = !bits.is_empty()
         && bits.bytes().all(|it| it.is_ascii_digit())
         && (bits.len() == 1 || !bits.starts_with('0'));
@@ -165,7 +165,7 @@ fn parse_prefix(text: &str) -> std::result::Result<Cidr, String> {
         return Err(failed("prefix length out of range".to_owned()));
     }
     if is_mapped(address) {
-        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", quoted(text)));
+        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", quote(text)));
     }
     Ok(Cidr { address, bits: count as u8 })
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::library::string;
-use crate::library::url::quoted;
 use crate::value::{Result, Value};
+use apimachinery::field::quote;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
@@ -124,13 +124,13 @@ impl Version {
 
 fn number(text: &str, upper: &str, lower: &str) -> std::result::Result<u64, String> {
     if !text.bytes().all(|it| it.is_ascii_digit()) {
-        return Err(format!("Invalid character(s) found in {lower} number {}", quoted(text)));
+        return Err(format!("Invalid character(s) found in {lower} number {}", quote(text)));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!("{upper} number must not contain leading zeroes {}", quoted(text)));
+        return Err(format!("{upper} number must not contain leading zeroes {}", quote(text)));
     }
     let reason = if text.is_empty() { "invalid syntax" } else { "value out of range" };
-    text.parse().map_err(|_| format!("strconv.ParseUint: parsing {}: {reason}", quoted(text)))
+    text.parse().map_err(|_| format!("strconv.ParseUint: parsing {}: {reason}", quote(text)))
 }
 
 fn word(text: &str) -> bool {
@@ -145,18 +145,18 @@ fn read_pre(text: &str) -> std::result::Result<Pre, String> {
         if text.len() > 1 && text.starts_with('0') {
             return Err(format!(
                 "Numeric PreRelease version must not contain leading zeroes {}",
-                quoted(text)
+                quote(text)
             ));
         }
         return text
             .parse()
             .map(Pre::Number)
-            .map_err(|_| format!("strconv.ParseUint: parsing {}: value out of range", quoted(text)));
+            .map_err(|_| format!("strconv.ParseUint: parsing {}: value out of range", quote(text)));
     }
     if word(text) {
         Ok(Pre::Text(text.to_owned()))
     } else {
-        Err(format!("Invalid character(s) found in prerelease {}", quoted(text)))
+        Err(format!("Invalid character(s) found in prerelease {}", quote(text)))
     }
 }
 
@@ -167,7 +167,7 @@ fn read_build(text: &str) -> std::result::Result<String, String> {
     if word(text) {
         Ok(text.to_owned())
     } else {
-        Err(format!("Invalid character(s) found in build meta data {}", quoted(text)))
+        Err(format!("Invalid character(s) found in build meta data {}", quote(text)))
     }
 }
 

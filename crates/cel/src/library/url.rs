@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use apimachinery::field::quote;
 use apimachinery::percent::encode_path;
 
 use crate::error::Error;
@@ -27,37 +28,15 @@ type Fault = String;
 
 /// Reads a URL of a request: absolute, or an absolute path; a fragment belongs to the path.
 pub(crate) fn parse_request_uri(text: &str) -> std::result::Result<Url, Fault> {
-    parse(text, true).map_err(|fault| format!("parse {}: {fault}", quoted(text)))
+    parse(text, true).map_err(|fault| format!("parse {}: {fault}", quote(text)))
 }
 
 fn parse_any(text: &str) -> std::result::Result<Url, Fault> {
     let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
-    let mut url = parse(rest, false).map_err(|fault| format!("parse {}: {fault}", quoted(rest)))?;
+    let mut url = parse(rest, false).map_err(|fault| format!("parse {}: {fault}", quote(rest)))?;
     url.fragment =
-        unescape(fragment, Part::Fragment).map_err(|fault| format!("parse {}: {fault}", quoted(text)))?;
+        unescape(fragment, Part::Fragment).map_err(|fault| format!("parse {}: {fault}", quote(text)))?;
     Ok(url)
-}
-
-/// As Go's `%q`.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for character in text.chars() {
-        match character {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '\t' => out.push_str("\\t"),
-            '\r' => out.push_str("\\r"),
-            '\x07' => out.push_str("\\a"),
-            '\x08' => out.push_str("\\b"),
-            '\x0c' => out.push_str("\\f"),
-            '\x0b' => out.push_str("\\v"),
-            it if (it as u32) < 0x20 || it as u32 == 0x7f => out.push_str(&format!("\\x{:02x}", it as u32)),
-            it => out.push(it),
-        }
-    }
-    out.push('"');
-    out
 }
 
 fn parse(text: &str, request: bool) -> std::result::Result<Url, Fault> {
@@ -142,7 +121,7 @@ fn host_of(host: &str) -> std::result::Result<String, Fault> {
     };
     let valid = port.is_empty() || (port.starts_with(':') && port[1..].bytes().all(|it| it.is_ascii_digit()));
     if !valid {
-        return Err(format!("invalid port {} after host", quoted(port)));
+        return Err(format!("invalid port {} after host", quote(port)));
     }
     unescape(host, Part::Host)
 }
@@ -167,11 +146,11 @@ fn unescape(text: &str, part: Part) -> std::result::Result<String, Fault> {
                 let value = digits.and_then(|it| u8::from_str_radix(std::str::from_utf8(it).ok()?, 16).ok());
                 let Some(value) = value else {
                     let end = text.ceil_char_boundary(at + 3);
-                    return Err(format!("invalid URL escape {}", quoted(&text[at..end])));
+                    return Err(format!("invalid URL escape {}", quote(&text[at..end])));
                 };
                 // Only what is not ASCII may be escaped in a host, but for the sign itself.
                 if part == Part::Host && value < 0x80 && &bytes[at..at + 3] != b"%25" {
-                    return Err(format!("invalid URL escape {}", quoted(&text[at..at + 3])));
+                    return Err(format!("invalid URL escape {}", quote(&text[at..at + 3])));
                 }
                 out.push(value);
                 at += 3;
@@ -182,7 +161,7 @@ fn unescape(text: &str, part: Part) -> std::result::Result<String, Fault> {
             }
             byte => {
                 if part == Part::Host && byte < 0x80 && !host_may_hold(byte) {
-                    let shown = quoted(&(byte as char).to_string());
+                    let shown = quote(&(byte as char).to_string());
                     return Err(format!("invalid character {shown} in host name"));
                 }
                 out.push(byte);

@@ -9,7 +9,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
 use crate::Access;
-use crate::handshake::{AnyServer, believing, machines_authorities, showing};
+use tls::{AnyServer, believing, machines_authorities, showing};
 
 /// Who names no authority believes those that the machine believes.
 fn authorities(access: &Access) -> Result<Vec<CertificateDer<'static>>, TransportError> {
@@ -47,7 +47,7 @@ pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClien
 
 /// Builds the TLS configuration from certificates as they are now in their files.
 pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportError> {
-    let provider = Arc::new(handshake::provider());
+    let provider = Arc::new(tls::provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| TransportError::config("setting up TLS", error))?;
@@ -107,7 +107,7 @@ mod tests {
             let authority = Some(Secret::Inline(pem.into_bytes()));
             let client = client_config(&Access { certificate_authority: authority, ..Access::default() });
             let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-            let server = crate::handshake::Agreement::default().server().unwrap().with_no_client_auth();
+            let server = tls::Agreement::default().server().unwrap().with_no_client_auth();
             let server = server.with_single_cert(vec![certificate.der().clone()], key).unwrap();
             let connector = tokio_rustls::TlsConnector::from(Arc::new(client.unwrap()));
             let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));

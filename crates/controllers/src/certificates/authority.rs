@@ -5,9 +5,11 @@ use apimachinery::time::format;
 use jiff::Timestamp;
 use kinds::certificates::pem;
 use kinds::certificates::signers::{ATTRIBUTES, Asked};
-use kinds::der;
 use kinds::private_key::{Algorithm, PrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
+use yasna::models::{ObjectIdentifier, TaggedDerValue};
+use yasna::tags::{TAG_GENERALIZEDTIME, TAG_OID, TAG_PRINTABLESTRING, TAG_UTCTIME, TAG_UTF8STRING};
+use yasna::{DERWriterSeq, PCBit, Tag};
 
 /// Certificates count from this many seconds ago, since clocks differ.
 const BACKDATE: i64 = 300;
@@ -122,26 +124,39 @@ impl Authority {
         let subject = name(&asked.subject);
         let extensions = self.extensions(asked, terms.usages, &subject)?;
         let algorithm = algorithm(self.key.algorithm());
-        let content = der::sequence(&[
+        let content = sequence(|tbs| {
             // Version 3.
-            &[0xa0, 0x03, 0x02, 0x01, 0x02],
-            &der::unsigned(&terms.serial),
-            algorithm,
-            &self.name,
-            &der::sequence(&[&time(from), &time(ends.min(self.not_after))]),
-            &subject,
-            &asked.public_key,
-            &der::value(0xa3, &der::sequence(&[&extensions.concat()])),
-        ]);
+            tbs.next().write_tagged(Tag::context(0), |version| version.write_u8(2));
+            tbs.next().write_bigint_bytes(&terms.serial, true);
+            tbs.next().write_der(algorithm);
+            tbs.next().write_der(&self.name);
+            tbs.next().write_sequence(|validity| {
+                validity.next().write_tagged_der(&time(from));
+                validity.next().write_tagged_der(&time(ends.min(self.not_after)));
+            });
+            tbs.next().write_der(&subject);
+            tbs.next().write_der(&asked.public_key);
+            tbs.next().write_tagged(Tag::context(3), |list| {
+                list.write_sequence(|list| extensions.iter().for_each(|one| list.next().write_der(one)));
+            });
+        });
         let signature = self.key.sign(&content).map_err(|error| Error::Key(error.to_string()))?;
         let signature = match self.key.algorithm() {
             Algorithm::P256 | Algorithm::P384 | Algorithm::P521 => {
                 let (r, s) = signature.split_at(signature.len() / 2);
-                der::sequence(&[&der::unsigned(r), &der::unsigned(s)])
+                sequence(|pair| {
+                    pair.next().write_bigint_bytes(r, true);
+                    pair.next().write_bigint_bytes(s, true);
+                })
             }
             Algorithm::Rsa | Algorithm::Ed25519 => signature,
         };
-        Ok(pem::encode("CERTIFICATE", &der::sequence(&[&content, algorithm, &der::bits(&signature)])))
+        let certificate = sequence(|certificate| {
+            certificate.next().write_der(&content);
+            certificate.next().write_der(algorithm);
+            certificate.next().write_bitvec_bytes(&signature, signature.len() * 8);
+        });
+        Ok(pem::encode("CERTIFICATE", &certificate))
     }
 
     fn extensions(&self, asked: &Asked, usages: &[String], subject: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
@@ -162,44 +177,62 @@ impl Authority {
         let mut purposes: Vec<Vec<u8>> = Vec::new();
         for (_, id) in PURPOSES.iter().filter(|(name, _)| wanted(name)) {
             let id = if id.len() == 1 { [&PURPOSE, *id].concat() } else { id.to_vec() };
-            let id = der::value(0x06, &id);
             if !purposes.contains(&id) {
                 purposes.push(id);
             }
         }
         if !purposes.is_empty() {
-            all.push(extension(37, false, &der::sequence(&[&purposes.concat()])));
+            let oids = purposes.iter().map(|id| (TAG_OID, id.as_slice()));
+            all.push(extension(37, false, &sequence_of_primitives(oids)));
         }
         // No authority.
-        all.push(extension(19, true, &der::sequence(&[])));
+        all.push(extension(19, true, &sequence(|_| ())));
         if let Some(id) = &self.key_id {
-            all.push(extension(35, false, &der::sequence(&[&der::value(0x80, id)])));
+            all.push(extension(35, false, &sequence_of_primitives([(Tag::context(0), id.as_slice())])));
         }
-        let tagged = |tag: u8| move |text: &String| der::value(tag, text.as_bytes());
-        let mut names: Vec<Vec<u8>> = asked.dns_names.iter().map(tagged(0x82)).collect();
-        names.extend(asked.emails.iter().map(tagged(0x81)));
-        names.extend(asked.addresses.iter().map(|address| der::value(0x87, address)));
-        names.extend(asked.uris.iter().map(tagged(0x86)));
+        let mut names = Vec::from_iter(asked.dns_names.iter().map(|name| (Tag::context(2), name.as_bytes())));
+        names.extend(asked.emails.iter().map(|email| (Tag::context(1), email.as_bytes())));
+        names.extend(asked.addresses.iter().map(|address| (Tag::context(7), address.as_slice())));
+        names.extend(asked.uris.iter().map(|uri| (Tag::context(6), uri.as_bytes())));
         if !names.is_empty() {
             let nameless = subject.len() == 2;
-            all.push(extension(17, nameless, &der::sequence(&[&names.concat()])));
+            all.push(extension(17, nameless, &sequence_of_primitives(names)));
         }
         Ok(all)
     }
 }
 
+fn sequence(write: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
+    yasna::construct_der(|der| der.write_sequence(write))
+}
+
+fn primitive(tag: Tag, content: &[u8]) -> TaggedDerValue {
+    TaggedDerValue::from_tag_pc_and_bytes(tag, PCBit::Primitive, content.to_vec())
+}
+
+fn sequence_of_primitives<'a>(items: impl IntoIterator<Item = (Tag, &'a [u8])>) -> Vec<u8> {
+    sequence(|list| {
+        for (tag, content) in items {
+            list.next().write_tagged_der(&primitive(tag, content));
+        }
+    })
+}
+
 /// An extension `2.5.29.N`.
 fn extension(number: u8, critical: bool, content: &[u8]) -> Vec<u8> {
-    let critical: &[u8] = if critical { &[0x01, 0x01, 0xff] } else { &[] };
-    der::sequence(&[&[0x06, 0x03, 0x55, 0x1d, number], critical, &der::value(0x04, content)])
+    sequence(|extension| {
+        extension.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 29, number.into()]));
+        if critical {
+            extension.next().write_bool(true);
+        }
+        extension.next().write_bytes(content);
+    })
 }
 
 /// A BIT STRING without the zeros at its end.
 fn bit_string(bits: u16) -> Vec<u8> {
-    let unused = bits.trailing_zeros() as u8;
-    let bytes = bits.to_be_bytes();
-    let used = if unused >= 8 { &bytes[..1] } else { &bytes[..] };
-    der::value(0x03, &[&[unused % 8], used].concat())
+    let length = 16 - bits.trailing_zeros() as usize;
+    yasna::construct_der(|der| der.write_bitvec_bytes(&bits.to_be_bytes()[..length.div_ceil(8)], length))
 }
 
 fn algorithm(of: Algorithm) -> &'static [u8] {
@@ -216,31 +249,32 @@ fn algorithm(of: Algorithm) -> &'static [u8] {
 
 /// A `Name`: all values of one attribute stand together.
 fn name(subject: &[(u8, String)]) -> Vec<u8> {
-    let mut parts = Vec::new();
-    for kind in ATTRIBUTES {
-        let values = subject.iter().filter(|(other, _)| *other == kind);
-        let values: Vec<Vec<u8>> = values
-            .map(|(_, text)| der::sequence(&[&[0x06, 0x03, 0x55, 0x04, kind], &string(text)]))
-            .collect();
-        if !values.is_empty() {
-            parts.push(der::set(values));
+    sequence(|name| {
+        for kind in ATTRIBUTES.into_iter().filter(|kind| subject.iter().any(|(other, _)| other == kind)) {
+            name.next().write_set_of(|values| {
+                for (_, text) in subject.iter().filter(|(other, _)| *other == kind) {
+                    values.next().write_sequence(|attribute| {
+                        attribute.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 4, kind.into()]));
+                        attribute.next().write_tagged_der(&string(text));
+                    });
+                }
+            });
         }
-    }
-    der::sequence(&[&parts.concat()])
+    })
 }
 
 /// A PrintableString where its few characters do, else UTF-8.
-fn string(text: &str) -> Vec<u8> {
+fn string(text: &str) -> TaggedDerValue {
     let printable = |byte: u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte);
-    der::value(if text.bytes().all(printable) { 0x13 } else { 0x0c }, text.as_bytes())
+    primitive(if text.bytes().all(printable) { TAG_PRINTABLESTRING } else { TAG_UTF8STRING }, text.as_bytes())
 }
 
-fn time(seconds: i64) -> Vec<u8> {
+fn time(seconds: i64) -> TaggedDerValue {
     let time = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     let text = time.strftime("%Y%m%d%H%M%SZ").to_string();
     match text.strip_prefix("20").filter(|short| *short < "5") {
-        Some(short) => der::value(0x17, short.as_bytes()),
-        None => der::value(0x18, text.as_bytes()),
+        Some(short) => primitive(TAG_UTCTIME, short.as_bytes()),
+        None => primitive(TAG_GENERALIZEDTIME, text.as_bytes()),
     }
 }
 

@@ -67,7 +67,7 @@ impl Authorities {
 }
 
 fn verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>> {
-    authorities(pem).map(client::handshake::believing)
+    authorities(pem).map(tls::believing)
 }
 
 /// The certificates of a file of authorities. One that is empty or broken is a mistake, or half written.

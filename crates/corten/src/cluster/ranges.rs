@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result, bail};
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// How far into the range of Services `kube-dns` lies.
@@ -17,13 +18,12 @@ pub struct Range {
 }
 
 impl Range {
-    fn mask(self) -> u32 {
-        u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
+    fn network(self) -> Ipv4Net {
+        Ipv4Net::new_assert(self.address, self.prefix.min(32))
     }
 
     pub fn overlaps(self, other: Range) -> bool {
-        let mask = self.mask() & other.mask();
-        u32::from(self.address) & mask == u32::from(other.address) & mask
+        self.network().contains(&other.address) || other.network().contains(&self.address)
     }
 
     /// Whether a route is too broad to be that of a network. VPNs override the default route with `0.0.0.0/1` and `128.0.0.0/1`.
@@ -33,7 +33,7 @@ impl Range {
 
     /// The address that lies `offset` after the start.
     pub fn nth(self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from((u32::from(self.address) & self.mask()).wrapping_add(offset))
+        Ipv4Addr::from(u32::from(self.network().network()).wrapping_add(offset))
     }
 }
 

@@ -14,7 +14,7 @@ use apimachinery::wildcard;
 use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
-use client::reviews::{Answers, Lifetimes, Reviews};
+use component_base::reviews::{Answers, Lifetimes, Reviews};
 use http::{Request, StatusCode};
 
 use super::request_header::RequestHeaderFlags;
@@ -219,7 +219,7 @@ impl Guard {
         let proxied = proxies
             .and_then(|proxies| proxies.authenticate(chain, request.headers(), self.clock.now()).ok()?);
         // With nobody to ask about it, a token is no credential.
-        let token = client::bearer_token(request.headers()).zip(self.authentication.as_ref());
+        let token = http_plumbing::server::bearer_token(request.headers()).zip(self.authentication.as_ref());
         let verified = match certificates {
             Some(verifier) if proxied.is_none() => match verifier.authenticate(chain, self.clock.now()) {
                 Ok(user) => user,

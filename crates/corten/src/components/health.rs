@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::metrics::{classic, process};
 use apiserver::server::tls;
 use bytes::Bytes;
 use clap::Args;
+use exposition::{classic, process};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::server::conn::http1;
@@ -275,7 +275,9 @@ async fn connection(
             let (guard, pages, chain) = (guard.clone(), pages.clone(), chain.clone());
             async move {
                 let page = answer(&request, &chain, guard, &pages).await;
-                Ok::<_, std::convert::Infallible>(client::Head::of(&request).fit(page.response()))
+                Ok::<_, std::convert::Infallible>(
+                    http_plumbing::server::Head::of(&request).fit(page.response()),
+                )
             }
         })
     };
@@ -289,8 +291,7 @@ async fn connection(
         }
         return;
     };
-    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, client::handshake::accept(&config, stream)).await
-    else {
+    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, ::tls::accept(&config, stream)).await else {
         return;
     };
     let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -382,8 +383,7 @@ pub(super) mod tests {
             let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
             let name = rustls::pki_types::ServerName::try_from("localhost").unwrap();
             let (near, far) = tokio::io::duplex(64 << 10);
-            let (connected, _) =
-                tokio::join!(connector.connect(name, near), client::handshake::accept(&server, far));
+            let (connected, _) = tokio::join!(connector.connect(name, near), ::tls::accept(&server, far));
             connected.ok().and_then(|stream| stream.get_ref().1.negotiated_cipher_suite()?.suite().as_str())
         };
         let chosen = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";

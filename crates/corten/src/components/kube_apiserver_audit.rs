@@ -10,9 +10,9 @@ use apiserver::connection::Way;
 use apiserver::remote::Endpoint;
 use clap::Args;
 
-use super::audit_log::{AuditLog, Rotation};
 use super::warnings::warn;
 use super::{duration, read};
+use apiserver::audit::{AuditLog, Rotation};
 
 const VERSION: &str = "audit.k8s.io/v1";
 
@@ -139,10 +139,11 @@ impl AuditFlags {
         let Some(policy) = self.policy()? else { return Ok(None) };
         let mut sinks = Vec::new();
         if let Some(path) = &self.audit_log_path {
-            let log = AuditLog::open(path, self.rotation())?;
+            let log = AuditLog::open(path, self.rotation())
+                .with_context(|| format!("--audit-log-path {}", path.display()))?;
             let size = room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
             let (sink, entries) = Sink::new("log", self.audit_log_mode, size);
-            std::thread::spawn(move || log.run(entries));
+            std::thread::spawn(move || log.run(entries, &*crate::wiring::World::real().clock));
             sinks.push(sink);
         }
         if let Some(endpoint) = self.webhook(way)? {

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::SharedInformers;
-use linux::netlink::Prefix;
-use network::proxy::{Config, NodePortAddresses, Proxy};
+use linux::netlink::IpNet;
+use proxy::{Config, NodePortAddresses, Proxy};
 
 use super::feature_gates::Features;
 use super::kube_proxy_configuration::{Said, bind_address, load};
@@ -65,7 +65,7 @@ fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
     if given.iter().all(|text| text == "primary") {
         return Ok(NodePortAddresses::Primary);
     }
-    let ranges = given.iter().map(|range| range.parse::<Prefix>()).collect::<Result<Vec<_>, _>>();
+    let ranges = given.iter().map(|range| range.parse::<IpNet>()).collect::<Result<Vec<_>, _>>();
     Ok(NodePortAddresses::Within(ranges.context("--nodeport-addresses, or nodePortAddresses")?))
 }
 
@@ -113,7 +113,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let (cleanup, file) = (flags.cleanup, flags.file()?);
         let said = flags.over(file)?;
         let parse =
-            |range: &String| range.parse::<Prefix>().with_context(|| format!("--cluster-cidr {range}"));
+            |range: &String| range.parse::<IpNet>().with_context(|| format!("--cluster-cidr {range}"));
         let mut config = Config {
             table: "kube-proxy".to_owned(),
             cluster_cidrs: said.cluster_cidrs.iter().flatten().map(parse).collect::<Result<_>>()?,
@@ -123,7 +123,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         };
         apply(&said, &mut config)?;
         if cleanup {
-            return network::proxy::cleanup(&config).await.context("removing the rules");
+            return proxy::cleanup(&config).await.context("removing the rules");
         }
         let kubeconfig = said.kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::core::v1::ObjectReference;
 use client::{Client, EventType, Recorder};
-use network::proxy::{Handle, HealthCheck, HealthChecks};
+use proxy::{Handle, HealthCheck, HealthChecks};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use network::proxy::Conntrack;
+use proxy::Conntrack;
 use serde::Deserialize;
 use tree::Value;
 

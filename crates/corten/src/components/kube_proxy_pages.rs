@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
-use network::proxy::{Handle, Health};
+use proxy::{Handle, Health};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 

@@ -2,7 +2,6 @@
 //! what is not listed is refused.
 
 mod absent;
-mod audit_log;
 pub mod command_line;
 mod configuration;
 pub mod embedding;

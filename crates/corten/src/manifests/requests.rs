@@ -93,7 +93,7 @@ fn path(gvr: &Gvr, id: &ObjectId) -> Result<String, Failure> {
             return Err(Failure::new(format!("{segment:?} is not a valid name")));
         }
         path.push('/');
-        percent::encode_into(&mut path, segment.as_bytes(), b"-_.~:");
+        percent::encode_into(&mut path, segment.as_bytes(), const { &percent::all_except(b"-_.~:") });
     }
     Ok(path)
 }

@@ -237,11 +237,11 @@ pub fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
     let all: Vec<Cidr> = text.split(',').map(one).collect::<Result<_>>()?;
     match &all[..] {
         // Upstream asks this of the first alone, in which the `kubernetes` Service lies.
-        [first, ..] if first.prefix > if first.address.is_ipv4() { 29 } else { 125 } => {
+        [first, ..] if first.0.prefix_len() > if first.0.addr().is_ipv4() { 29 } else { 125 } => {
             anyhow::bail!("--service-cluster-ip-range {text}: the range must be at least 8 IP addresses")
         }
         [_] => Ok(all),
-        [first, second] if first.address.is_ipv4() != second.address.is_ipv4() => Ok(all),
+        [first, second] if first.0.addr().is_ipv4() != second.0.addr().is_ipv4() => Ok(all),
         _ => anyhow::bail!(
             "--service-cluster-ip-range {text}: one range is wanted, or one of IPv4 and one of IPv6"
         ),

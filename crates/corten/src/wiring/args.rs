@@ -10,7 +10,6 @@ use bytes::Bytes;
 use client::{Body, Client, SharedInformers, Transport, TransportError};
 use controllers::Controllers;
 use futures::future::BoxFuture;
-use network::proxy;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
 

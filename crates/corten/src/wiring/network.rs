@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 use network::status::{Failure, Part, Results, Status};
-use network::{cni, firewall, proxy, routes};
+use network::{cni, firewall, routes};
 
 use super::World;
 use super::node::Parts;
@@ -111,7 +111,7 @@ pub async fn start(
     Ok(())
 }
 
-pub fn prefix(range: Range) -> Option<Prefix> {
+pub fn prefix(range: Range) -> Option<IpNet> {
     range.to_string().parse().ok()
 }
 

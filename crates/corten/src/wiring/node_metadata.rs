@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Taint};
 use client::{Client, Patch};
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 use serde::{Deserialize, Serialize};
 use tree::json;
 
@@ -163,14 +163,14 @@ fn patch(before: &Node, after: &Node) -> Option<Patch> {
 /// Warns if the Node's pod CIDR is too small for `max_pods`, or has not the size that the settings ask for.
 fn pod_cidr_problem(node: &Node, max_pods: u32, mask_size: Option<u8>) -> Option<Problem> {
     let text = node.spec.as_ref()?.pod_cidr.as_ref()?;
-    let cidr = text.parse::<Prefix>().ok().filter(|cidr| cidr.address.is_ipv4())?;
+    let cidr = text.parse::<IpNet>().ok().filter(|cidr| cidr.addr().is_ipv4())?;
     // Without the network's address, the gateway and the broadcast address.
-    let addresses = (1_u64 << (32 - cidr.length)).saturating_sub(3);
+    let addresses = (1_u64 << (32 - cidr.prefix_len())).saturating_sub(3);
     let renew = format!(
         "run `kubectl delete node {}` and restart this node; its pods get new addresses",
         node.metadata.name.as_deref()?
     );
-    if let Some(size) = mask_size.filter(|size| *size != cidr.length) {
+    if let Some(size) = mask_size.filter(|size| *size != cidr.prefix_len()) {
         let message = format!("node-cidr-mask-size={size} is for new nodes, and this one keeps {text}");
         return Some(Problem::warning("pod CIDR", message, renew));
     }
@@ -179,7 +179,7 @@ fn pod_cidr_problem(node: &Node, max_pods: u32, mask_size: Option<u8>) -> Option
         let remedy = format!(
             "lower --max-pods; or give the server --kube-controller-manager-arg node-cidr-mask-size=N with an N below \
              {}, then {renew}",
-            cidr.length
+            cidr.prefix_len()
         );
         Problem::warning("pod CIDR", message, remedy)
     })

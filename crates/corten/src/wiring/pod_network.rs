@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use api::core::v1::{ConfigMap, Node};
 use client::{Backoff, Client, Informer, SharedInformers};
 use network::status::{Failure, Part, Status};
-use network::{cni, dns, proxy};
+use network::{cni, dns};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -8,7 +8,6 @@
 //! **Invariants.** Neither way holds more than a few pages beside what the store itself keeps in memory. Whatever
 //! a file says, it is read without a panic and without taking more memory than the file is long.
 
-mod castagnoli;
 mod contents;
 mod file;
 mod page;
@@ -22,7 +21,6 @@ mod write;
 
 use std::io;
 
-pub(crate) use castagnoli::Castagnoli;
 pub use contents::{Contents, Meta, Restore};
 pub(crate) use rewrite::{Change, rewrite};
 pub use snapshot::Snapshot;

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use crc32c::crc32c_append;
 use sha2::{Digest, Sha256};
 
-use super::castagnoli::Castagnoli;
 use super::contents::{Contents, decode, plain, revision};
 use super::file::Database;
 use super::{Error, schema};
@@ -31,14 +31,14 @@ pub struct Status {
 pub fn status(file: Arc<dyn File>) -> Result<Status, Error> {
     let database = Database::open(file)?;
     let mut status = Status { total_size: database.size(), ..Status::default() };
-    let mut hash = Castagnoli::new();
+    let mut hash = 0;
     let mut seen = database.seen();
     for (name, bucket) in database.buckets(&mut seen)? {
-        hash.update(&name);
+        hash = crc32c_append(hash, &name);
         for item in database.entries(&bucket, &mut seen)? {
             let (key, value) = plain(item?)?;
-            hash.update(&key);
-            hash.update(&value);
+            hash = crc32c_append(hash, &key);
+            hash = crc32c_append(hash, &value);
             if name == schema::KEY {
                 status.revision = revision(&key)?.main;
             }
@@ -46,7 +46,7 @@ pub fn status(file: Arc<dyn File>) -> Result<Status, Error> {
         }
     }
     database.check_free(seen)?;
-    status.hash = hash.finish();
+    status.hash = hash;
     Ok(status)
 }
 
@@ -79,8 +79,8 @@ pub fn hash_kv(file: Arc<dyn File>, through: i64) -> Result<HashKv, Error> {
     // Of what was compacted, only what is still current counts, so that it does not matter when a member has got
     // around to forgetting the rest.
     let mut current = HashMap::new();
-    let mut hash = Castagnoli::new();
-    hash.update(schema::KEY.as_bytes());
+    let mut hash = 0;
+    hash = crc32c_append(hash, schema::KEY.as_bytes());
     for counting in [false, true] {
         let Some(bucket) = bucket else { break };
         let mut seen = database.seen();
@@ -96,12 +96,12 @@ pub fn hash_kv(file: Arc<dyn File>, through: i64) -> Result<HashKv, Error> {
             } else if !counting {
                 current.insert(kv.key.to_vec(), at);
             } else if at.main > meta.compact_revision || current.get(&*kv.key) == Some(&at) {
-                hash.update(&key);
-                hash.update(&value);
+                hash = crc32c_append(hash, &key);
+                hash = crc32c_append(hash, &value);
             }
         }
     }
-    Ok(HashKv { hash: hash.finish(), hash_revision: through, compact_revision: meta.compact_revision })
+    Ok(HashKv { hash: hash, hash_revision: through, compact_revision: meta.compact_revision })
 }
 
 /// What stands behind a database that came over the network.

@@ -37,18 +37,17 @@ impl Tls {
     /// # Errors
     /// A file cannot be read or used.
     pub fn client_config(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(handshake::provider());
+        let provider = Arc::new(tls::provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::tls("setting up TLS", error))?;
-        let verifier =
-            if self.skip_verify { unverified() } else { handshake::believing(self.authorities()?) };
+        let verifier = if self.skip_verify { unverified() } else { tls::believing(self.authorities()?) };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&read(key)?)
                     .map_err(|error| Error::tls(format!("reading {}", key.display()), error))?;
-                let shown = handshake::showing(certificates(cert)?, &key)
+                let shown = tls::showing(certificates(cert)?, &key)
                     .map_err(|error| Error::tls(format!("using {}", cert.display()), error))?;
                 builder.with_client_cert_resolver(shown)
             }
@@ -75,7 +74,7 @@ impl Tls {
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.ca {
             Some(ca) => certificates(ca),
-            None => Ok(handshake::machines_authorities()),
+            None => Ok(tls::machines_authorities()),
         }
     }
 }
@@ -95,6 +94,6 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 /// Believes any server, as the user has asked for.
 pub fn unverified() -> Arc<dyn ServerCertVerifier> {
-    let algorithms = handshake::algorithms();
-    Arc::new(handshake::AnyServer { algorithms })
+    let algorithms = tls::algorithms();
+    Arc::new(tls::AnyServer { algorithms })
 }

@@ -15,11 +15,11 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
+use http_plumbing::client::{Http2, Sender};
 use hyper::body::{Frame, Incoming as Body};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use outbound::{Http2, Sender};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -254,7 +254,7 @@ impl Wire {
                 let served = async {
                     match config {
                         None => wire.drive(stream).await,
-                        Some(config) => match timeout(CONNECT, handshake::accept(&config, stream)).await {
+                        Some(config) => match timeout(CONNECT, tls::accept(&config, stream)).await {
                             Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
                             Ok(Err(error)) => tracing::warn!(%error, "a member's TLS handshake"),
                             Err(_) => {}

@@ -20,7 +20,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::Server;
 use super::grpc::Body;
 use super::pings::Gathering;
-use crate::http::{Begun, Pool, Turns, Wire};
+use http_plumbing::server::{Begun, Pool, Turns, Wire};
 
 /// A client that has not finished its handshake, or the head of an HTTP/1.1 request, by then is dropped.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -158,7 +158,7 @@ async fn connection<F: Answer>(
     let Some(tls) = tls else {
         return drive(server, answers, stream, Peer::default(), shutdown).await;
     };
-    match timeout(PATIENCE, handshake::accept(&tls, stream)).await {
+    match timeout(PATIENCE, tls::accept(&tls, stream)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer =

@@ -64,7 +64,8 @@ impl Status {
 
 /// What is not printable ASCII, and `%`, as gRPC has them in its headers.
 fn percent_encoded(text: &str) -> Cow<'_, str> {
-    crate::percent::encode(text, |byte| matches!(byte, b' '..=b'~') && byte != b'%')
+    const ESCAPED: percent_encoding::AsciiSet = percent_encoding::CONTROLS.add(b'%');
+    percent_encoding::utf8_percent_encode(text, &ESCAPED).into()
 }
 
 /// The messages that a client sends in one call.

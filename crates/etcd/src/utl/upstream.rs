@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 
 use super::{ERROR, Failure};
-use crate::bbolt::Castagnoli;
 
 /// Where the database of a data directory is.
 pub(super) fn database(directory: &Path) -> PathBuf {
@@ -179,9 +178,7 @@ fn read(
                 crc = record.crc;
                 return true;
             }
-            let mut sum = Castagnoli::after(crc);
-            sum.update(&record.data);
-            crc = sum.finish();
+            crc = crc32c::crc32c_append(crc, &record.data);
             crc == record.crc
         });
         match record {

@@ -174,10 +174,10 @@ mod tests {
     #[test]
     fn an_attribute_that_admission_does_not_know_is_not_signed() {
         let name = |id: &[u8]| {
-            let attribute = crate::der::sequence(&[&[&[0x06, id.len() as u8], id].concat(), b"\x0c\x01g"]);
-            subject(
-                &X509Name::from_der(&crate::der::sequence(&[&crate::der::set(vec![attribute])])).unwrap().1,
-            )
+            // SEQUENCE { SET { SEQUENCE { id, "g" } } }
+            let n = id.len() as u8;
+            let der = [&[0x30, n + 9, 0x31, n + 7, 0x30, n + 5, 0x06, n], id, b"\x0c\x01g"].concat();
+            subject(&X509Name::from_der(&der).unwrap().1)
         };
         assert_eq!(name(&[0x55, 0x04, 0x0a]), [(ORGANIZATION, "g".to_owned())]);
         assert_eq!(name(&[0x55, 0x04, 0x80, 0x0a]), []);

@@ -270,16 +270,7 @@ pub fn describe(error: &cri::Error) -> String {
 
 /// Milliseconds as Go prints a duration: `1.234s`, `56ms`.
 fn go_millis(d: std::time::Duration) -> String {
-    let millis = d.as_millis();
-    if millis < 1000 {
-        return format!("{millis}ms");
-    }
-    let (minutes, rest) = (millis / 60_000, millis % 60_000);
-    let fraction = format!("{:03}", rest % 1000);
-    let fraction = fraction.trim_end_matches('0');
-    let dot = if fraction.is_empty() { "" } else { "." };
-    let seconds = format!("{}{dot}{fraction}s", rest / 1000);
-    if minutes > 0 { format!("{minutes}m{seconds}") } else { seconds }
+    go_compat::format_std_duration(std::time::Duration::new(d.as_secs(), d.subsec_millis() * 1_000_000))
 }
 
 /// Checks a reference and adds `:latest` where it has neither tag nor digest.

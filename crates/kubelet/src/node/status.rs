@@ -137,7 +137,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
         runtime_handlers: identity.handlers.clone(),
         features: identity.features.clone(),
         declared_features: Some(vec![
-            client::streaming::NODE_SPEAKS_WEBSOCKET.to_owned(),
+            streaming::NODE_SPEAKS_WEBSOCKET.to_owned(),
             resize::POD_FEATURE.to_owned(),
             resize::INIT_FEATURE.to_owned(),
             restart_all::FEATURE.to_owned(),

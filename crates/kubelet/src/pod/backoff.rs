@@ -89,12 +89,7 @@ impl Backoff {
 
 /// Prints a whole number of seconds as Go does: `10s`, `1m20s`, `5m0s`.
 pub fn go_duration(d: Duration) -> String {
-    let seconds = d.as_secs();
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, s) => format!("{s}s"),
-        (0, m, s) => format!("{m}m{s}s"),
-        (h, m, s) => format!("{h}h{m}m{s}s"),
-    }
+    go_compat::format_std_duration(Duration::from_secs(d.as_secs()))
 }
 
 #[cfg(test)]

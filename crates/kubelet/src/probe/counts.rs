@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use client::exposition::{self, Samples};
+use exposition::Samples;
 
 use super::{Outcome, Task, lock};
 use crate::pod::spec;

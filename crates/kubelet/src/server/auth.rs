@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::authorization::v1::{ResourceAttributes, SubjectAccessReviewSpec};
 use client::Client;
-use client::reviews::{Lifetimes, Reviews};
+use component_base::reviews::{Lifetimes, Reviews};
 use http::{Request, StatusCode};
 use kinds::certificates::attribute_text;
 
@@ -106,7 +106,7 @@ impl Auth {
         {
             return Ok(Some(user));
         }
-        if let Some(token) = client::bearer_token(request.headers()) {
+        if let Some(token) = http_plumbing::server::bearer_token(request.headers()) {
             return self.user_of_token(token).await;
         }
         // Who has shown a credential that is no good is not just anybody.

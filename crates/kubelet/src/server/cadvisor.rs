@@ -1,6 +1,6 @@
 //! `/metrics/cadvisor`: processor, memory and network under cAdvisor's names and labels, by which dashboards and alerts ask.
 
-use client::exposition::{self, Samples};
+use exposition::Samples;
 use linux::cgroup::Stats;
 use linux::traffic::{self, Traffic};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::exposition::{self, Samples};
+use exposition::Samples;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use tree::{List, Value, json};

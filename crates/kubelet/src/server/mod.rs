@@ -122,13 +122,13 @@ async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<
 async fn connection(stream: TcpStream, shared: Arc<Shared>) {
     let _ = stream.set_nodelay(true);
     let tls = shared.tls.config();
-    let handshake = tokio::time::timeout(Duration::from_secs(10), client::handshake::accept(&tls, stream));
+    let handshake = tokio::time::timeout(Duration::from_secs(10), ::tls::accept(&tls, stream));
     let Ok(Ok(stream)) = handshake.await else { return };
     let chain = Arc::new(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
     let is_known = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request| {
         let (shared, chain, is_known) = (shared.clone(), chain.clone(), is_known.clone());
-        let head = client::Head::of(&request);
+        let head = http_plumbing::server::Head::of(&request);
         async move { Ok::<_, Infallible>(head.fit(answer(request, &shared, &chain, &is_known).await)) }
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());

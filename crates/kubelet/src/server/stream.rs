@@ -7,12 +7,12 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 use apimachinery::status::Status;
 use bytes::Bytes;
-use client::streaming::{self, Upgraded, remote_command, remote_command::Streams, splice, tunnel, websocket};
 use cri::v1;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use streaming::{Upgraded, remote_command, remote_command::Streams, splice, tunnel, websocket};
 use tokio::net::TcpStream;
 
 use super::{Body, Shared, full, query, text};
@@ -269,7 +269,7 @@ async fn ask(address: &str, method: Method, headers: HeaderMap) -> Result<Respon
     let _ = stream.set_nodelay(true);
     let (sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    let sender = outbound::Sender::spawn(sender, connection.with_upgrades());
+    let sender = http_plumbing::client::Sender::spawn(sender, connection.with_upgrades());
     let mut onward = Request::builder().method(method).uri(path);
     if let Some(all) = onward.headers_mut() {
         *all = headers;

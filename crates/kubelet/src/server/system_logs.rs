@@ -76,7 +76,8 @@ fn content(mut file: io::Take<File>) -> Response<Body> {
 fn listing(directory: &Path) -> io::Result<String> {
     let line = |entry: fs::DirEntry| {
         // A name in which nothing means anything to a URL or a page.
-        let name = percent::encode(entry.file_name().as_encoded_bytes(), b"-._");
+        let name =
+            percent::encode(entry.file_name().as_encoded_bytes(), const { &percent::all_except(b"-._") });
         let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
         format!("<a href=\"{name}{slash}\">{name}{slash}</a>\n")
     };

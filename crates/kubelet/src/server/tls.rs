@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use client::handshake::{self, Agreement, AnyClient};
 use jiff::Timestamp;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
+use tls::{Agreement, AnyClient};
 
 use crate::config::Config;
 
@@ -106,14 +106,14 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     let (builder, clients) = match ca {
         None => (builder.with_no_client_auth(), None),
         Some(path) => {
-            let verifier = handshake::admitting(read(path)?, Vec::new()).map_err(|e| fail(path, e))?;
+            let verifier = tls::admitting(read(path)?, Vec::new()).map_err(|e| fail(path, e))?;
             let named = verifier.root_hint_subjects().to_vec();
             let any = AnyClient { named, algorithms };
             (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
-    let shown = handshake::showing(read(cert)?, &private).map_err(|e| fail(cert, e))?;
+    let shown = tls::showing(read(cert)?, &private).map_err(|e| fail(cert, e))?;
     let mut config = builder.with_cert_resolver(shown);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would go on with the client's first certificate, however long ago that ran out.
@@ -165,7 +165,7 @@ mod tests {
         let (connector, server) = (TlsConnector::from(Arc::new(showing)), tls.config());
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-        let (served, _asking) = tokio::try_join!(handshake::accept(&server, far), connect).unwrap();
+        let (served, _asking) = tokio::try_join!(tls::accept(&server, far), connect).unwrap();
         let chain = served.get_ref().1.peer_certificates().unwrap();
 
         let now = Timestamp::from_second(1_800_000_000).unwrap();
@@ -195,8 +195,7 @@ mod tests {
         for _ in 0..2 {
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            let (mut served, mut asking) =
-                tokio::try_join!(handshake::accept(&server, far), connect).unwrap();
+            let (mut served, mut asking) = tokio::try_join!(tls::accept(&server, far), connect).unwrap();
             assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
             // Tickets come after the handshake.
             served.write_u8(1).await.unwrap();
@@ -227,7 +226,7 @@ mod tests {
             let server = Tls::build(&config).unwrap().config();
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
-            let both = tokio::try_join!(handshake::accept(&server, far), connect).ok();
+            let both = tokio::try_join!(tls::accept(&server, far), connect).ok();
             let agreed = both.and_then(|(served, _)| served.get_ref().1.negotiated_cipher_suite());
             assert_eq!(agreed.map(|suite| suite.suite()), expect);
         }

@@ -6,7 +6,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use linux::netlink::{Netlink, Prefix};
+use linux::netlink::{IpNet, Netlink};
 
 use super::Config;
 
@@ -32,7 +32,7 @@ impl Leases {
     fn judge(
         &mut self,
         given: Vec<(IpAddr, String)>,
-        ranges: &[Prefix],
+        ranges: &[IpNet],
         bridge: Option<u32>,
     ) -> BTreeSet<String> {
         let before = std::mem::replace(self, Leases { bridge, sandboxes: BTreeMap::new() });

@@ -21,7 +21,7 @@ pub use keep::{Laid, keep};
 pub use leases::Leases;
 pub use sweep::sweep;
 
-use linux::netlink::{Netlink, Prefix, Route};
+use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};
 use linux::sysctl;
 use std::fs;
 use std::io;
@@ -39,10 +39,10 @@ pub struct Config {
     /// The bridge, at most 15 bytes.
     pub bridge: String,
     /// The node's pod ranges, at most one of each family.
-    pub pod_cidrs: Vec<Prefix>,
+    pub pod_cidrs: Vec<IpNet>,
     /// Ranges of cluster IPs; they get a route into the bridge, so that the host reaches Services even
     /// without a default route, and from an address that pods can answer.
-    pub service_cidrs: Vec<Prefix>,
+    pub service_cidrs: Vec<IpNet>,
     /// Where the container runtime looks for network configurations. Must be this cluster's alone.
     pub conf_dir: PathBuf,
     /// Where `host-local` writes down the addresses in use.
@@ -56,9 +56,9 @@ pub struct Config {
 pub struct Names {
     /// `crt` and eight hexadecimal digits.
     pub bridge: String,
-    /// For [`proxy::Config::table`](crate::proxy::Config::table).
+    /// For `proxy::Config::table`.
     pub table: String,
-    /// For [`proxy::Config::foreign_interfaces`](crate::proxy::Config::foreign_interfaces).
+    /// For `proxy::Config::foreign_interfaces`.
     pub all_bridges: &'static str,
 }
 
@@ -80,7 +80,7 @@ pub enum Error {
     #[error("writing {path}")]
     Write { path: PathBuf, source: io::Error },
     #[error("the pod range {0} has no room for a gateway address")]
-    Range(Prefix),
+    Range(IpNet),
     #[error("the pod range {0:?} is not a CIDR")]
     NoRange(String),
 }
@@ -97,7 +97,7 @@ pub struct Setup {
 }
 
 /// The first address of a pod range, which is the node's own; `None` when the range has less than two.
-pub fn gateway(pod_cidr: &Prefix) -> Option<IpAddr> {
+pub fn gateway(pod_cidr: &IpNet) -> Option<IpAddr> {
     pod_cidr.nth(1)
 }
 
@@ -107,7 +107,7 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
     let mut routes = Vec::new();
     for cidr in &config.pod_cidrs {
         let gateway = gateway(cidr).ok_or(Error::Range(*cidr))?;
-        ranges.push(json!([{"subnet": cidr.network().to_string(), "gateway": gateway.to_string()}]));
+        ranges.push(json!([{"subnet": cidr.trunc().to_string(), "gateway": gateway.to_string()}]));
         routes.push(json!({"dst": if cidr.is_ipv4() { "0.0.0.0/0" } else { "::/0" }}));
     }
     let mut bridge = json!({
@@ -167,7 +167,7 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         } else {
             sysctl::ensure(&format!("net/ipv6/conf/{}/accept_dad", config.bridge), "0")?;
         }
-        let own = Prefix { address: gateway, length: cidr.length };
+        let own = IpNet::new_assert(gateway, cidr.prefix_len());
         for found in netlink.addresses().await? {
             if found.index == bridge.index && is_outdated(found.prefix, own) {
                 netlink.delete_address(bridge.index, found.prefix).await?;
@@ -182,7 +182,7 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         let source = done.gateways.iter().copied().find(|g| g.is_ipv4() == cidr.is_ipv4());
         let Some(source) = source else { continue };
         let mut routes = netlink.routes().await?;
-        routes.retain(|route| route.destination == cidr.network());
+        routes.retain(|route| route.destination == cidr.trunc());
         if routes.iter().any(|route| route.index != Some(bridge.index)) {
             let failure = Failure::warning(
                 format!(
@@ -196,7 +196,7 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         let (index, source) = (Some(bridge.index), Some(source));
         if !routes.iter().any(|route| route.source == source) {
             netlink
-                .ensure_route(Route { destination: cidr.network(), gateway: None, index, source, metric: 0 })
+                .ensure_route(Route { destination: cidr.trunc(), gateway: None, index, source, metric: 0 })
                 .await?;
             done.made.push(format!("the route to {cidr}"));
         }
@@ -209,8 +209,8 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
 
 /// A Node that is made again gets another range, and the bridge is still there. With an address of the old range on it,
 /// the plugin refuses every pod.
-fn is_outdated(found: Prefix, own: Prefix) -> bool {
-    let link_local = matches!(found.address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+fn is_outdated(found: IpNet, own: IpNet) -> bool {
+    let link_local = matches!(found.addr(), IpAddr::V6(v6) if v6.is_unicast_link_local());
     found != own && found.is_ipv4() == own.is_ipv4() && !link_local
 }
 
@@ -218,7 +218,7 @@ fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {
     let mut switch_on = |name: &str| {
         sysctl::ensure(name, "1").map(|changed| done.made.extend(changed.then(|| name.to_owned())))
     };
-    if config.pod_cidrs.iter().any(Prefix::is_ipv4) {
+    if config.pod_cidrs.iter().any(IpNet::is_ipv4) {
         switch_on("net/ipv4/ip_forward")?;
     }
     if config.pod_cidrs.iter().any(|c| !c.is_ipv4()) {

@@ -91,7 +91,7 @@ mod tests {
     fn the_proxy_understands_them() {
         let (service, slice) =
             service_objects("10.96.0.10".parse().unwrap(), "10.244.0.1:5300".parse().unwrap());
-        let ports = crate::proxy::observe(&[service.into()], &[slice.into()], "here");
+        let ports = proxy::observe(&[service.into()], &[slice.into()], "here");
         let seen: Vec<String> = ports
             .iter()
             .map(|p| {

@@ -11,7 +11,7 @@ use apimachinery::clock::Entropy;
 use client::{Event, Informer, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -54,7 +54,7 @@ pub struct Config {
     /// A file whose name servers are asked instead, from the moment that it has any.
     pub resolv_conf: Option<ResolvConf>,
     /// Ranges of pods and Services, whose reverse names are never asked of others.
-    pub reverse: Vec<Prefix>,
+    pub reverse: Vec<IpNet>,
     /// Seconds; 5 to 30 is sensible.
     pub ttl: u32,
     /// A file for the ports and the names. The next server takes the same ports in place of 0 if they are free, and answers
@@ -118,15 +118,19 @@ pub struct Handle {
 impl Handle {
     /// In Prometheus' text format.
     pub fn metrics(&self) -> String {
-        let get = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        format!(
-            "# TYPE corten_dns_requests_total counter\ncorten_dns_requests_total {}\n\
-             # TYPE corten_dns_forwarded_total counter\ncorten_dns_forwarded_total {}\n\
-             # TYPE corten_dns_forward_failures_total counter\ncorten_dns_forward_failures_total {}\n",
-            get(&self.stats.questions),
-            get(&self.stats.forwarded),
-            get(&self.stats.failed),
-        )
+        let mut text = String::new();
+        for (name, help, count) in [
+            ("corten_dns_requests_total", "DNS queries received.", &self.stats.questions),
+            (
+                "corten_dns_forwarded_total",
+                "DNS queries forwarded to upstream servers.",
+                &self.stats.forwarded,
+            ),
+            ("corten_dns_forward_failures_total", "Forwarded DNS queries that failed.", &self.stats.failed),
+        ] {
+            exposition::Samples::counter(&mut text, name, help).sample(&[], count.load(Ordering::Relaxed));
+        }
+        text
     }
 }
 

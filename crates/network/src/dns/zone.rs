@@ -7,7 +7,7 @@ use api::meta::v1::ObjectMeta;
 use client::{SharedInformers, Store};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -27,7 +27,7 @@ pub struct Zone {
     services: Store<Service>,
     slices: Store<EndpointSlice>,
     /// Ranges whose reverse names are ours, also where nothing is known.
-    reverse: Vec<Prefix>,
+    reverse: Vec<IpNet>,
     ttl: u32,
 }
 
@@ -61,7 +61,7 @@ impl Zone {
     pub fn new(
         domain: &str,
         ttl: u32,
-        reverse: Vec<Prefix>,
+        reverse: Vec<IpNet>,
         services: Store<Service>,
         slices: Store<EndpointSlice>,
     ) -> Self {
@@ -78,7 +78,7 @@ impl Zone {
     }
 
     /// Over the shared informers' stores.
-    pub fn of(domain: &str, ttl: u32, reverse: Vec<Prefix>, informers: &SharedInformers) -> Self {
+    pub fn of(domain: &str, ttl: u32, reverse: Vec<IpNet>, informers: &SharedInformers) -> Self {
         let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
         Zone::new(domain, ttl, reverse, services.store().clone(), slices.store().clone())
     }

@@ -4,7 +4,7 @@
 //! The state is read from firewalld's nftables table: `firewall-cmd` takes long to start, and reaches the machine's daemon from
 //! any network namespace.
 
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 
 use super::listing::Table;
 use crate::program;
@@ -14,9 +14,9 @@ pub const TABLE: &str = "inet firewalld";
 const ZONE: &str = "--zone=trusted";
 
 /// The CIDRs that no zone has as a source. If the administrator has chosen another zone for one, that stays.
-pub fn without_zone(table: &Table, cidrs: &[Prefix]) -> Vec<Prefix> {
+pub fn without_zone(table: &Table, cidrs: &[IpNet]) -> Vec<IpNet> {
     let rules = || table.chains.iter().flat_map(|chain| &chain.rules);
-    let has_zone = |cidr: &Prefix| {
+    let has_zone = |cidr: &IpNet| {
         let dispatch = ["goto", "jump"].map(|verb| format!("ip saddr {cidr} {verb} "));
         rules().any(|rule| dispatch.iter().any(|start| rule.starts_with(start)))
     };
@@ -24,12 +24,12 @@ pub fn without_zone(table: &Table, cidrs: &[Prefix]) -> Vec<Prefix> {
 }
 
 /// The commands that open firewalld for good.
-pub fn commands(cidrs: &[Prefix]) -> String {
+pub fn commands(cidrs: &[IpNet]) -> String {
     let add = |cidr| format!("sudo firewall-cmd --permanent {ZONE} --add-source={cidr}\n");
     cidrs.iter().map(add).collect::<String>() + "sudo firewall-cmd --reload"
 }
 
-pub async fn open(table: &Table, cidrs: &[Prefix]) -> Option<Failure> {
+pub async fn open(table: &Table, cidrs: &[IpNet]) -> Option<Failure> {
     let closed = without_zone(table, cidrs);
     for cidr in &closed {
         if let Err(error) = firewall_cmd(&[ZONE, &format!("--add-source={cidr}")]).await {
@@ -43,7 +43,7 @@ pub async fn open(table: &Table, cidrs: &[Prefix]) -> Option<Failure> {
 }
 
 /// Removes what [`open`] added. A source that is in the permanent configuration is the administrator's.
-pub async fn close(table: &Table, cidrs: &[Prefix]) -> linux::Result<()> {
+pub async fn close(table: &Table, cidrs: &[IpNet]) -> linux::Result<()> {
     let closed = without_zone(table, cidrs);
     for cidr in cidrs.iter().filter(|cidr| !closed.contains(cidr)) {
         // A query fails to say "no".

@@ -15,7 +15,7 @@ mod plan;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 use linux::{iptables, nftables};
 use tokio::time::{sleep, timeout};
 
@@ -34,7 +34,7 @@ pub struct Config {
     /// What comes from it or goes to it is forwarded.
     pub bridge: String,
     /// So is what a Service leads to a pod of these ranges, and the answer.
-    pub cluster_cidrs: Vec<Prefix>,
+    pub cluster_cidrs: Vec<IpNet>,
     /// Cluster IPs that lead to the machine itself. Pods reach it by these, and no other port is opened.
     pub own_services: Vec<IpAddr>,
 }

@@ -1,7 +1,7 @@
 //! Finds nftables chains of the machine's own firewall that drop the traffic of pods. We do not edit them: their owner loads
 //! them from a file, and that is where the rules belong. Pure.
 
-use linux::netlink::Prefix;
+use linux::netlink::IpNet;
 
 use super::Config;
 use super::listing::{Chain, Table};
@@ -86,8 +86,11 @@ fn is_for_pods(config: &Config, rule: &str, is_input: bool) -> bool {
         Some(start) => config.bridge.starts_with(start),
         None => word == config.bridge,
     };
-    let covers_pods = |cidr: Prefix| {
-        config.cluster_cidrs.iter().any(|pods| cidr.length <= pods.length && cidr.contains(&pods.address))
+    let covers_pods = |cidr: IpNet| {
+        config
+            .cluster_cidrs
+            .iter()
+            .any(|pods| cidr.prefix_len() <= pods.prefix_len() && cidr.contains(&pods.addr()))
     };
     (is_input && rule.starts_with("ct status dnat "))
         || words(rule).any(|word| names_bridge(word) || word.parse().is_ok_and(covers_pods))

@@ -2,7 +2,7 @@
 
 use linux::netns::Namespace;
 use linux::sysctl;
-use network::proxy::{Config, Node, Tables, plan};
+use proxy::{Config, Node, Tables, plan};
 use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;

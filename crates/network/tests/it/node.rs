@@ -1,9 +1,9 @@
 //! What the machine keeps of the network, when the Node or the machine changes under it.
 
-use linux::netlink::{Netlink, Prefix, Route};
+use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};
 use linux::{iptables, nftables};
 use network::status::Status;
-use network::{cni, firewall, proxy, routes};
+use network::{cni, firewall, routes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +56,7 @@ fn a_lost_route_comes_back() {
         let running = tokio::spawn(routes::run(config, informers, Status::default(), shutdown.clone()));
         let netlink = Netlink::connect().unwrap();
         let bridge = netlink.expect_link(&world.network.bridge).await.unwrap().index;
-        let range: Prefix = "10.244.4.0/24".parse().unwrap();
+        let range: IpNet = "10.244.4.0/24".parse().unwrap();
         // More often than the start alone could make up for.
         for round in 0..4 {
             let mut tries = 0;

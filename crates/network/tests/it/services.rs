@@ -3,7 +3,7 @@
 use linux::netlink::Netlink;
 use linux::nftables::{self, Family};
 use linux::sysctl;
-use network::proxy::{self, Check, Config, Node, NodePortAddresses, Tables, plan};
+use proxy::{Check, Config, Node, NodePortAddresses, Tables, plan};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;

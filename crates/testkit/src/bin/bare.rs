@@ -13,12 +13,11 @@ use anyhow::{Context as _, Result};
 use apiserver::server::tls;
 use bytes::Bytes;
 use clap::Parser;
-use etcd::http::{Begun, ReadAhead, Turns, Wire};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
+use http_plumbing::server::{Begun, ReadAhead, Turns, Wire};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
-use linux::allocator::MovesSmall;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -27,7 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 #[global_allocator]
-static ALLOCATOR: MovesSmall<Jemalloc> = MovesSmall(Jemalloc);
+static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// Bytes, rounded down: of the ConfigMap that `load get` reads, and of the Deployment of `load apply` as it is answered.
 const GOT: usize = 600;
@@ -101,7 +100,7 @@ async fn serve(
     answer: Bytes,
 ) -> Result<()> {
     stream.set_nodelay(true)?;
-    let stream = client::handshake::accept(&config, ReadAhead::new(stream)).await?;
+    let stream = ::tls::accept(&config, ReadAhead::new(stream)).await?;
     let (wire, begun) = (Wire::new(stream), Begun::default());
     let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
     let builder = auto::Builder::new(begun.clone());

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use etcd::http::{Begun, Turns, Wire};
 use futures::{StreamExt as _, TryFutureExt as _};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Either, Full, StreamBody};
+use http_plumbing::server::{Begun, Turns, Wire};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
@@ -46,7 +46,7 @@ impl Method {
 /// A clone is the same connection.
 #[derive(Clone)]
 pub struct Connection {
-    sender: outbound::Http2<Sent>,
+    sender: http_plumbing::client::Http2<Sent>,
     server: Authority,
 }
 
@@ -76,7 +76,7 @@ impl Connection {
             .handshake(TokioIo::new(wire.clone()))
             .await
             .context("HTTP/2")?;
-        let sender = outbound::Sender::spawn(sender, async move {
+        let sender = http_plumbing::client::Sender::spawn(sender, async move {
             // Its end shows in the calls that it carried.
             let _ = Turns::new(carrier.map_err(Into::into), wire, begun).await;
         });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::exposition::Samples;
+use exposition::Samples;
 
 use super::Failure;
 use crate::metrics::Tally;

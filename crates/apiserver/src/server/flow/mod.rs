@@ -226,8 +226,7 @@ impl FlowControl {
     pub fn write_metrics(&self, out: &mut String) {
         if !self.fair {
             let help = "[BETA] Requests for which there was no room.";
-            let mut family =
-                client::exposition::Samples::counter(out, "apiserver_dropped_requests_total", help);
+            let mut family = exposition::Samples::counter(out, "apiserver_dropped_requests_total", help);
             for (kind, dropped) in [("readOnly", &self.dropped.0), ("mutating", &self.dropped.1)] {
                 family.sample(&[("request_kind", kind)], dropped.load(Ordering::Relaxed));
             }

@@ -155,7 +155,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
         bail!("a certificate and its key were expected")
     };
     let identity = Identity::new(&Pair { certificate: certificate.clone(), key: key.clone() })?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(client::handshake::provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()))
         .with_protocol_versions(&agreement.versions)?;
     let builder = if blind {
         builder.dangerous().with_custom_certificate_verifier(etcd::client::unverified())
@@ -166,7 +166,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
             }
             None => etcd::client::Tls::default().authorities()?,
         };
-        builder.dangerous().with_custom_certificate_verifier(client::handshake::believing(trusted))
+        builder.dangerous().with_custom_certificate_verifier(tls::believing(trusted))
     };
     let mut config = builder.with_client_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -179,7 +179,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     let mut texts = texts.iter();
     let mut next = || texts.next().cloned().unwrap_or_default();
     let identity = Identity::new(&Pair { certificate: next(), key: next() })?;
-    let mut provider = client::handshake::provider();
+    let mut provider = tls::provider();
     if !agreement.suites.is_empty() {
         provider
             .cipher_suites
@@ -190,8 +190,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     let builder = if authorities {
         let revoked = revoked.map(|text| revocations(text)).transpose();
         let revoked = revoked.context("reading --client-crl-file or --peer-crl-file")?.unwrap_or_default();
-        let verifier =
-            client::handshake::admitting(certificates(&next())?, revoked).map_err(anyhow::Error::msg);
+        let verifier = tls::admitting(certificates(&next())?, revoked).map_err(anyhow::Error::msg);
         builder.with_client_cert_verifier(
             verifier.context("reading --trusted-ca-file and the revoked certificates")?,
         )
@@ -237,8 +236,8 @@ impl Agreement {
 
 #[cfg(test)]
 mod tests {
-    use client::handshake::accept;
     use rustls::pki_types::ServerName;
+    use tls::accept;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio_rustls::TlsConnector;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
-use network::proxy::{Config, Conntrack};
+use proxy::{Config, Conntrack};
 
 use super::Flags;
 use crate::cluster::directory::Settings;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Counter;
-use super::page::{Kind, Page};
 use crate::disk::{Disk, File};
+use exposition::Samples;
 
 /// The upper ends of the first buckets, in milliseconds: each is twice the one before.
 const BUCKETS: usize = 14;
@@ -17,8 +17,8 @@ const BUCKETS: usize = 14;
 /// Of the log: its syncs by how long they took, and the bytes written to it.
 #[derive(Default)]
 pub struct Syncs {
-    counts: [Counter; BUCKETS],
-    all: Counter,
+    /// One more than there are finite bounds.
+    counts: [Counter; BUCKETS + 1],
     /// Microseconds.
     sum: AtomicU64,
     bytes: Counter,
@@ -27,28 +27,25 @@ pub struct Syncs {
 impl Syncs {
     fn observe(&self, took: Duration) {
         let bucket = (0..BUCKETS).find(|at| took <= Duration::from_millis(1 << at));
-        bucket.and_then(|at| self.counts.get(at)).into_iter().for_each(|count| count.add(1));
-        self.all.add(1);
+        self.counts.get(bucket.unwrap_or(BUCKETS)).into_iter().for_each(|count| count.add(1));
         self.sum.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn show(&self, page: &mut Page) {
-        page.value("etcd_disk_wal_write_bytes_total", "Written to the log.", Kind::Gauge, self.bytes.get());
+    pub(super) fn show(&self, page: &mut String) {
+        Samples::gauge(page, "etcd_disk_wal_write_bytes_total", "Written to the log.")
+            .sample(&[], self.bytes.get());
         // Here the log is the database: what is durable in one is in the other.
         for (name, help) in [
             ("etcd_disk_wal_fsync_duration_seconds", "How long the log took to become durable."),
             ("etcd_disk_backend_commit_duration_seconds", "The same: changes are committed by that."),
         ] {
-            page.family(name, help, Kind::Histogram);
-            let (bucket, mut below) = (format!("{name}_bucket"), 0);
-            for (at, count) in self.counts.iter().enumerate() {
-                below += count.get();
-                page.sample(&bucket, &[("le", &(f64::from(1u32 << at) / 1e3).to_string())], below);
-            }
-            page.sample(&bucket, &[("le", "+Inf")], self.all.get());
+            let bounds = (0..BUCKETS).map(|at| f64::from(1u32 << at) / 1e3).chain([f64::INFINITY]);
             let sum = self.sum.load(Ordering::Relaxed) as f64 / 1e6;
-            page.sample(&format!("{name}_sum"), &[], sum);
-            page.sample(&format!("{name}_count"), &[], self.all.get());
+            Samples::histogram(page, name, help).spread(
+                "",
+                bounds.zip(self.counts.iter().map(Counter::get)),
+                sum,
+            );
         }
     }
 }

@@ -2,8 +2,6 @@
 //! garbage collector) is not there.
 
 mod disk;
-mod page;
-mod process;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +14,7 @@ use super::call::CALLS;
 use super::health::Check;
 use super::{CLUSTER_VERSION, Server, VERSION};
 use crate::sync::Mutex;
-use page::{Kind, Page};
+use exposition::Samples;
 
 /// Clients may call their version anything; so many names are told apart.
 const VERSIONS: usize = 32;
@@ -150,33 +148,26 @@ impl Metrics {
 impl Server {
     /// The page for Prometheus.
     pub(super) fn metrics_page(&self) -> String {
-        let mut page = Page::default();
+        let mut page = String::new();
         self.cluster_metrics(&mut page);
         self.store_metrics(&mut page);
         self.call_metrics(&mut page);
         if let Some(syncs) = &self.config().syncs {
             syncs.show(&mut page);
         }
-        process::show(&mut page);
-        page.into_text()
+        exposition::process::write(&mut page);
+        page
     }
 
-    fn cluster_metrics(&self, page: &mut Page) {
+    fn cluster_metrics(&self, page: &mut String) {
         let (metrics, status) = (self.metrics(), self.store().status());
         let id = format!("{:x}", status.member_id);
-        page.labelled(
-            "etcd_cluster_version",
-            "The version that all members have in common.",
-            "cluster_version",
-            "3.6",
-        );
-        page.labelled(
-            "etcd_server_version",
-            "The version of this member's interface.",
-            "server_version",
-            VERSION,
-        );
-        page.labelled("etcd_server_id", "The member's id in hexadecimal.", "server_id", &id);
+        Samples::gauge(page, "etcd_cluster_version", "The version that all members have in common.")
+            .sample(&[("cluster_version", "3.6")], 1);
+        Samples::gauge(page, "etcd_server_version", "The version of this member's interface.")
+            .sample(&[("server_version", VERSION)], 1);
+        Samples::gauge(page, "etcd_server_id", "The member's id in hexadecimal.")
+            .sample(&[("server_id", &id)], 1);
         let leads = status.leader == status.member_id;
         for (name, help, value) in [
             ("etcd_server_has_leader", "Whether the member knows a leader.", u64::from(status.leader != 0)),
@@ -199,7 +190,7 @@ impl Server {
                 self.config().quota_bytes.unwrap_or_default(),
             ),
         ] {
-            page.value(name, help, Kind::Gauge, value);
+            Samples::gauge(page, name, help).sample(&[], value);
         }
         for (name, help, counter) in [
             (
@@ -214,25 +205,27 @@ impl Server {
             ),
             ("etcd_server_health_failures", "Questions for /health that were not.", &metrics.unhealthy),
         ] {
-            page.value(name, help, Kind::Counter, counter.get());
+            Samples::counter(page, name, help).sample(&[], counter.get());
         }
         let checks = metrics.checks.lock().clone();
-        page.family("etcd_server_healthcheck", "How each check went the last time.", Kind::Gauge);
+        let mut family =
+            Samples::gauge(page, "etcd_server_healthcheck", "How each check went the last time.");
         for ((endpoint, name), (last, _)) in &checks {
-            page.sample("etcd_server_healthcheck", &[("name", name), ("type", endpoint)], u64::from(*last));
+            family.sample(&[("name", name), ("type", endpoint)], u64::from(*last));
         }
-        page.family("etcd_server_healthchecks_total", "How often each check went so.", Kind::Counter);
+        let mut family =
+            Samples::counter(page, "etcd_server_healthchecks_total", "How often each check went so.");
         for ((endpoint, name), (_, counts)) in &checks {
             for (status, count) in
                 ["error", "success"].into_iter().zip(counts).filter(|(_, count)| **count > 0)
             {
                 let labels = [("name", *name), ("status", status), ("type", endpoint)];
-                page.sample("etcd_server_healthchecks_total", &labels, *count);
+                family.sample(&labels, *count);
             }
         }
     }
 
-    fn store_metrics(&self, page: &mut Page) {
+    fn store_metrics(&self, page: &mut String) {
         let (metrics, view) = (self.metrics(), self.store().view());
         let compacted = if view.compact_revision == 0 { -1 } else { view.compact_revision };
         for (name, help, value) in [
@@ -253,7 +246,7 @@ impl Server {
                 metrics.watch_streams.get() as i64,
             ),
         ] {
-            page.value(name, help, Kind::Gauge, value);
+            Samples::gauge(page, name, help).sample(&[], value);
         }
         for (name, help, counter) in [
             ("etcd_mvcc_put_total", "Puts that clients have asked for by themselves.", &metrics.put),
@@ -269,24 +262,24 @@ impl Server {
             ("etcd_debugging_lease_renewed_total", "Leases kept alive.", &metrics.lease_renewed),
             ("etcd_debugging_lease_revoked_total", "Leases revoked.", &metrics.lease_revoked),
         ] {
-            page.value(name, help, Kind::Counter, counter.get());
+            Samples::counter(page, name, help).sample(&[], counter.get());
         }
     }
 
-    fn call_metrics(&self, page: &mut Page) {
+    fn call_metrics(&self, page: &mut String) {
         let metrics = self.metrics();
         for (name, help, counter) in [
             ("etcd_network_client_grpc_received_bytes_total", "Received from clients.", &metrics.received),
             ("etcd_network_client_grpc_sent_bytes_total", "Sent to clients.", &metrics.sent),
         ] {
-            page.value(name, help, Kind::Counter, counter.get());
+            Samples::counter(page, name, help).sample(&[], counter.get());
         }
         let name = "etcd_server_client_requests_total";
-        page.family(name, "Calls by the version that the client speaks.", Kind::Counter);
+        let mut family = Samples::counter(page, name, "Calls by the version that the client speaks.");
         for (version, counts) in &*metrics.versions.lock() {
             for (kind, count) in ["unary", "stream"].into_iter().zip(counts).filter(|(_, count)| **count > 0)
             {
-                page.sample(name, &[("client_api_version", version), ("type", kind)], *count);
+                family.sample(&[("client_api_version", version), ("type", kind)], *count);
             }
         }
         for (name, help, count) in [
@@ -294,20 +287,20 @@ impl Server {
             ("grpc_server_msg_received_total", "Messages received.", |call| &call.received),
             ("grpc_server_msg_sent_total", "Messages sent.", |call| &call.sent),
         ] {
-            page.family(name, help, Kind::Counter);
+            let mut family = Samples::counter(page, name, help);
             for (about, call) in CALLS.iter().zip(&metrics.calls) {
-                page.sample(name, &about.labels(), count(call).get());
+                family.sample(&about.labels(), count(call).get());
             }
         }
         let name = "grpc_server_handled_total";
-        page.family(name, "Calls ended, by how.", Kind::Counter);
+        let mut family = Samples::counter(page, name, "Calls ended, by how.");
         for (about, call) in CALLS.iter().zip(&metrics.calls) {
             for (code, handled) in call.handled.iter().enumerate() {
                 // Go has two of them otherwise.
                 let code = format!("{:?}", Code::from(code as i32));
                 let code = code.replace("Ok", "OK").replace("Cancelled", "Canceled");
                 let [method, service, kind] = about.labels();
-                page.sample(name, &[("grpc_code", &code), method, service, kind], handled.get());
+                family.sample(&[("grpc_code", &code), method, service, kind], handled.get());
             }
         }
     }

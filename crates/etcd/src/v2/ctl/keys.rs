@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use ::http::Method;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use super::super::event::{Event, Shown};
 use super::args::{Args, Flag, switch, value};
 use super::{Context, Failure, bad, print};
@@ -86,21 +88,21 @@ impl Fields {
     }
 
     fn text(&self) -> String {
-        let fields: Vec<_> =
-            self.0.iter().map(|(name, value)| format!("{name}={}", escape(value, ""))).collect();
+        let fields: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, &ESCAPED_IN_VALUES)))
+            .collect();
         fields.join("&")
     }
 }
 
-fn escape(text: &str, keep: &str) -> String {
-    let plain =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || keep.as_bytes().contains(&byte);
-    crate::percent::encode(text, plain).into_owned()
-}
+const ESCAPED_IN_VALUES: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ESCAPED_IN_PATHS: AsciiSet = ESCAPED_IN_VALUES.remove(b'/');
 
 /// Asks for one key, and gives back the answer with the index of the keyspace.
 async fn ask(context: &Context, method: Method, key: &str, fields: &Fields) -> Result<(Event, u64), Failure> {
-    let path = format!("/v2/keys/{}", escape(key.trim_start_matches('/'), "/"));
+    let path = format!("/v2/keys/{}", utf8_percent_encode(key.trim_start_matches('/'), &ESCAPED_IN_PATHS));
     let posts = method == Method::PUT || method == Method::POST;
     let (path, body) = match fields.text() {
         text if text.is_empty() => (path, text),

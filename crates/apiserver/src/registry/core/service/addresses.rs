@@ -48,7 +48,7 @@ fn usable<'a>(stored: impl Iterator<Item = &'a Value>, configured: &[Cidr]) -> V
         _ => configured.to_vec(),
     };
     for object in stored.into_iter().filter(|object| is_ready(object)) {
-        ranges.extend(cidrs(object).filter(|cidr| cidr.address.is_ipv4() || cidr.prefix >= 64));
+        ranges.extend(cidrs(object).filter(|cidr| cidr.0.addr().is_ipv4() || cidr.0.prefix_len() >= 64));
     }
     ranges
 }

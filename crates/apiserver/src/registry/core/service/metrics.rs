@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeMap, net::IpAddr, str::FromStr, sync::Arc};
 
-use client::exposition::Samples;
 use etcd::KeyValue;
+use exposition::Samples;
 
 use super::{Cidr, addresses, node_ports};
 use crate::server::ApiServer;
@@ -77,7 +77,7 @@ fn write_addresses(server: &ApiServer, out: &mut String) {
     let mut listed: Vec<_> = names::<IpAddr>(&server.storage.all(resource, "")).collect();
     listed.sort_unstable();
     let within = |range: Cidr| {
-        let rest = &listed[listed.partition_point(|address| *address < range.address)..];
+        let rest = &listed[listed.partition_point(|address| *address < range.0.addr())..];
         (range, rest.partition_point(|address| range.contains(address)))
     };
     // Two ServiceCIDRs may have the same range.

@@ -29,6 +29,7 @@ use apimachinery::{
     field::{self, Path},
     status::Status,
 };
+use ipnet::IpNet;
 use tokio::sync::Notify;
 use tree::{Value, json};
 
@@ -37,10 +38,7 @@ use self::range::{Range, static_band};
 
 /// A block of addresses, `10.96.0.0/12`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cidr {
-    pub address: IpAddr,
-    pub prefix: u8,
-}
+pub struct Cidr(pub IpNet);
 
 /// Why a text is no [`Cidr`].
 #[derive(Debug, thiserror::Error)]
@@ -51,52 +49,42 @@ impl FromStr for Cidr {
     type Err = CidrError;
 
     fn from_str(text: &str) -> Result<Self, CidrError> {
-        let bad = || CidrError(text.to_owned());
-        let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().map_err(|_| bad())?;
-        let width = if address.is_ipv4() { 32 } else { 128 };
-        if prefix > width {
-            return Err(bad());
-        }
-        let host_bits = u32::from(width - prefix);
-        let network = number(address).checked_shr(host_bits).unwrap_or(0).checked_shl(host_bits).unwrap_or(0);
-        Ok(Self { address: address_of(network, address.is_ipv6()), prefix })
+        // `IpNet`'s own parser accepts leading zeros, which Go refuses here.
+        let parse =
+            |(address, length): (&str, &str)| IpNet::new(address.parse().ok()?, length.parse().ok()?).ok();
+        let network = text.split_once('/').and_then(parse).ok_or_else(|| CidrError(text.to_owned()))?;
+        Ok(Self(network.trunc()))
     }
 }
 
 impl std::fmt::Display for Cidr {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
+        self.0.fmt(f)
     }
 }
 
 impl Cidr {
     /// The first address that a Service may have; the `kubernetes` Service holds it.
     pub fn first(&self) -> IpAddr {
-        address_of(number(self.address) + 1, self.address.is_ipv6())
+        address_of(number(self.0.addr()) + 1, self.0.addr().is_ipv6())
     }
 
     pub fn contains(&self, address: &IpAddr) -> bool {
-        let width: u32 = if self.address.is_ipv4() { 32 } else { 128 };
-        let host_bits = width - u32::from(self.prefix);
-        let network = |address: IpAddr| number(address).checked_shr(host_bits).unwrap_or(0);
-        address.is_ipv4() == self.address.is_ipv4() && network(*address) == network(self.address)
+        self.0.contains(address)
     }
 
     /// The usable addresses: without the first, for IPv4 without the last.
     fn range(&self) -> Range {
-        let width: u32 = if self.address.is_ipv4() { 32 } else { 128 };
-        let host_bits = width - u32::from(self.prefix);
-        let unusable = if self.address.is_ipv4() { 2 } else { 1 };
+        let host_bits = u32::from(self.0.max_prefix_len() - self.0.prefix_len());
+        let unusable = if self.0.addr().is_ipv4() { 2 } else { 1 };
         // Upstream counts in 64 bits.
         let size = 1u128.checked_shl(host_bits.min(64)).unwrap_or(0).saturating_sub(unusable);
-        Range::new(number(self.address) + 1, size, static_band(size, 16, 256))
+        Range::new(number(self.0.addr()) + 1, size, static_band(size, 16, 256))
     }
 
     /// `IPv4` or `IPv6`.
     fn family(&self) -> &'static str {
-        family(&self.address)
+        family(&self.0.addr())
     }
 }
 
@@ -309,7 +297,7 @@ impl Allocators {
             let mut ranges = known.ranges.iter().filter(|cidr| cidr.family() == wanted_family);
             let v6 = wanted_family == "IPv6";
             let found = match reservation.dry_run {
-                true => ranges.next().map(|cidr| cidr.address),
+                true => ranges.next().map(|cidr| cidr.0.addr()),
                 false => ranges.find_map(|cidr| {
                     let taken = |number| state.is_taken(&address_of(number, v6), known);
                     let free = cidr.range().free(&*self.entropy, taken);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::exposition::Samples;
+use exposition::Samples;
 
 use super::{Levels, Room};
 use crate::metrics::Tally;

@@ -1,0 +1,37 @@
+//! kube-proxy: Services as nftables rules.
+//!
+//! ```text
+//! observe   services::observe(Services, EndpointSlices)   what each Service port leads to
+//! plan      plan(config, node, ports) -> Ruleset          every chain and element, by name
+//! diff      ruleset::diff(applied, wanted) -> Transaction only what changed
+//! act       linux::nftables::apply(text)                  all of it or nothing
+//! ```
+//!
+//! All rules live in tables of our own (one per IP family, [`Config::table`]), so that nothing of others is
+//! touched. Two proxies in one network namespace need different tables and disjoint service and node port
+//! ranges; [`Config::foreign_interfaces`] relaxes that for traffic from pods (see there).
+//!
+//! Not here: HTTP. [`Handle::health_checks`] says which ports load balancers ask on, and what to answer.
+
+mod config;
+mod conntrack;
+mod health;
+mod health_checks;
+mod plan;
+pub mod ruleset;
+mod run;
+mod services;
+mod stale;
+mod tables;
+
+pub use config::{Config, NodePortAddresses};
+pub use conntrack::Conntrack;
+pub use health::Health;
+pub use health_checks::{HealthCheck, HealthChecks};
+pub use plan::{Node, plan};
+pub use run::{Handle, Proxy, cleanup};
+pub use services::{Endpoint, Policy, Protocol, ServicePort, observe};
+pub use tables::{Check, Tables};
+
+#[cfg(test)]
+mod testing;

@@ -1,0 +1,450 @@
+//! Following the API, and keeping the kernel's tables as they should be.
+
+use super::health::{Health, Progress, eligible};
+use super::health_checks::{self, HealthChecks};
+use super::services::{ServicePort, observe};
+use super::stale::Stale;
+use super::tables::{Check, Tables};
+use super::{Config, Node, NodePortAddresses, plan};
+use api::core::v1::{Node as ApiNode, Service};
+use api::discovery::v1::EndpointSlice;
+use apimachinery::clock::Entropy;
+use client::{Event, Informer, ListParams, SharedInformers};
+use exposition::Samples;
+use linux::netlink::Netlink;
+use linux::nftables::{self, Family};
+use linux::{conntrack, sysctl};
+use network::status::{Failure, Part, Status};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+const SWEEP_AFTER: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const NEVER: Duration = Duration::from_secs(86_400 * 365);
+
+/// A proxy that is ready to run.
+pub struct Proxy {
+    config: Config,
+    informers: SharedInformers,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    node: Informer<ApiNode>,
+    handle: Handle,
+    status: Status,
+}
+
+/// A view of a running proxy for its health and metrics pages. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Handle {
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    changed: Notify,
+    progress: Mutex<Progress>,
+    sync_period: Duration,
+    own: Mutex<Option<Arc<EndpointSlice>>>,
+    /// Whether the kernel has rules for the Service of `own`.
+    serves_own: watch::Sender<bool>,
+    node_eligible: AtomicBool,
+    health_checks: watch::Sender<HealthChecks>,
+    transactions: AtomicU64,
+    failures: AtomicU64,
+    repairs: AtomicU64,
+    service_ports: AtomicU64,
+    endpoints: AtomicU64,
+}
+
+impl State {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(|e| e.into_inner())
+    }
+}
+
+impl Handle {
+    pub fn health(&self) -> Health {
+        let eligible = self.state.node_eligible.load(Ordering::Relaxed);
+        self.state.progress().health(self.state.sync_period, eligible, Instant::now())
+    }
+
+    /// Whether the rules for what the API server had at the start are in the kernel.
+    pub fn has_synced(&self) -> bool {
+        self.health().since_sync.is_some()
+    }
+
+    /// The Services' health check node ports, as of the rules that are in the kernel.
+    pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
+        self.state.health_checks.subscribe()
+    }
+
+    /// Transactions so far.
+    pub fn transactions(&self) -> u64 {
+        self.state.transactions.load(Ordering::Relaxed)
+    }
+
+    /// Takes an EndpointSlice for the cluster's one of the same name, once there is that: for what each node has for
+    /// itself, such as its DNS.
+    pub fn stand_in(&self, slice: EndpointSlice) {
+        *self.state.own.lock().unwrap_or_else(|e| e.into_inner()) = Some(Arc::new(slice));
+        self.note_change();
+    }
+
+    /// Waits until the kernel has rules for the Service of the slice that was given to [`Handle::stand_in`].
+    pub async fn stand_in_applied(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.state.serves_own.subscribe().wait_for(|is_served| *is_served).await;
+    }
+
+    /// The namespace and name of that Service.
+    fn own_service(&self) -> Option<(String, String)> {
+        let own = self.state.own.lock().unwrap_or_else(|e| e.into_inner()).clone()?;
+        let name = own.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+        Some((own.metadata.namespace.clone()?, name.clone()))
+    }
+
+    /// The cluster's slices with this node's own one in its place.
+    fn with_own(&self, mut slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
+        if let Some(own) = &*self.state.own.lock().unwrap_or_else(|e| e.into_inner()) {
+            let key = client::key_of(&**own);
+            slices.iter_mut().filter(|slice| client::key_of(&***slice) == key).for_each(|s| *s = own.clone());
+        }
+        slices
+    }
+
+    /// In Prometheus' text format.
+    pub fn metrics(&self) -> String {
+        let s = &self.state;
+        let mut out = String::new();
+        for (name, help, value) in [
+            ("transactions_total", "Transactions applied", &s.transactions),
+            ("nftables_sync_failures_total", "Transactions refused", &s.failures),
+            ("repairs_total", "Changes by others that were undone", &s.repairs),
+            ("service_ports", "Service ports known", &s.service_ports),
+            ("endpoints", "Endpoints known", &s.endpoints),
+        ] {
+            let name = format!("kubeproxy_sync_proxy_rules_{name}");
+            Samples::by_name(&mut out, &name, help).sample(&[], value.load(Ordering::Relaxed));
+        }
+        out
+    }
+
+    fn note_change(&self) {
+        self.state.progress().change(Instant::now());
+        self.state.changed.notify_one();
+    }
+}
+
+impl Proxy {
+    /// Asks for the informers that it needs; nothing runs yet. `entropy` spreads retries.
+    pub fn build(config: Config, informers: &SharedInformers, entropy: Arc<dyn Entropy>) -> Self {
+        let own = ListParams {
+            field_selector: format!("metadata.name={}", config.node_name),
+            ..ListParams::default()
+        };
+        let state = Arc::new(State { sync_period: config.sync_period, ..State::default() });
+        let proxy = Proxy {
+            services: informers.get(),
+            slices: informers.get(),
+            node: Informer::new(informers.client().clone(), "", own, entropy),
+            informers: informers.clone(),
+            config,
+            handle: Handle { state },
+            status: Status::default(),
+        };
+        let handle = proxy.handle.clone();
+        proxy.services.add_handler(move |_| handle.note_change());
+        let handle = proxy.handle.clone();
+        proxy.slices.add_handler(move |_| handle.note_change());
+        let (handle, mut known) = (proxy.handle.clone(), None);
+        proxy.node.add_handler(move |event| {
+            let usable = !matches!(event, Event::Deleted(_)) && eligible(event.object());
+            handle.state.node_eligible.store(usable, Ordering::Relaxed);
+            // A Node's status changes all the time; only these facts make a difference.
+            let facts = Some(facts(event.object()));
+            if facts != known {
+                known = facts;
+                handle.note_change();
+            }
+        });
+        proxy
+    }
+
+    /// Reports failures there instead of the log.
+    pub fn with_status(self, status: Status) -> Self {
+        Proxy { status, ..self }
+    }
+
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Runs until `shutdown`, and leaves the rules in place then: connections outlive the proxy.
+    /// [`cleanup`] removes them.
+    pub async fn run(self, shutdown: CancellationToken) {
+        self.informers.start(&shutdown);
+        let node = self.node.clone();
+        let stop = shutdown.clone();
+        let follow_node = tokio::spawn(async move { node.run(stop).await });
+        // Rules from half the objects would cut off the other half.
+        let ready = self.services.wait_for_sync(&shutdown).await
+            && self.slices.wait_for_sync(&shutdown).await
+            && self.node.wait_for_sync(&shutdown).await;
+        if ready {
+            self.follow(&shutdown).await;
+        }
+        if let Err(error) = follow_node.await {
+            tracing::error!(%error, "following the node failed");
+        }
+    }
+
+    async fn follow(&self, shutdown: &CancellationToken) {
+        let mut tables = Tables::new();
+        let mut flows = UdpFlows::default();
+        let mut check_at = Instant::now() + self.config.sync_period;
+        let mut sweep_at = Instant::now() + NEVER;
+        loop {
+            let synced = self.sync(&mut tables, &mut flows).await;
+            let now = Instant::now();
+            let retry_at = if synced { now + NEVER } else { now + RETRY_AFTER };
+            if tables.has_retired() {
+                sweep_at = sweep_at.min(now + SWEEP_AFTER);
+            }
+            // What comes during this pause goes into one transaction.
+            let pause = tokio::time::sleep(self.config.min_sync_period);
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                () = pause => {}
+            }
+            loop {
+                tokio::select! {
+                    biased;
+                    () = shutdown.cancelled() => return,
+                    () = sleep_until(sweep_at) => {
+                        let swept = tables.sweep(SWEEP_AFTER / 2).await;
+                        sweep_at = Instant::now() + if tables.has_retired() { SWEEP_AFTER } else { NEVER };
+                        if let Err(error) = swept {
+                            warn("unused chains could not be deleted", &error);
+                            break;
+                        }
+                    }
+                    () = sleep_until(check_at), if synced => {
+                        let damaged = self.check(&mut tables).await;
+                        // From its end, so that a slow check leaves time for changes.
+                        check_at = Instant::now() + self.config.sync_period;
+                        if damaged {
+                            break;
+                        }
+                    }
+                    // After the timers, or changes that never pause would keep those from their turn.
+                    () = self.handle.state.changed.notified() => break,
+                    () = sleep_until(retry_at) => break,
+                }
+            }
+        }
+    }
+
+    /// Looks at what others did to the machine's tables. `true` when ours have to be restored.
+    async fn check(&self, tables: &mut Tables) -> bool {
+        match tables.check().await {
+            Ok(Check::Unchanged | Check::Intact) => self.open_loopback(),
+            Ok(Check::Damaged) => {
+                self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
+                tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
+                return true;
+            }
+            Err(error) => warn("the rules could not be checked", &error),
+        }
+        false
+    }
+
+    /// One round: read, plan, apply. `false` when it has to be tried again.
+    async fn sync(&self, tables: &mut Tables, flows: &mut UdpFlows) -> bool {
+        let state = &self.handle.state;
+        state.progress().begin(Instant::now());
+        let own = self.handle.own_service();
+        let slices = self.handle.with_own(self.slices.store().list());
+        let mut ports = observe(&self.services.store().list(), &slices, &self.config.node_name);
+        let is_own = |port: &ServicePort| {
+            own.as_ref()
+                .is_some_and(|(namespace, name)| port.namespace == *namespace && port.service == *name)
+        };
+        ports.retain(|port| self.config.all_services || is_own(port));
+        let node = self.node.store().get("", &self.config.node_name);
+        let node = node.map(|n| facts(&n)).unwrap_or_default();
+        match tables.sync(plan(&self.config, &node, &ports)).await {
+            Ok(changed) => {
+                // Not before its guard stands.
+                self.open_loopback();
+                state.transactions.fetch_add(u64::from(changed), Ordering::Relaxed);
+                state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
+                let endpoints: usize = ports.iter().map(|p| p.endpoints.len()).sum();
+                state.endpoints.store(endpoints as u64, Ordering::Relaxed);
+                state.progress().applied(Instant::now());
+                let told = self.tell_health_checks(&node, &ports).await;
+                let serves_own = ports.iter().any(|port| is_own(port) && !port.endpoints.is_empty());
+                flows.follow(ports, tables.take_replaced(), &self.status).await;
+                self.status.report(Part::ServiceRules, None);
+                state.serves_own.send_replace(serves_own);
+                told.inspect_err(|error| {
+                    warn("the addresses for health checks could not be read; trying again", error)
+                })
+                .is_ok()
+            }
+            Err(error) => {
+                state.failures.fetch_add(1, Ordering::Relaxed);
+                let failure = Failure::error(
+                    format!("Services and the pods' way out of the machine do not work: {}", error.chain()),
+                    "`corten check` shows what nft or the kernel lacks; after an update of the kernel, reboot",
+                );
+                self.status.report(Part::ServiceRules, Some(failure));
+                false
+            }
+        }
+    }
+
+    async fn tell_health_checks(&self, node: &Node, ports: &[ServicePort]) -> linux::Result<()> {
+        let mut machine: Vec<IpAddr> = Vec::new();
+        if matches!(self.config.node_ports, NodePortAddresses::Within(_))
+            && ports.iter().any(|port| port.health_check_port != 0)
+        {
+            machine = own_addresses().await?;
+        }
+        self.handle.state.health_checks.send_replace(health_checks::plan(
+            &self.config,
+            node,
+            &machine,
+            ports,
+        ));
+        Ok(())
+    }
+
+    /// Packets from 127.0.0.1 may leave by our bridge only with this setting on it; the rules' guard chain
+    /// keeps others from using the opening.
+    fn open_loopback(&self) {
+        let Some(bridge) = self.config.bridge.as_deref().filter(|_| self.config.loopback_node_ports) else {
+            return;
+        };
+        let name = format!("net/ipv4/conf/{bridge}/route_localnet");
+        let opened = if sysctl::exists(&name) { sysctl::ensure(&name, "1") } else { Ok(false) };
+        let failure = opened.err().map(|error| {
+            let message = format!("node ports do not answer on 127.0.0.1: {}", error.chain());
+            Failure::warning(message, "use the node IP, or mount /proc/sys writable")
+        });
+        self.status.report(Part::LoopbackNodePorts, failure);
+    }
+}
+
+/// What the kernel's UDP flows were last held against.
+#[derive(Default)]
+struct UdpFlows {
+    ports: Vec<ServicePort>,
+    /// Then the next round looks at those of every Service. None is begun for it: the kernel may lack `nf_conntrack_netlink`.
+    has_failed: bool,
+}
+
+impl UdpFlows {
+    async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool, status: &Status) {
+        let old = std::mem::replace(&mut self.ports, ports);
+        let Some(stale) = Stale::plan(&old, &self.ports, replaced || self.has_failed) else { return };
+        let forgotten = match own_addresses().await {
+            Ok(machine) => conntrack::forget_udp(move |flow| stale.contains(flow, &machine)).await,
+            Err(error) => Err(error),
+        };
+        self.has_failed = forgotten.is_err();
+        let failure = forgotten.err().map(|error| {
+            let message = format!("UDP clients may stay with endpoints that have gone: {}", error.chain());
+            Failure::warning(message, "sudo modprobe nf_conntrack_netlink")
+        });
+        status.report(Part::UdpFlows, failure);
+    }
+}
+
+async fn own_addresses() -> linux::Result<Vec<IpAddr>> {
+    Ok(Netlink::connect()?.addresses().await?.iter().map(|own| own.prefix.addr()).collect())
+}
+
+fn facts(node: &ApiNode) -> Node {
+    let spec = node.spec.as_ref();
+    let listed = spec.and_then(|s| s.pod_cidrs.clone()).filter(|c| !c.is_empty());
+    let cidrs = listed.or_else(|| spec.and_then(|s| s.pod_cidr.clone()).map(|c| vec![c])).unwrap_or_default();
+    let addresses = node.status.as_ref().and_then(|s| s.addresses.as_deref()).unwrap_or_default();
+    // External addresses count only for a node that has no internal one.
+    let own = if addresses.iter().any(|a| a.type_ == "InternalIP") { "InternalIP" } else { "ExternalIP" };
+    let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+    Node {
+        zone: zone.cloned().unwrap_or_default(),
+        pod_cidrs: cidrs.iter().filter_map(|c| c.parse().ok()).collect(),
+        addresses: addresses
+            .iter()
+            .filter(|a| a.type_ == own)
+            .filter_map(|a| a.address.parse().ok())
+            .collect(),
+    }
+}
+
+fn warn(what: &str, error: &linux::Error) {
+    tracing::warn!(error = %error.chain(), "{what}");
+}
+
+/// Removes all rules of the proxy with this configuration. Connections through them break.
+pub async fn cleanup(config: &Config) -> linux::Result<()> {
+    nftables::delete_table(Family::Ip, &config.table).await?;
+    nftables::delete_table(Family::Ip6, &config.table).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tree::json;
+
+    #[test]
+    fn the_addresses_of_a_node() {
+        let check = |addresses: tree::Value, expect: &str| {
+            let node: ApiNode =
+                tree::from_value(json!({"metadata": {}, "status": {"addresses": addresses}})).unwrap();
+            assert_eq!(facts(&node).addresses, [expect.parse::<IpAddr>().unwrap()]);
+        };
+        let external = || json!({"type": "ExternalIP", "address": "192.0.2.1"});
+        check(json!([external(), {"type": "InternalIP", "address": "10.0.0.1"}]), "10.0.0.1");
+        check(json!([external()]), "192.0.2.1");
+    }
+
+    #[test]
+    fn another_zone_is_a_change_and_another_label_is_none() {
+        let of = |labels: tree::Value| {
+            let node: ApiNode = tree::from_value(json!({"metadata": {"labels": labels}})).unwrap();
+            facts(&node)
+        };
+        assert_eq!(
+            of(json!({"topology.kubernetes.io/zone": "a"})),
+            Node { zone: "a".into(), ..Node::default() }
+        );
+        assert_eq!(of(json!({"rack": "a"})), Node::default());
+    }
+
+    #[test]
+    fn what_a_node_has_for_itself() {
+        let slice = |service: &str, address: &str| {
+            crate::testing::slice(
+                "kube-system",
+                service,
+                "IPv4",
+                json!([]),
+                json!([{"addresses": [address]}]),
+            )
+        };
+        let cluster = vec![slice("kube-dns", "10.0.0.1"), slice("other", "10.0.0.2")];
+        let handle = Handle::default();
+        assert_eq!(handle.with_own(cluster.clone()), cluster);
+        handle.stand_in(EndpointSlice::clone(&slice("kube-dns", "10.0.1.1")));
+        assert_eq!(handle.with_own(cluster), [slice("kube-dns", "10.0.1.1"), slice("other", "10.0.0.2")]);
+        assert_eq!(handle.with_own(vec![]), []);
+    }
+}
