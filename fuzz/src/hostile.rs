@@ -1,4 +1,4 @@
-//! Inputs that are made rather than found: as large as a body may be, and each with one bad intention.
+//! Generated hostile inputs. Each is as large as a request body may be, and targets one weakness.
 
 use apimachinery::codec::protobuf::envelope;
 
@@ -7,7 +7,7 @@ use crate::Target;
 /// Upstream's limit of a request's body.
 pub const LARGEST: usize = 3 << 20;
 
-/// For this target, with names.
+/// The named inputs for a target.
 pub fn inputs(target: &Target) -> Vec<(&'static str, Vec<u8>)> {
     let objects = || [json(), [("empty", Vec::new())].into()].concat();
     match target.name {
@@ -30,7 +30,7 @@ pub fn inputs(target: &Target) -> Vec<(&'static str, Vec<u8>)> {
     }
 }
 
-/// Two versions of a value, nearly as long as the store allows. The store's one thread compares them.
+/// Two versions of a value, nearly as long as the store allows. The store's single writer thread diffs them.
 fn versions() -> Vec<(&'static str, Vec<u8>)> {
     let pair = |old: &[u8], new: &[u8]| [b"=a", old, b"\n.\n=a", new].concat();
     let counted: Vec<u8> = (0..200_000).flat_map(|n| format!("{n:06},").into_bytes()).collect();
@@ -130,7 +130,7 @@ fn yaml() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// A message within its envelope.
+/// A protobuf message in its envelope.
 fn enveloped(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     envelope::wrap(api_version, kind, message)
 }
@@ -161,8 +161,8 @@ fn protobuf() -> Vec<(&'static str, Vec<u8>)> {
         message
     };
     vec![
-        ("a length that lies", enveloped("v1", "Pod", &[0x12, 0xff, 0xff, 0xff, 0xff, 0x07])),
-        ("a length beyond all", enveloped("v1", "Pod", &[[0x12].as_slice(), &[0xff; 9], &[1]].concat())),
+        ("a false length", enveloped("v1", "Pod", &[0x12, 0xff, 0xff, 0xff, 0xff, 0x07])),
+        ("an oversized length", enveloped("v1", "Pod", &[[0x12].as_slice(), &[0xff; 9], &[1]].concat())),
         ("a number that never ends", enveloped("v1", "Pod", &[0xff; 100])),
         ("groups in groups", enveloped("v1", "Pod", &vec![0x0b; room])),
         ("empty containers", pod(&[0x12, 0].repeat(room / 2))),
@@ -200,7 +200,7 @@ fn protobuf() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Selectors come in a request's target, which is at most so long.
+/// Selectors are part of the request URI, which has this maximum length.
 const LONGEST_TARGET: usize = (64 << 10) + 1;
 
 fn selectors() -> Vec<(&'static str, Vec<u8>)> {
@@ -219,7 +219,7 @@ fn selectors() -> Vec<(&'static str, Vec<u8>)> {
     inputs
 }
 
-/// With this line before each.
+/// Prepends this line to each input.
 fn after_line(line: &[u8], inputs: Vec<(&'static str, Vec<u8>)>) -> Vec<(&'static str, Vec<u8>)> {
     inputs.into_iter().map(|(name, input)| (name, [line, b"\n", &input].concat())).collect()
 }
@@ -228,7 +228,7 @@ fn patches() -> Vec<(&'static str, Vec<u8>)> {
     let object = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"a":"b"}}"#;
     let deep = |levels: usize| format!("{}0{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
     let path = |levels: usize| "/a".repeat(levels);
-    // each copy puts the whole below itself, which doubles how deep it is
+    // Each copy puts the whole document below itself, which doubles its depth.
     let doubling: Vec<String> =
         (0..12).map(|n| format!(r#"{{"op":"copy","from":"/a","path":"{}"}}"#, path(101 << n))).collect();
     let moving: Vec<String> = (1..2000)
@@ -323,7 +323,7 @@ fn spdy() -> Vec<(&'static str, Vec<u8>)> {
     let control = |kind: u8, payload: &[u8]| {
         [&[0x80, 3, 0, kind, 0][..], &(payload.len() as u32).to_be_bytes()[1..], payload].concat()
     };
-    // a block of stored zeros, whose number of headers lies
+    // A stored block of zeros, with a false header count.
     let stored = |length: u16| {
         let head = [0x78, 0x01, 0x00];
         let block =
@@ -334,9 +334,9 @@ fn spdy() -> Vec<(&'static str, Vec<u8>)> {
         ("pings", control(6, &[0, 0, 0, 1]).repeat(LARGEST / 12)),
         ("empty data", [0, 0, 0, 1, 0, 0, 0, 0].repeat(LARGEST / 8)),
         ("settings", control(4, &[]).repeat(LARGEST / 8)),
-        ("a length that lies", [0, 0, 0, 1, 0, 0xff, 0xff, 0xff].to_vec()),
+        ("a false length", [0, 0, 0, 1, 0, 0xff, 0xff, 0xff].to_vec()),
         ("a control frame too long", vec![0x80, 3, 0, 1, 0, 0xff, 0xff, 0xff]),
-        ("headers that lie", control(1, &stored(60_000))),
+        ("a false header count", control(1, &stored(60_000))),
         ("zeros", vec![0; LARGEST]),
     ]
 }

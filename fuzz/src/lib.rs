@@ -1,11 +1,11 @@
-//! Fuzz targets for every parser that takes bytes from a client, as plain functions.
+//! Fuzz targets, as plain functions, for every parser that takes bytes from a client.
 //!
-//! Start at [`TARGETS`]. Two things call them: the fuzzer (`fuzz/libfuzzer`, built by `cargo xtask fuzz` with
-//! coverage counters) and `tests/it.rs`, which replays `corpus/` and [`hostile`], the inputs too large to be
-//! committed. A target does more than not panic: it holds what must be true of anything that was accepted
-//! (what is decoded encodes to the same again, the text of a selector reads as an equal one).
+//! Start at [`TARGETS`]. They have two callers: the fuzzer (`fuzz/libfuzzer`, built by `cargo xtask fuzz`
+//! with coverage counters), and `tests/it.rs`, which replays `corpus/` and the [`hostile`] inputs that are
+//! too large to commit. Besides not panicking, a target checks properties of accepted input: a decoded value
+//! round-trips, and a selector's text parses to an equal selector.
 //!
-//! Bytes in, nothing out: no network, and but for the store of [`targets::request`] no files.
+//! Targets use no network, and no files except for the store of [`targets::request`].
 
 pub mod hostile;
 pub mod targets;
@@ -15,7 +15,7 @@ use std::panic::{self, AssertUnwindSafe};
 #[global_allocator]
 static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
-/// How many bytes one input may hold at once.
+/// The peak memory that one input may use, in bytes.
 pub const MEMORY: usize = 64 << 20;
 
 /// A parser under test.
@@ -23,11 +23,11 @@ pub const MEMORY: usize = 64 << 20;
 pub struct Target {
     /// As in `cargo xtask fuzz NAME` and `corpus/NAME/`.
     pub name: &'static str,
-    /// Panics where an input breaks a promise.
+    /// Panics if an input violates a property.
     pub run: fn(&[u8]),
 }
 
-/// All of them.
+/// All targets.
 pub const TARGETS: &[Target] = targets::ALL;
 
 /// The target of this name.
@@ -39,8 +39,8 @@ impl Target {
     /// Runs one input.
     ///
     /// # Panics
-    /// If the target does, or if more than [`MEMORY`] was held. Of large inputs only what [`bounded`] runs counts:
-    /// the parser, and not what compares its results.
+    /// If the target panics, or peak memory exceeds [`MEMORY`]. For large inputs only the code in [`bounded`]
+    /// counts: the parser, and not the checks on its results.
     pub fn check(&self, bytes: &[u8]) {
         match is_large(bytes) {
             true => (self.run)(bytes),
@@ -48,10 +48,10 @@ impl Target {
         }
     }
 
-    /// As [`Target::check`], for tests that go on.
+    /// Like [`Target::check`], for tests that continue after a failure.
     ///
     /// # Errors
-    /// What the panic said.
+    /// The panic message.
     pub fn replay(&self, bytes: &[u8]) -> Result<(), String> {
         panic::catch_unwind(AssertUnwindSafe(|| self.check(bytes))).map_err(|cause| {
             let text = cause.downcast_ref::<String>().map(String::as_str);
@@ -60,16 +60,16 @@ impl Target {
     }
 }
 
-/// Whether an input is so large that it is only parsed, and what comes of it not looked at any further.
+/// Whether an input is so large that it is only parsed, without checking the result.
 pub fn is_large(bytes: &[u8]) -> bool {
     bytes.len() > 64 << 10
 }
 
-/// What this makes.
+/// Runs `make` under the memory limit, and returns its result.
 ///
 /// # Panics
-/// If it holds more than [`MEMORY`] on the way. Tables that are made once and stay do not count: they are there
-/// when it is tried again.
+/// If its peak memory exceeds [`MEMORY`]. Tables that are initialized once do not count, because they already
+/// exist when it is retried.
 pub fn bounded<T>(mut make: impl FnMut() -> T) -> T {
     let (made, held) = measured(&mut make);
     if held <= MEMORY {
@@ -77,11 +77,11 @@ pub fn bounded<T>(mut make: impl FnMut() -> T) -> T {
     }
     drop(made);
     let (made, held) = measured(&mut make);
-    assert!(held <= MEMORY, "holds {held} bytes");
+    assert!(held <= MEMORY, "peak memory is {held} bytes");
     made
 }
 
-/// With the most that was held at once while it was made.
+/// Returns the result and the peak memory.
 fn measured<T>(make: &mut impl FnMut() -> T) -> (T, usize) {
     let before = ALLOCATOR.current_usage();
     ALLOCATOR.reset_peak_usage();

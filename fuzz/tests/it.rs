@@ -1,4 +1,4 @@
-//! Every input that was ever worth keeping, and those too large to keep, through every target: no panic, no more
-//! than 64 MiB, and (by nextest's time limit) no hang.
+//! Replays the corpus and the generated hostile inputs through every target. None may panic, use more than 64
+//! MiB, or hang (nextest's timeout).
 
 mod replay;

@@ -1,11 +1,11 @@
-//! One test a target, so that they run beside each other and a hang has a name.
+//! One test per target, so that they run in parallel and a hang names its target.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fuzz::{Target, hostile};
 
-/// Memory is counted for the whole process: one input at a time.
+/// Memory is counted for the whole process, so only one input runs at a time.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -23,7 +23,7 @@ fn replay(name: &str) {
     assert!(!corpus.is_empty(), "corpus/{name} is empty");
     let mut faults = Vec::new();
     let mut check = |what: String, bytes: &[u8]| {
-        // where it hangs or overflows its stack, this is the last line
+        // After a hang or a stack overflow, this is the last line printed.
         println!("{what}");
         if let Err(why) = target.replay(bytes) {
             faults.push(format!("{what}: {why}"));

@@ -1,4 +1,5 @@
-//! An API server over a store on disk and a scheduler in one process, and pods that wait for it.
+//! The scheduler benchmark: an API server over an on-disk store and a scheduler in one process, with pending
+//! pods.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,27 +30,27 @@ use crate::hollow::node::node;
 use crate::rollout::pod;
 use crate::usage::processor;
 
-/// Nothing takes longer.
+/// The timeout of each wait.
 const LIMIT: Duration = Duration::from_secs(120);
-/// No controller is there that would take its taints off.
+/// Disabled admission plugins: no controller runs that would remove the taints.
 const WITHOUT: [&str; 1] = ["TaintNodesByCondition"];
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A cluster, and what comes.
+/// The cluster's size and the number of pods to schedule.
 #[derive(Clone, Copy, clap::Args)]
 pub struct Plan {
     #[arg(long, default_value_t = 5_000)]
     pub nodes: usize,
-    /// Pods that have a node already
+    /// Pods that are already bound
     #[arg(long, default_value_t = 50_000)]
     pub placed: usize,
-    /// Pods that wait for one
+    /// Pods that are pending
     #[arg(long, default_value_t = 20_000)]
     pub waiting: usize,
 }
 
-/// Somebody's way to the server, on which bindings are counted.
+/// An in-process transport to the server that counts bindings.
 struct Line {
     server: Arc<ApiServer>,
     user: UserInfo,
@@ -70,7 +71,7 @@ impl Transport for Line {
         Box::pin(async move {
             let binds = request.uri().path().ends_with("/binding");
             let answer = server.handle(peer, request.map(body)).await;
-            // It is answered once it is durable.
+            // The response is sent once the binding is durable.
             if binds && answer.status().is_success() {
                 let count = bound.count.fetch_add(1, Ordering::Relaxed) + 1;
                 if count == 1 {
@@ -88,7 +89,7 @@ impl Transport for Line {
 /// Fills a store in `directory`, which must be empty, and starts the scheduler.
 ///
 /// # Returns
-/// From the first binding to the last: how many a second, and the processor time for each, of everything.
+/// Bindings per second and the whole process's CPU time per binding, from the first binding to the last.
 pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
     let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy::new()));
     let disk = Arc::new(RealDisk::new(directory));
@@ -102,7 +103,7 @@ pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
     apiserver::bootstrap::run(&server)
         .await
         .map_err(anyhow::Error::new)
-        .context("laying the first objects")?;
+        .context("creating the bootstrap objects")?;
     fill(&server, plan).await?;
 
     let bound = Arc::new(Bound {
@@ -137,9 +138,9 @@ pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
     }))
 }
 
-/// Lays the nodes and the pods.
+/// Creates the nodes and the pods.
 async fn fill(server: &Arc<ApiServer>, plan: Plan) -> Result<()> {
-    // Else every pod waits for a controller to make it.
+    // Otherwise every pod would wait for a controller to create the service account.
     make(server, ACCOUNTS, 1, Arc::new(|_| json!({"metadata": {"name": "default"}}))).await?;
     let name = |number: usize| format!("hollow-{number}");
     let lay = move |number: usize| node(&name(number), (number % 250) as u8, Timestamp::now());
@@ -176,7 +177,7 @@ async fn make(
                 if !answer.status().is_success() {
                     let why =
                         answer.into_body().collect().await.map(|all| all.to_bytes()).unwrap_or_default();
-                    bail!("making one of {path}: {}", String::from_utf8_lossy(&why));
+                    bail!("creating an object in {path}: {}", String::from_utf8_lossy(&why));
                 }
             }
             Ok(())

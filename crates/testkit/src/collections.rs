@@ -1,4 +1,4 @@
-//! Whole collections: listed in a form, and deleted at once.
+//! Measurements on whole collections: lists in each format, and deletecollection.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,8 @@ use crate::connection::{Ask, Form, Target};
 use crate::requests::{FILLED, fill};
 use crate::usage::{micros, processor, quantile};
 
-/// One LIST of everything filled right after the server's start (cold), then `repeat` more (warm), one after
-/// the other.
+/// Lists the filled collection once right after the server's start (cold), and then `repeat` more times in
+/// sequence (warm).
 pub async fn list(target: &Target, pid: u32, count: usize, repeat: usize, form: Form) -> Result<Value> {
     let mut connection = target.connect().await?;
     if !connection.is_ready().await {
@@ -43,8 +43,9 @@ pub async fn list(target: &Target, pid: u32, count: usize, repeat: usize, form: 
     }))
 }
 
-/// The pods of [`crate::crowd::store`] in pages of 500, as kubectl asks for them: all, and all by a label. Something is written
-/// after the first page, as in any cluster. Rows without their objects keep the generator's part small.
+/// Lists the pods of [`crate::crowd::store`] in pages of 500, as kubectl does: all of them, and all by a
+/// label. A write follows the first page, as in any cluster. Table rows without objects keep the generator's
+/// cost low.
 pub async fn pages(target: &Target, pid: u32) -> Result<Value> {
     let mut connection = target.connect().await?;
     let mut list = async |selector: &str| -> Result<Value> {
@@ -69,7 +70,7 @@ pub async fn pages(target: &Target, pid: u32) -> Result<Value> {
     Ok(json!({"cold": cold, "all": all, "selected": selected}))
 }
 
-/// `count` ConfigMaps are made in a namespace of their own and deleted by one request.
+/// Creates `count` ConfigMaps in their own namespace, and deletes them in one request.
 pub async fn delete(target: &Target, pid: u32, count: usize) -> Result<Value> {
     const COLLECTION: &str = "/api/v1/namespaces/emptied/configmaps";
     let mut connection = target.connect().await?;
@@ -81,7 +82,7 @@ pub async fn delete(target: &Target, pid: u32, count: usize) -> Result<Value> {
     let used = processor(pid)?.saturating_sub(before);
     let left = connection.json(Method::GET, &format!("{COLLECTION}?limit=1"), Bytes::new()).await?;
     if left["items"].as_array().is_none_or(|items| !items.is_empty()) {
-        bail!("something is left after deleting the collection");
+        bail!("objects remain after deleting the collection");
     }
     Ok(json!({"count": count, "seconds": elapsed.as_secs_f64(), "serverSeconds": used.as_secs_f64()}))
 }

@@ -1,4 +1,5 @@
-//! One HTTP/2 connection over TLS to an API server, as the administrator of its data directory.
+//! An HTTP/2 connection over TLS to an API server, with the administrator's certificate of its data
+//! directory.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,10 +18,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tree::Value;
 
-/// A LIST of thousands of objects goes through without waiting for the window.
+/// Large enough that a LIST of thousands of objects never waits for flow control.
 const WINDOW: u32 = 8 << 20;
 
-/// An API server on loopback, and who asks it.
+/// An API server on loopback, and the client's credentials.
 #[derive(Clone)]
 pub struct Target {
     address: SocketAddr,
@@ -35,7 +36,7 @@ impl Target {
         }
         let mut roots = rustls::RootCertStore::empty();
         for certificate in certificates(&pki.join("ca.crt"))? {
-            roots.add(certificate).context("taking the cluster's CA")?;
+            roots.add(certificate).context("loading the cluster's CA")?;
         }
         let key_path = pki.join("admin.key");
         let key = PrivateKeyDer::from_pem_file(&key_path)
@@ -45,12 +46,12 @@ impl Target {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(certificates(&pki.join("admin.crt"))?, key)
-            .context("taking the administrator's certificate")?;
+            .context("loading the administrator's certificate")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Target { address, tls: Arc::new(tls) })
     }
 
-    /// A new connection. What carries it runs in a task of its own until the last handle is dropped.
+    /// Opens a connection. Its task runs until the last handle is dropped.
     pub async fn connect(&self) -> Result<Connection> {
         let stream = TcpStream::connect(self.address).await.context("connecting to the API server")?;
         stream.set_nodelay(true)?;
@@ -62,7 +63,7 @@ impl Target {
             .handshake(TokioIo::new(stream))
             .await
             .context("HTTP/2")?;
-        // Its end shows in the requests that it carried.
+        // Connection errors surface in its requests.
         let sender = http_plumbing::client::Sender::spawn(sender, carrier);
         Ok(Connection { sender, authority: self.address.to_string() })
     }
@@ -74,19 +75,19 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
         .with_context(|| format!("reading {}", path.display()))
 }
 
-/// A form in which answers are wanted.
+/// A response format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Form {
     Json,
     Protobuf,
-    /// `PartialObjectMetadata` in JSON, of a list or of one object by the request.
+    /// `PartialObjectMetadata` in JSON, for a list or a single object.
     Metadata,
     /// `Table` in JSON, as kubectl asks for it.
     Table,
 }
 
 impl Form {
-    /// The header `Accept`.
+    /// The value of the `Accept` header.
     pub fn accept(self) -> &'static str {
         match self {
             Form::Json => JSON,
@@ -99,7 +100,7 @@ impl Form {
 
 const JSON: &str = "application/json";
 
-/// A request, all but whom it goes to.
+/// A request, without its server.
 #[derive(Clone, Debug)]
 pub struct Ask {
     pub method: Method,
@@ -110,7 +111,7 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// With JSON in and out.
+    /// A request that sends and accepts JSON.
     pub fn new(method: Method, path: impl Into<String>, body: impl Into<Bytes>) -> Ask {
         Ask { method, path: path.into(), accept: JSON, content_type: JSON, body: body.into() }
     }
@@ -128,8 +129,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends one request; the answer's body is still to come. A status that is not 2xx is an error with the
-    /// body's text.
+    /// Sends a request and returns before the response body is read. A status other than 2xx is an error with
+    /// the body's text.
     pub async fn send(&mut self, ask: Ask) -> Result<Response<Incoming>> {
         let Ask { method, path, accept, content_type, body } = ask;
         let mut request = Request::builder()
@@ -155,7 +156,7 @@ impl Connection {
         self.send(Ask::new(method, path, body)).await
     }
 
-    /// Sends one request and reads the answer to its end, without keeping it.
+    /// Sends a request, and reads and discards the response body.
     ///
     /// # Returns
     /// The length of the body in bytes.
@@ -173,25 +174,25 @@ impl Connection {
         self.exchange(Ask::new(method, path, body)).await
     }
 
-    /// Sends one request and reads the answer as text.
+    /// Sends a request and reads the response as text.
     pub async fn text(&mut self, ask: Ask) -> Result<String> {
         let answer = self.send(ask).await?.into_body().collect().await?.to_bytes();
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 
-    /// Sends one request and reads the answer as JSON.
+    /// Sends a request and reads the response as JSON.
     pub async fn json(&mut self, method: Method, path: &str, body: Bytes) -> Result<Value> {
         let answer = self.open(method, path, body).await?.into_body().collect().await?.to_bytes();
-        serde_json::from_slice(&answer).with_context(|| format!("reading the answer to {path}"))
+        serde_json::from_slice(&answer).with_context(|| format!("decoding the response to {path}"))
     }
 
-    /// Whether `/readyz` answers 200.
+    /// Whether `/readyz` returns 200.
     pub async fn is_ready(&mut self) -> bool {
         let answer = self.open(Method::GET, "/readyz", Bytes::new()).await;
         answer.is_ok_and(|answer| answer.status() == StatusCode::OK)
     }
 
-    /// Makes a namespace unless it is there.
+    /// Creates a namespace unless it exists.
     pub async fn namespace(&mut self, name: &str) -> Result<()> {
         if self.json(Method::GET, &format!("/api/v1/namespaces/{name}"), Bytes::new()).await.is_ok() {
             return Ok(());

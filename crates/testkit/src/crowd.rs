@@ -1,4 +1,4 @@
-//! Pods as objects, by the thousand: nobody runs them.
+//! Measurements with thousands of Pod objects that no kubelet runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ use crate::requests::work;
 const LIMIT: Duration = Duration::from_secs(300);
 const CLIENTS: usize = 16;
 
-/// A pod of one container; `variables` of its environment make it large (22 of them: 3 KiB as it is stored).
+/// A pod with one container, padded with environment `variables` (22 of them give 3 KiB as stored).
 fn pod(name: &str, variables: usize) -> Bytes {
     let environment: List = (0..variables)
         .map(|v| json!({"name": format!("VARIABLE_{v}"), "value": format!("the value of {v}")}))
@@ -39,7 +39,7 @@ fn pod(name: &str, variables: usize) -> Bytes {
     Bytes::from(object.to_string())
 }
 
-/// The namespace, and in it what a pod needs that controllers would have made.
+/// Creates the namespace, and the objects that controllers would create for its pods.
 async fn namespace(connection: &mut Connection, name: &str) -> Result<()> {
     connection.namespace(name).await?;
     let path = format!("/api/v1/namespaces/{name}/serviceaccounts");
@@ -53,7 +53,7 @@ async fn namespace(connection: &mut Connection, name: &str) -> Result<()> {
 /// Creates `count` pods of about 3 KiB.
 ///
 /// # Returns
-/// How many bytes are stored of them: what a sample of 500 has in protobuf, times their number.
+/// Their stored size in bytes, estimated from a sample of 500 in protobuf.
 pub async fn store(target: &Target, count: usize) -> Result<Value> {
     const SAMPLE: usize = 500;
     const COLLECTION: &str = "/api/v1/namespaces/stored/pods";
@@ -67,8 +67,8 @@ pub async fn store(target: &Target, count: usize) -> Result<Value> {
     Ok(json!({"pods": count, "bytesEach": each, "bytes": each * count}))
 }
 
-/// Opens watches of all pods, each on a connection of its own; then `count` pods are made and bound to nodes, by
-/// 16 clients as fast as they can.
+/// Opens watches of all pods, each on its own connection. Then 16 clients create and bind `count` pods as
+/// fast as they can.
 pub async fn bind(target: &Target, watchers: usize, count: usize) -> Result<Value> {
     let mut connection = target.connect().await?;
     namespace(&mut connection, "crowd").await?;
@@ -79,7 +79,7 @@ pub async fn bind(target: &Target, watchers: usize, count: usize) -> Result<Valu
     let mut watches = JoinSet::new();
     for _ in 0..watchers {
         let body = target.connect().await?.open(Method::GET, &path, Bytes::new()).await?.into_body();
-        // Made, and bound.
+        // Two events per pod: created and bound.
         watches.spawn(follow(body, 2 * count));
     }
     let begin = Instant::now();
@@ -99,7 +99,8 @@ pub async fn bind(target: &Target, watchers: usize, count: usize) -> Result<Valu
         }
         Ok::<_, anyhow::Error>((written, cut_off))
     };
-    let (written, cut_off) = tokio::time::timeout(LIMIT, all).await.context("not everybody is done")??;
+    let (written, cut_off) =
+        tokio::time::timeout(LIMIT, all).await.context("not all clients and watches finished in time")??;
     Ok(json!({
         "watchers": watchers,
         "pods": count,
@@ -126,17 +127,17 @@ async fn make_and_bind(mut connection: Connection, next: Arc<AtomicUsize>, end: 
     }
 }
 
-/// Reads a watch until it has had `events` lines.
+/// Reads `events` lines from a watch.
 ///
 /// # Returns
-/// Whether it got there: false if it was ended before.
+/// False if the watch ended earlier.
 async fn follow(mut body: hyper::body::Incoming, events: usize) -> Result<bool> {
     let mut seen = 0;
     while seen < events {
         let Some(frame) = body.frame().await else { return Ok(false) };
         let Ok(frame) = frame else { return Ok(false) };
         let Ok(data) = frame.into_data() else { continue };
-        // An error is the last event of a watch, and the server ends it then.
+        // An error is the last event of a watch.
         if data.starts_with(b"{\"type\":\"ERROR\"") {
             return Ok(false);
         }

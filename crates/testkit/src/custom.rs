@@ -1,4 +1,5 @@
-//! Custom resources and policies: a thousand definitions, objects with rules, creates that policies look at.
+//! Measurements of custom resources and policies: a thousand CRDs, objects with validation rules, and creates
+//! under an admission policy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,12 +14,12 @@ use crate::requests::{Load, config_map, measured};
 use crate::usage::{micros, processor, quantile};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// Each definition has a schema of about so many bytes.
+/// The approximate size of each CRD's schema, in bytes.
 const BYTES: usize = 20 << 10;
-/// How often the index of OpenAPI is read.
+/// How often the OpenAPI index is read.
 const READS: u32 = 50;
 
-/// Makes `count` definitions of 20 KiB, one after the other, and an object of each as soon as it can be made.
+/// Creates `count` CRDs of 20 KiB in sequence, and an object of each as soon as it is served.
 pub async fn definitions(target: &Target, pid: u32, count: usize) -> Result<Value> {
     let mut connection = target.connect().await?;
     let before = anonymous(pid)?;
@@ -51,7 +52,7 @@ pub async fn definitions(target: &Target, pid: u32, count: usize) -> Result<Valu
     }))
 }
 
-/// Creates of custom objects without rules, and with ten.
+/// Measures creates of custom objects without validation rules, and with ten.
 pub async fn rules(target: &Target, load: Load) -> Result<Value> {
     let mut connection = target.connect().await?;
     let mut results = Map::new();
@@ -84,7 +85,7 @@ pub async fn rules(target: &Target, load: Load) -> Result<Value> {
     Ok(results.into())
 }
 
-/// Creates of ConfigMaps that nobody looks at, and that a policy with three expressions looks at.
+/// Measures creates of ConfigMaps without a policy, and with a policy of three expressions.
 pub async fn policy(target: &Target, load: Load) -> Result<Value> {
     const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
     let mut connection = target.connect().await?;

@@ -1,9 +1,9 @@
-//! Nodes without machines: what an API server and the components around it see of a kubelet, with nothing behind
-//! it. They serve where upstream's components are tried against an API server and no container is needed.
+//! Hollow nodes, as in upstream's kubemark: they act like kubelets towards the API server, but run nothing.
+//! They are used to test upstream's components against an API server when no container is needed.
 //!
-//! [`node`] registers a node, keeps its Lease and its status, and takes the pods that are bound to it through the
-//! steps that [`life`] decides. [`gate`] stands before an API server and cuts its connections now and then, as a
-//! balancer or a bad network does. The program is `src/bin/hollow.rs`; `cargo xtask swap` drives it.
+//! [`node`] registers a node, maintains its Lease and status, and takes its pods through the steps that
+//! [`life`] decides. [`gate`] is a proxy in front of an API server that periodically cuts connections, as a
+//! load balancer or a bad network does. The binary is `src/bin/hollow.rs`, and `cargo xtask swap` drives it.
 
 pub mod gate;
 pub mod life;

@@ -1,8 +1,8 @@
-//! Load on an etcd, Corten's or upstream's, in the same way: what is behind `cargo xtask bench etcd`.
+//! The load generator of `cargo xtask bench etcd`, which works the same for Corten's etcd and upstream's.
 //!
-//! [`connection`] makes calls with as little work of its own as possible, since it shares the machine with the
-//! server. [`calls`] are many clients that each wait for their answer; [`watchers`] watch; [`overwrite`] looks at how
-//! much disk many changes of few keys take, and at pauses; [`log`] is Corten's store by itself, without a server.
+//! [`connection`] makes gRPC calls with minimal overhead, because it shares the machine with the server.
+//! [`calls`] runs closed-loop clients, and [`watchers`] measures watch latency. [`overwrite`] measures disk
+//! use and pauses when a few keys change often. [`log`] measures Corten's store without a server.
 
 pub mod calls;
 pub mod connection;
@@ -13,7 +13,7 @@ pub mod watchers;
 use bytes::Bytes;
 use etcd::proto::etcdserverpb::PutRequest;
 
-/// Bytes of every value.
+/// The size of every value, in bytes.
 pub const VALUE: usize = 1024;
 
 /// A key's name.
@@ -21,7 +21,7 @@ pub fn key(number: usize) -> Bytes {
     format!("bench/{number:08}").into()
 }
 
-/// Sets a key; `round` makes the value another one.
+/// A put request for a key. Each `round` has a different value.
 pub fn put(number: usize, round: usize) -> PutRequest {
     let mut value = vec![b'v'; VALUE];
     let round = (round as u64).to_le_bytes();

@@ -1,20 +1,23 @@
-//! Load on a running cluster, and what it costs: the generator behind `cargo xtask bench`.
+//! Test tools for a cluster: load generators, hollow nodes, and a simulation of the control plane.
 //!
-//! Start with the program `load` (`src/bin/load.rs`), which has one command per measure. [`connection`] speaks
-//! HTTP/2 over TLS to one API server, with as little work of its own as possible, since it shares the machine
-//! with the server; [`requests`], [`collections`], [`watchers`], [`crowd`], [`pods`], [`rollout`] and [`start`]
-//! are the workloads, [`nodes`] what some of them need; [`usage`] reads off `/proc` what a server has used.
+//! Start with the binary `load` (`src/bin/load.rs`), the generator behind `cargo xtask bench`, which has one
+//! command per measurement. [`connection`] speaks HTTP/2 over TLS to one API server with minimal overhead,
+//! because it shares the machine with the server. [`requests`], [`collections`], [`watchers`], [`crowd`],
+//! [`pods`], [`rollout`] and [`start`] are the workloads, and [`nodes`] creates Node objects for some of
+//! them. [`usage`] reads a server's CPU time from `/proc`.
 //!
-//! `bin/bare.rs` is a server that only moves bytes, for the same load: what no API server on these libraries can spare.
+//! `bin/bare.rs` is a baseline for the same load: a server that only moves bytes, at a cost that no API
+//! server on these libraries can avoid.
 //!
-//! [`keys`] is load on an etcd instead, Corten's or upstream's (`bin/keys.rs`).
+//! [`keys`] is load on an etcd, Corten's or upstream's (`bin/keys.rs`).
 //!
-//! [`binding`] is a measure that needs the scheduler and the API server in one process, which is its own (`bin/binding.rs`).
+//! [`binding`] measures the scheduler and the API server in one process (`bin/binding.rs`).
 //!
-//! [`hollow`] is something else: nodes without machines, and a gate that cuts connections (`cargo xtask swap`).
-//! [`simulation`] is the whole control plane in one thread, with such nodes, on virtual time (`cargo xtask simulate`).
+//! [`hollow`] has hollow nodes, and a proxy that cuts connections (`cargo xtask swap`). [`simulation`] runs
+//! the whole control plane with such nodes in one thread, on virtual time (`cargo xtask simulate`).
 //!
-//! The generator starts no cluster (`xtask` does), judges no number, and is bounded in count and time.
+//! The generators start no cluster (`xtask` does) and apply no thresholds. Every run is bounded in operations
+//! and time.
 
 pub mod binding;
 pub mod collections;

@@ -1,4 +1,4 @@
-//! Nodes as objects that are kept alive: what is bound to them stays as it is, since nobody runs it.
+//! Node objects whose Leases are renewed. No kubelet runs, so their pods never change.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::hollow::node::node;
 
 const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// As the kubelet renews its Lease.
+/// The kubelet's Lease renewal interval.
 const RENEW: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 8;
 
-/// Keeps nodes alive while it lives.
+/// Renews the nodes' Leases until it is dropped.
 pub struct Alive(#[expect(dead_code, reason = "ends the renewals when it is dropped")] JoinSet<()>);
 
-/// Lays `count` nodes that have room for `pods` pods each. What other nodes there are take no pods from now on.
+/// Creates `count` nodes with capacity for `pods` pods each. Nodes that are not hollow are cordoned.
 pub async fn lay(target: &Target, prefix: &'static str, count: usize, pods: usize) -> Result<Alive> {
     let mut connection = target.connect().await?;
     let others = connection.json(Method::GET, NODES, Bytes::new()).await?;
@@ -45,7 +45,7 @@ pub async fn lay(target: &Target, prefix: &'static str, count: usize, pods: usiz
         loop {
             tokio::time::sleep(RENEW).await;
             for name in &names {
-                // One that fails shows as a node that is lost.
+                // A failed renewal shows up as an unreachable node.
                 let _ = connection.exchange(merge(format!("{LEASES}/{name}"), &renewed())).await;
             }
         }

@@ -1,4 +1,5 @@
-//! Pods one after the other, from their creation to Running, beside the bare calls to the container runtime.
+//! Measures pod startup from creation to Running, one pod at a time, and compares it with direct calls to the
+//! container runtime.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,12 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_millis(500);
 
-/// Creates `count` pods one after the other and says how long each took until a watch showed it Running. After
-/// each, the same sandbox and container are made by three bare calls to the runtime.
+/// Creates `count` pods in sequence, and measures the time until a watch shows each as Running. After each
+/// pod, three direct calls to the runtime create the same sandbox and container.
 ///
 /// # Parameters
 /// - `endpoint`: the runtime's socket
-/// - `image`: on the node already; it runs until it is told to end
+/// - `image`: already on the node; it must run until it is stopped
 pub async fn run(target: &Target, endpoint: &str, image: &str, count: usize) -> Result<Value> {
     let runtime = cri::Client::connect(endpoint).await?;
     let mut connection = target.connect().await?;
@@ -32,7 +33,7 @@ pub async fn run(target: &Target, endpoint: &str, image: &str, count: usize) -> 
         let pod = tokio::time::timeout(LIMIT, running(&mut connection, &name, image))
             .await
             .with_context(|| format!("the pod {name} did not run in time"))??;
-        // So that what the kubelet still does about one, and taking it down, do not compete with the next.
+        // Pause, so that the kubelet's remaining work and the teardown do not compete with the next pod.
         tokio::time::sleep(REST).await;
         let call = bare(&runtime, &name, image).await?;
         let path = format!("{PODS}/{name}?gracePeriodSeconds=0");
@@ -55,7 +56,7 @@ pub async fn run(target: &Target, endpoint: &str, image: &str, count: usize) -> 
     }))
 }
 
-/// Creates `count` pods that stay, and waits until they run.
+/// Creates `count` pods, waits until they run, and leaves them running.
 pub async fn hold(target: &Target, image: &str, count: usize) -> Result<Value> {
     let mut connection = target.connect().await?;
     for number in 0..count {
@@ -108,7 +109,7 @@ async fn running(connection: &mut Connection, name: &str, image: &str) -> Result
     bail!("the watch of the pod {name} ended")
 }
 
-/// RunPodSandbox, CreateContainer and StartContainer, timed; what they made is removed again, untimed.
+/// Times RunPodSandbox, CreateContainer and StartContainer. The cleanup is not timed.
 async fn bare(runtime: &cri::Client, name: &str, image: &str) -> Result<Duration> {
     // Without the kubelet's labels, so that it leaves the sandbox alone.
     let sandbox = v1::PodSandboxConfig {
@@ -155,7 +156,7 @@ async fn bare(runtime: &cri::Client, name: &str, image: &str) -> Result<Duration
     Ok(taken)
 }
 
-/// As the kubelet asks for by default: a network and IPC of the pod, processes of the container.
+/// The kubelet's defaults: the pod's network and IPC namespaces, and the container's PID namespace.
 fn namespaces() -> v1::NamespaceOption {
     v1::NamespaceOption { pid: v1::NamespaceMode::Container as i32, ..v1::NamespaceOption::default() }
 }

@@ -1,5 +1,5 @@
-//! Many clients, each waiting for its answer before it asks again: single ConfigMaps made, read, changed and
-//! deleted, and Deployments applied.
+//! Closed-loop load on an API server: each client waits for its response before the next request. Clients
+//! create, read, update and delete single ConfigMaps, and apply Deployments.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,11 +14,11 @@ use tree::{Value, json};
 use crate::connection::{Ask, Connection, Form, Target};
 use crate::usage::{micros, processor, quantile};
 
-/// Nothing runs longer than this.
+/// The timeout of a run.
 const LIMIT: Duration = Duration::from_secs(300);
-/// Where the objects lie that GET and LIST read.
+/// The collection that the GET and LIST measurements read.
 pub const FILLED: &str = "/api/v1/namespaces/default/configmaps";
-/// Operations before the measured ones, for both sides to warm up.
+/// Unmeasured operations that warm up client and server.
 const WARM_UP: usize = 500;
 const VALUE: &str = "0123456789abcdefghijklmnopqrstuv";
 
@@ -33,16 +33,16 @@ pub fn config_map(name: &str) -> Bytes {
     Bytes::from(object.to_string())
 }
 
-/// The request of a number: what every client does again and again.
+/// Builds the n-th request.
 type Operation = Arc<dyn Fn(usize) -> Ask + Send + Sync>;
 
-/// Clients and what they do together.
+/// The number of clients and operations.
 #[derive(Clone, Copy, clap::Args)]
 pub struct Load {
-    /// The server's process, whose processor time is taken
+    /// Server process whose CPU time is measured
     #[arg(long)]
     pub pid: u32,
-    /// Each has a connection of its own
+    /// Number of clients; each has its own connection
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
     #[arg(long, default_value_t = 20_000)]
@@ -56,7 +56,7 @@ pub async fn fill(target: &Target, collection: &str, count: usize) -> Result<Val
     work(target, Arc::new(operation), 16, count).await
 }
 
-/// `operations` of one kind by clients that are not measured.
+/// Runs `operations` requests of one kind without measuring them.
 pub(crate) async fn work(
     target: &Target,
     operation: Operation,
@@ -77,7 +77,7 @@ pub async fn create(target: &Target, load: Load) -> Result<Value> {
     measured(target, Arc::new(operation), load).await
 }
 
-/// Reads single ConfigMaps among so many, in a stride that meets every one, far from in order.
+/// Reads single ConfigMaps out of `among`, with a stride that visits every one in scattered order.
 pub async fn get(target: &Target, load: Load, among: usize, form: Form) -> Result<Value> {
     let operation = move |n: usize| {
         let chosen = n.wrapping_mul(7919) % among.max(1);
@@ -86,7 +86,7 @@ pub async fn get(target: &Target, load: Load, among: usize, form: Form) -> Resul
     measured(target, Arc::new(operation), load).await
 }
 
-/// Creates ConfigMaps, replaces each without naming a version, patches it (JSON merge), and deletes it.
+/// Creates ConfigMaps, then replaces each without a resourceVersion, patches it (JSON merge), and deletes it.
 pub async fn writes(target: &Target, load: Load) -> Result<Value> {
     target.connect().await?.namespace("bench").await?;
     let tag = std::process::id();
@@ -119,15 +119,15 @@ pub async fn writes(target: &Target, load: Load) -> Result<Value> {
     Ok(results.into())
 }
 
-/// Server-side applies of Deployments of 10 KiB: each changes one value; the same in YAML; and each changes
-/// nothing. Then of ConfigMaps with one value of that length, which shows what the bytes alone cost. Last, a new
-/// image for each of so many Deployments that the server has nothing at hand of one but what is stored.
+/// Measures server-side apply. Deployments of 10 KiB get one changed value, the same in YAML, and no change.
+/// ConfigMaps with one value of that size show the cost of the bytes alone. Finally, so many Deployments get
+/// a new image that none is in the server's caches.
 pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     const OBJECTS: usize = 128;
     const RESTED: usize = 2_000;
     target.connect().await?.namespace("applied").await?;
     target.connect().await?.namespace("rested").await?;
-    // From a text with blanks: making an object for each request would take the generator longer than the server.
+    // Fill in a text template: building an object per request would cost the generator more than the server.
     let applies = |collection: &'static str, objects: usize, text: String, round: usize| -> Operation {
         Arc::new(move |n| {
             let name = format!("applied-{}", n % objects);
@@ -203,7 +203,8 @@ fn deployment(name: &str, version: &str) -> Value {
     })
 }
 
-/// After a warm-up: the numbers below [`WARM_UP`] come first, so a later operation finds all of an earlier one's.
+/// Measures an operation after a warm-up. The numbers below [`WARM_UP`] run first, so a later operation finds
+/// all objects of an earlier one.
 pub(crate) async fn measured(target: &Target, operation: Operation, load: Load) -> Result<Value> {
     closed_loop(target, operation, load.clients, 0..WARM_UP, load.operations, Some(load.pid)).await
 }
@@ -243,10 +244,10 @@ async fn closed_loop(
     }))
 }
 
-/// All connections work off the numbers together.
+/// Runs the numbered operations, shared among all connections.
 ///
 /// # Returns
-/// The connections, and how long each operation took, in microseconds.
+/// The connections, and the latency of each operation in microseconds.
 async fn round(
     connections: Vec<Connection>,
     operation: &Operation,

@@ -1,4 +1,5 @@
-//! Work for the controllers and the scheduler: pods by the thousand, on nodes that nobody is, and namespaces that go.
+//! Load on the controllers and the scheduler: thousands of pods on nodes without kubelets, and namespace
+//! deletion.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -18,18 +19,18 @@ use crate::requests::{config_map, work};
 use crate::usage::processor;
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Room for the pods that a node has by default.
+/// The default pod capacity of a node.
 const ROOM: usize = 110;
 const POLL: Duration = Duration::from_millis(5);
 
-/// Pods that become bound.
+/// A watch of pods that become bound.
 struct Bound {
     body: Incoming,
     rest: Vec<u8>,
 }
 
 impl Bound {
-    /// From now on, in all namespaces. Only names and labels travel, so that looking costs little.
+    /// Starts watching all namespaces. Only metadata is sent, to keep the watch cheap.
     async fn watch(target: &Target) -> Result<Bound> {
         const SELECTED: &str = "fieldSelector=spec.nodeName!%3D";
         let mut connection = target.connect().await?;
@@ -43,7 +44,7 @@ impl Bound {
         Ok(Bound { body, rest: Vec::new() })
     }
 
-    /// Waits for so many more.
+    /// Waits until `count` more pods are bound.
     async fn wait(&mut self, count: usize) -> Result<()> {
         let all = async {
             let mut seen = 0;
@@ -61,7 +62,8 @@ impl Bound {
     }
 }
 
-/// Waits until the processes have next to nothing left to do: events of what was made before are still written then, say.
+/// Waits until the processes are nearly idle. They may still be writing Events for earlier objects, for
+/// example.
 async fn rest(pids: &[u32]) -> Result<()> {
     const LOOK: Duration = Duration::from_millis(500);
     const IDLE: Duration = Duration::from_millis(10);
@@ -74,10 +76,10 @@ async fn rest(pids: &[u32]) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(LIMIT, quiet).await.context("there is always something to do")?
+    tokio::time::timeout(LIMIT, quiet).await.context("the processes did not become idle")?
 }
 
-/// What processes have used since.
+/// Measures the CPU time of processes from its creation.
 struct Meter<'a> {
     pids: &'a [u32],
     used: Duration,
@@ -153,10 +155,10 @@ async fn namespace(target: &Target, name: &str) -> Result<()> {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(LIMIT, there).await.context("nobody made the service account")
+    tokio::time::timeout(LIMIT, there).await.context("the default service account was not created")
 }
 
-/// Makes `deployments` Deployments of `pods` pods in all, and waits until all are bound.
+/// Creates `deployments` Deployments with `pods` pods in total, and waits until all are bound.
 async fn deploy(target: &Target, space: &str, pods: usize, deployments: usize) -> Result<()> {
     let mut bound = Bound::watch(target).await?;
     let mut connection = target.connect().await?;
@@ -168,15 +170,15 @@ async fn deploy(target: &Target, space: &str, pods: usize, deployments: usize) -
     bound.wait(pods).await
 }
 
-/// One Deployment, from its creation until all its pods are bound.
+/// Measures one Deployment, from its creation until all its pods are bound.
 ///
 /// # Parameters
-/// - `pids`: whose processor time is taken
-/// - `stay`: how long the nodes are kept alive afterwards, for others to look at the processes
+/// - `pids`: the processes whose CPU time is measured
+/// - `stay`: how long the nodes are kept alive afterwards, so that the caller can inspect the processes
 pub async fn run(target: &Target, pids: &[u32], nodes: usize, pods: usize, stay: Duration) -> Result<Value> {
     let _alive = nodes::lay(target, "hollow", nodes, ROOM).await?;
     namespace(target, "rollout").await?;
-    // What the nodes have set off comes to rest.
+    // Wait for the work that the new nodes have triggered.
     rest(pids).await?;
     let meter = Meter::start(pids)?;
     deploy(target, "rollout", pods, 1).await?;
@@ -185,7 +187,7 @@ pub async fn run(target: &Target, pids: &[u32], nodes: usize, pods: usize, stay:
     Ok(result)
 }
 
-/// Pods wait; then the program, a scheduler, is started, and ended when all are bound.
+/// Creates pending pods, starts the program, a scheduler, and stops it when all are bound.
 pub async fn waiting(target: &Target, program: &[String], nodes: usize, pods: usize) -> Result<Value> {
     let [name, args @ ..] = program else { bail!("no program was named") };
     let _alive = nodes::lay(target, "hollow", nodes, ROOM).await?;
@@ -207,12 +209,13 @@ pub async fn waiting(target: &Target, program: &[String], nodes: usize, pods: us
         .with_context(|| format!("starting {name}"))?;
     bound.wait(pods).await?;
     let seconds = begin.elapsed().as_secs_f64();
-    let used = processor(scheduler.id().context("the scheduler has ended by itself")?)?;
-    scheduler.kill().await.context("ending the scheduler")?;
+    let used = processor(scheduler.id().context("the scheduler exited unexpectedly")?)?;
+    scheduler.kill().await.context("stopping the scheduler")?;
     Ok(json!({"seconds": seconds, "schedulerSeconds": used.as_secs_f64()}))
 }
 
-/// A node with all pods of ten Deployments gets a taint that none tolerates; until all have another node.
+/// Gives an untolerated taint to a node with all pods of ten Deployments, and waits until all are bound
+/// elsewhere.
 pub async fn lost(target: &Target, pids: &[u32], nodes: usize, pods: usize) -> Result<Value> {
     let _first = nodes::lay(target, "lost", 1, pods + ROOM).await?;
     namespace(target, "lost").await?;
@@ -225,13 +228,13 @@ pub async fn lost(target: &Target, pids: &[u32], nodes: usize, pods: usize) -> R
     target.connect().await?.exchange(merge("/api/v1/nodes/lost-0".into(), &taint)).await?;
     bound.wait(pods).await?;
     let mut result = meter.stop(pods)?;
-    // Events are written one after the other, and the last ones only now.
+    // Events are written sequentially, so the last ones are still pending.
     rest(pids).await?;
     result["processorSecondsUntilRest"] = meter.stop(pods)?["processorSeconds"].take();
     Ok(result)
 }
 
-/// A namespace with `objects` ConfigMaps and Secrets, from its deletion until it is gone.
+/// Measures the deletion of a namespace with `objects` ConfigMaps and Secrets.
 pub async fn namespace_deletion(target: &Target, pids: &[u32], objects: usize) -> Result<Value> {
     namespace(target, "full").await?;
     for (resource, from) in [("configmaps", 0), ("secrets", objects / 2)] {
@@ -253,6 +256,6 @@ pub async fn namespace_deletion(target: &Target, pids: &[u32], objects: usize) -
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(LIMIT, gone).await.context("the namespace is still there")?;
+    tokio::time::timeout(LIMIT, gone).await.context("the namespace was not deleted in time")?;
     meter.stop(objects)
 }

@@ -1,4 +1,4 @@
-//! From a server's start to its first 200 on `/readyz`.
+//! Measures a server's startup time, up to the first 200 on `/readyz`.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -13,7 +13,8 @@ use crate::usage::{micros, quantile};
 const LIMIT: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_millis(1);
 
-/// Starts the program `repeat` times; each time waits until it is ready, asks it to end, and waits for that.
+/// Starts the program `repeat` times. Each time it waits for readiness, sends SIGTERM, and waits for the
+/// exit.
 pub async fn run(target: &Target, program: &[String], repeat: usize) -> Result<Value> {
     let [name, args @ ..] = program else { bail!("no program was named") };
     let mut taken = Vec::new();
@@ -28,9 +29,9 @@ pub async fn run(target: &Target, program: &[String], repeat: usize) -> Result<V
             .with_context(|| format!("starting {name}"))?;
         tokio::time::timeout(LIMIT, ready(target)).await.context("the server did not become ready")?;
         taken.push(micros(begin.elapsed()));
-        let pid = server.id().context("the server has ended by itself")?;
-        Command::new("kill").arg(pid.to_string()).status().await.context("asking the server to end")?;
-        tokio::time::timeout(LIMIT, server.wait()).await.context("the server did not end")??;
+        let pid = server.id().context("the server exited unexpectedly")?;
+        Command::new("kill").arg(pid.to_string()).status().await.context("sending SIGTERM to the server")?;
+        tokio::time::timeout(LIMIT, server.wait()).await.context("the server did not exit")??;
     }
     taken.sort_unstable();
     Ok(json!({
@@ -40,11 +41,11 @@ pub async fn run(target: &Target, program: &[String], repeat: usize) -> Result<V
     }))
 }
 
-/// Waits until `/readyz` answers 200.
+/// Waits until `/readyz` returns 200.
 pub async fn ready(target: &Target) {
     loop {
         if let Ok(mut connection) = target.connect().await {
-            // The port may be open before everything behind it is.
+            // The port may be open before the server is ready.
             for _ in 0..1000 {
                 if connection.is_ready().await {
                     return;

@@ -1,18 +1,18 @@
-//! What a process has used, read off `/proc`.
+//! The CPU time of a process from `/proc`, and helpers for latencies.
 
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-/// The processor time of all living threads, to the nanosecond (`schedstat`; the times in `stat` count in
-/// hundredths of a second). What ended threads have used is not in it: a server's threads stay.
+/// The CPU time of all live threads, in nanosecond resolution (from `schedstat`; `stat` counts in hundredths
+/// of a second). Exited threads are not included, which is fine because a server's threads persist.
 pub fn processor(pid: u32) -> Result<Duration> {
     let directory = format!("/proc/{pid}/task");
     let mut total = 0;
     for task in fs::read_dir(&directory).with_context(|| format!("reading {directory}"))? {
         let path = task?.path().join("schedstat");
-        // A thread may end between the listing and the reading.
+        // A thread may exit between the listing and the read.
         let Ok(text) = fs::read_to_string(path) else { continue };
         total += first_number(&text);
     }
@@ -23,7 +23,7 @@ fn first_number(text: &str) -> u64 {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-/// The value below which `share` (0 to 1) of the sorted values lie; zero for none.
+/// The `share` (0 to 1) quantile of sorted values; zero if there are none.
 pub fn quantile(sorted: &[u32], share: f64) -> u32 {
     let last = sorted.len().saturating_sub(1);
     let index = (last as f64 * share).round() as usize;

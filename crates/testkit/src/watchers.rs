@@ -18,18 +18,18 @@ const COLLECTION: &str = "/api/v1/namespaces/bench/configmaps";
 /// How long the last event may take to reach the last watcher.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// How many watch what.
+/// The number of watchers and events.
 pub struct Plan {
     pub watchers: usize,
     pub per_connection: usize,
     pub events: usize,
-    /// From one write to the next.
+    /// The interval between writes.
     pub every: Duration,
 }
 
 /// Opens the watches, then writes `events` ConfigMaps one by one. Each watcher sees them in order, so its nth
-/// line is the nth write; a delay counts from before the write's request to the line's end. An event's last delay is
-/// that of the watcher who has it last.
+/// line is the nth write. A delay runs from before the write request to the end of that line. An event's last
+/// delay is that of its slowest watcher.
 pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
     let mut writer = target.connect().await?;
     writer.namespace("bench").await?;
@@ -93,7 +93,7 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
     }))
 }
 
-/// How often the server has made an encoding of an object so far, by its own counter. Upstream's has none.
+/// The server's counter of object encodings. Upstream's server has none.
 async fn encodings(connection: &mut Connection) -> Result<Option<f64>> {
     const NAME: &str = "corten_object_encodings_total ";
     let text = connection.text(Ask { accept: "text/plain", ..Ask::get("/metrics") }).await?;
@@ -101,7 +101,7 @@ async fn encodings(connection: &mut Connection) -> Result<Option<f64>> {
     line.map(|count| count.trim().parse().context("a count")).transpose()
 }
 
-/// Reads a watch until it has had `events` lines.
+/// Reads `events` lines from a watch.
 ///
 /// # Returns
 /// The delay of each, in microseconds.

@@ -9,7 +9,7 @@ metadata:
   name: policy
   namespace: webhook-example
 ---
-# It may write its authority into its own configurations, and nothing else.
+# The server may write its CA into its own configurations, and nothing else.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -33,7 +33,7 @@ subjects:
   name: policy
   namespace: webhook-example
 ---
-# One replica: each would have an authority of its own.
+# One replica, because each would generate its own CA.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

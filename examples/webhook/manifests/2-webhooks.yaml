@@ -1,4 +1,4 @@
-# Only namespaces that say so are looked after, so that nothing else waits for the server. The server fills in caBundle.
+# Only labelled namespaces are matched, so that nothing else depends on the server. The server fills in caBundle.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:

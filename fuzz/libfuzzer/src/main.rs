@@ -1,4 +1,4 @@
-//! The fuzzer around the targets. Which one is in the environment, so that all share one build.
+//! The libFuzzer binary. An environment variable selects the target, so that all targets share one build.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Server-side apply, and the owners that other writes record. An input is a line with the live object (or none)
-//! and then the configuration, in YAML or JSON.
+//! Fuzzes server-side apply, and the managed fields that other writes record. An input is a line with the
+//! live object (or none), followed by the configuration in YAML or JSON.
 
 use apimachinery::codec::{json, normal, yaml};
 use apimachinery::managed_fields::{Applied, Reset, Writer, decode, equal_but_for_times};
@@ -10,7 +10,8 @@ use tree::{Map, Value};
 use super::{Kind, first_line};
 use crate::bounded;
 
-/// Owners that cannot be read never are, nor is one twice: of those that a client sends, a write keeps the last.
+/// Stored managed fields are never invalid or duplicated: of the duplicates that a client sends, a write
+/// keeps the last.
 fn can_be_stored(owners: &Value) -> bool {
     decode(Some(owners)).is_ok_and(|read| read.len() == owners.as_array().map_or(0, |all| all.len()))
 }
@@ -20,7 +21,7 @@ pub fn run(bytes: &[u8]) {
     let Ok((config, _)) = bounded(|| yaml::parse(config)) else { return };
     let (api_version, kind_name) = (text(&config, "apiVersion"), text(&config, "kind"));
     if api_version.is_empty() {
-        return; // a request has a version
+        return; // A request always has a version.
     }
     let kind = Kind::of(&api_version, &kind_name);
     let schema = api::schema();
@@ -50,20 +51,20 @@ pub fn run(bytes: &[u8]) {
     let _ = writer("first", 1).apply(live.as_ref(), &config, &kind_name, false);
     let applied = bounded(|| writer("first", 1).apply(live.as_ref(), &config, &kind_name, true));
     let Ok(applied) = applied else { return };
-    // an earlier configuration changes nothing; the live object is one that has much in common with it
+    // A cached earlier configuration does not change the result. The live object serves as a similar one.
     let earlier = live.clone().and_then(|mut earlier| {
         earlier.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
         writer("first", 1).apply(None, &earlier, &kind_name, true).ok()?.configured
     });
     let after = writer("first", 1).apply_after(live.as_ref(), &config, &kind_name, true, earlier.as_ref());
     assert!(after.is_ok_and(|after| (&after.object, &after.managed) == (&applied.object, &applied.managed)));
-    // nor does what was found to add nothing
+    // Nor does a configuration that is known to add nothing.
     let after =
         writer("first", 1).apply_after(live.as_ref(), &config, &kind_name, true, applied.configured.as_ref());
     assert!(after.is_ok_and(|after| (&after.object, &after.managed) == (&applied.object, &applied.managed)));
     let Some(stored) = store(kind.ty, applied) else { return };
 
-    // applying the same again changes nothing
+    // Applying the same again changes nothing.
     let again = writer("first", 2).apply(Some(&stored), &config, &kind_name, false);
     let again = again.expect("what was just applied has no conflicts");
     let again = store(kind.ty, again).expect("it fitted before");
@@ -73,18 +74,18 @@ pub fn run(bytes: &[u8]) {
         "applied again:\n{again}\nand before:\n{stored}"
     );
 
-    // another writer owns what it changes, and the list can be read back
+    // Another writer owns the fields that it changes, and the list can be read back.
     let mut changed = stored.clone();
     changed["metadata"]["labels"]["fuzz"] = "x".into();
     let Ok(()) = normal::normalize(schema, kind.ty, &mut changed) else { return };
     writer("second", 3).update(Some(&stored), &mut changed);
     let owners = decode(changed["metadata"].get("managedFields")).expect("managed fields that were written");
-    // Of an object that has no owners, only an apply starts to record them.
+    // On an object without managed fields, only an apply starts recording them.
     let is_tracked = stored["metadata"].get("managedFields").is_some();
     if is_tracked && changed["metadata"]["labels"] != stored["metadata"]["labels"] {
         assert!(owners.iter().any(|entry| entry.manager == "second"), "{changed}");
     }
-    // and what an applier gives up that nobody else owns is gone
+    // A field that its only applier omits is removed.
     let mut nothing = Map::new();
     nothing.insert("apiVersion".into(), api_version.as_str().into());
     nothing.insert("kind".into(), kind_name.as_str().into());
@@ -101,12 +102,12 @@ fn store(ty: TypeId, applied: Applied) -> Option<Value> {
         metadata.as_object_mut()?.insert("managedFields".into(), managed);
     }
     normal::normalize(api::schema(), ty, &mut object).ok()?;
-    // Some types have no place for their owners. None of them is stored.
+    // Some types have no field for managed fields. None of them is stored.
     (is_owned == object["metadata"].get("managedFields").is_some()).then_some(object)
 }
 
-/// Whether an element of some list is known by `null`. It is stored under an empty key, and so each apply adds it once more:
-/// upstream's server does the same.
+/// Whether any list element has a `null` key. It is stored under an empty key, so each apply adds it again,
+/// as on upstream's server.
 fn has_null_key(schema: &Schema, shape: &Shape, value: &Value) -> bool {
     match (shape, value) {
         (Shape::Message(ty), Value::Object(fields)) => fields.iter().any(|(name, value)| {

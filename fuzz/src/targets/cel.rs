@@ -1,4 +1,4 @@
-//! Expressions, on the first line; on a second one the object that they are evaluated against, in JSON.
+//! Fuzzes CEL. The first line is an expression, and the second the JSON object that it is evaluated against.
 
 use std::sync::{Arc, LazyLock};
 
@@ -8,7 +8,7 @@ use tree::Value;
 use super::first_line;
 use crate::is_large;
 
-/// What a rule of a custom resource may cost in all.
+/// The cost budget for evaluating a custom resource's rule.
 const BUDGET: u64 = 100_000;
 
 static DECLARED: LazyLock<Arc<DeclType>> = LazyLock::new(|| {
@@ -36,7 +36,7 @@ pub fn run(bytes: &[u8]) {
         Err(issues) => {
             assert!(
                 !issues.is_empty() && !issues.to_string().is_empty(),
-                "{source:?} is refused without a word"
+                "{source:?} is rejected without a message"
             );
             return;
         }

@@ -1,4 +1,4 @@
-//! Database files of upstream's etcd, as backups bring them.
+//! Fuzzes the reader of upstream etcd's database files, as found in backups.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn file(bytes: &[u8]) -> Arc<dyn File> {
 pub fn run(bytes: &[u8]) {
     let status = bounded(|| bbolt::status(file(bytes)));
     let Ok(contents) = bounded(|| Contents::open(file(bytes))) else { return };
-    status.expect("what is sound has a status");
+    status.expect("a valid file has a status");
     let hash = bounded(|| bbolt::hash_kv(file(bytes), 0));
     if is_large(bytes) {
         return;
@@ -27,7 +27,7 @@ pub fn run(bytes: &[u8]) {
         return;
     }
     hash.expect("what was restored has a hash");
-    // what was taken opens, and goes the whole way round
+    // An accepted file can be opened as a store, and survives a round trip.
     let (store, _writer) =
         Store::open(Config { segment_bytes: 4096, ..Config::default() }, disk).expect("opens");
     let keys = |store: &Store| store.range(&Range::new(KeyRange::all())).expect("reads").kvs;

@@ -1,18 +1,18 @@
-//! Versions of values, which the store compares in order to log their differences.
+//! Fuzzes the store's delta encoding, which logs the difference between versions of a value.
 //!
-//! Each line of an input is a step. Its first byte is the verb, the second chooses one of two keys, and places are in 255ths of
-//! the value:
+//! Each line of an input is a step. Its first byte is the verb, and the second chooses one of two keys.
+//! Positions are in 255ths of the value:
 //!
-//! | verb | then | does |
+//! | verb | arguments | effect |
 //! | --- | --- | --- |
-//! | `=` | bytes | puts them |
-//! | `+` | place, count, bytes | puts the value with them in place of so many |
-//! | `>` | place, place, count | puts it with what is between the two rotated by so many |
-//! | `*` | | puts it twice over |
-//! | `-` | | deletes it |
-//! | `.` | | commits what waits, as one group |
-//! | `c` | | that, and compacts |
-//! | `!` | | that, cuts the power and starts again |
+//! | `=` | bytes | puts the bytes |
+//! | `+` | position, count, bytes | replaces `count` bytes of the value |
+//! | `>` | position, position, count | rotates the range between the positions by `count` |
+//! | `*` | | doubles the value |
+//! | `-` | | deletes the key |
+//! | `.` | | commits the pending writes as one group |
+//! | `c` | | commits, and compacts |
+//! | `!` | | commits, simulates a power loss, and restarts |
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,7 +25,7 @@ use etcd::{Config, Error, KeyRange, Put, Range, Store, Writer};
 
 const KEYS: [&str; 2] = ["/a", "/b"];
 const STEPS: usize = 200;
-/// No longer value is doubled.
+/// Longer values are not doubled.
 const LONG: usize = 4 << 10;
 
 pub fn run(bytes: &[u8]) {
@@ -46,7 +46,7 @@ pub fn run(bytes: &[u8]) {
     run.crash().check();
 }
 
-/// False where that is no step.
+/// Returns false if the step is invalid.
 fn edit(value: &mut Vec<u8>, verb: u8, rest: &[u8]) -> bool {
     let len = value.len();
     let place = |at: &u8| usize::from(*at) * len / 255;
@@ -79,7 +79,8 @@ struct Run {
 
 impl Run {
     fn on(disk: SimDisk, written: Written) -> Run {
-        // Small, so that a short input reaches several segments and snapshots; without a window, so that the log is read.
+        // Small limits, so that a short input reaches several segments and snapshots. No window, so that
+        // reads use the log.
         let config = Config {
             segment_bytes: 4 << 10,
             snapshot_bytes: 16 << 10,
@@ -109,8 +110,8 @@ impl Run {
         let mut asked: Asked = Box::pin(asked);
         match poll(&mut asked) {
             Poll::Pending => self.waiting.push(asked),
-            // What is too long.
-            Poll::Ready(answer) => assert!(answer.is_err(), "answered before it was written"),
+            // A value that is too long is rejected at once.
+            Poll::Ready(answer) => assert!(answer.is_err(), "acknowledged before it was written"),
         }
     }
 
@@ -122,7 +123,7 @@ impl Run {
         }
     }
 
-    /// Halfway, so that versions stay whose bases are compacted.
+    /// Compacts halfway, so that some remaining versions have compacted bases.
     fn compact(&mut self) {
         self.commit();
         let (store, compacted) = (self.store.clone(), self.store.compact_revision());
@@ -141,7 +142,7 @@ impl Run {
         Run::on(self.disk, self.written)
     }
 
-    /// Each revision that is not compacted reads as it was written.
+    /// Checks that each uncompacted revision reads as it was written.
     fn check(&self) {
         assert_eq!(self.store.revision(), self.written.last_key_value().map_or(1, |(last, _)| *last));
         let mut expected = BTreeMap::new();

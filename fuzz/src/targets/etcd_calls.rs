@@ -1,8 +1,9 @@
-//! Requests to `corten etcd` over a connection: the path in the first line, and the message of the call after it. Where
-//! that begins as an object it goes through the JSON gateway, else as gRPC.
+//! Fuzzes requests to `corten etcd` over a connection. The first line is the path, and the rest is the
+//! message. A message that starts like a JSON object goes through the JSON gateway, and any other is sent as
+//! gRPC.
 //!
-//! Whatever is asked, the server answers in the form that was asked for, and the store goes on. Store and time are
-//! simulated; an input that changes the store is the last one for it.
+//! For any request, the server must respond in the requested format, and the store must keep working. Store
+//! and time are simulated. After an input changes the store, the next one gets a new store.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
 
-/// How often the store gets its turn before the client hangs up: streams do not end.
+/// How often the store is polled before the client disconnects, because streams never end.
 const TURNS: usize = 64;
 
 thread_local! {
@@ -52,7 +53,7 @@ pub fn run(bytes: &[u8]) {
     });
 }
 
-/// What the gateway says is JSON: one object, or one in each line of a stream.
+/// Checks that the gateway returns JSON: one object, or one per line of a stream.
 fn judge(answer: &[u8]) {
     let Some(at) = answer.windows(4).position(|end| end == b"\r\n\r\n") else { return };
     let (head, body) = (String::from_utf8_lossy(&answer[..at]), &answer[at + 4..]);
@@ -63,7 +64,7 @@ fn judge(answer: &[u8]) {
     }
 }
 
-/// Long work may wait for the connection, so it has a thread of its own.
+/// Long work may wait for the connection, so it runs on its own thread.
 #[allow(clippy::disallowed_methods, reason = "a fuzzer is its own binary and makes its threads")]
 fn aside(work: etcd::server::Work) {
     std::thread::spawn(work);
@@ -105,7 +106,7 @@ impl World {
         (store.revision(), store.compact_revision(), store.leases(), store.settings(b"").len())
     }
 
-    /// The store takes a key and gives it back.
+    /// Checks that the store can still write and read a key.
     fn put(&mut self) {
         let (store, writer) = (self.store.clone(), &mut self.writer);
         let revision = self.runtime.block_on(async {
@@ -114,7 +115,7 @@ impl World {
             loop {
                 tokio::select! {
                     biased;
-                    put = &mut put => return put.expect("the store goes on").revision,
+                    put = &mut put => return put.expect("the store keeps working").revision,
                     () = tokio::task::yield_now() => {
                         writer.step(Duration::ZERO);
                     }
@@ -125,7 +126,7 @@ impl World {
         assert_eq!((found.revision, found.kvs.len()), (revision, 1));
     }
 
-    /// What comes back before the client hangs up.
+    /// The bytes received before the client disconnects.
     fn send(&mut self, request: &[u8]) -> Vec<u8> {
         let (server, writer) = (self.server.clone(), &mut self.writer);
         self.runtime.block_on(async move {
@@ -151,9 +152,9 @@ impl World {
                 }
             }
             drop(client);
-            // A panic of the server is one of ours.
+            // Propagate a panic of the server.
             if served.is_finished() {
-                served.await.expect("the server goes on");
+                served.await.expect("the server keeps working");
             } else {
                 served.abort();
             }

@@ -1,4 +1,4 @@
-//! Sets of fields in their JSON form (FieldsV1), one or two of them on lines of their own, and lists of them.
+//! Fuzzes field sets in their JSON form (FieldsV1), one or two on separate lines, and lists of them.
 
 use apimachinery::codec::json;
 use apimachinery::managed_fields::{FieldSet, PathElement, decode, encode};

@@ -1,4 +1,4 @@
-//! Headers, one a line: `Accept`, `Content-Type`, `Impersonate-*`, `User-Agent`.
+//! Fuzzes headers, one per line: `Accept`, `Content-Type`, `Impersonate-*`, `User-Agent`.
 
 use apimachinery::managed_fields::manager_name;
 use apiserver::authentication::impersonation::impersonate;
@@ -28,9 +28,9 @@ fn read(bytes: &[u8]) {
     let plain = negotiation::plain(&headers, &query);
     let error = negotiation::for_error(&headers, &query);
     if plain.is_ok() {
-        assert!(output.is_ok(), "what is good for a review is good for an object");
+        assert!(output.is_ok(), "headers accepted for a review are accepted for an object");
     }
-    // An error is neither rows nor metadata: of the other clauses the best decides.
+    // An error is neither a table nor metadata, so the best of the other clauses decides.
     assert_eq!(error.format, plain.map_or(Format::Json, |plain| plain.format));
     if let Some(output) = output.ok().filter(|output| output.transform == Transform::None) {
         assert_eq!(error.format, output.format);
@@ -50,7 +50,7 @@ fn read(bytes: &[u8]) {
     };
     let granted = |_: &UserInfo, _: &Attributes<'_>| Ok(());
     let taken = impersonate(&asker, &headers, &attributes, &refused);
-    assert!(!matches!(taken, Ok(Some(_))), "nobody may, and yet");
+    assert!(!matches!(taken, Ok(Some(_))), "impersonation succeeded without permission");
     if let Ok(Some(taken)) = impersonate(&asker, &headers, &attributes, &granted) {
         assert!(!taken.user.name.is_empty());
     }

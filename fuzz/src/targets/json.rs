@@ -1,4 +1,4 @@
-//! JSON: of no type, of the type that it names, and strictly.
+//! Fuzzes JSON decoding: untyped, as the type that it names, and strict.
 
 use apimachinery::codec::{json, normal, protobuf};
 use tree::Value;
@@ -27,24 +27,24 @@ pub fn run(bytes: &[u8]) {
     let text = json::to_vec(schema, ty, &value);
     let again = json::decode(schema, ty, &text).expect("JSON that was written is read");
     assert_eq!(again.strict_error(), None, "nothing is unknown in what was written");
-    assert!(same(&again.value, &value), "{value} is in JSON and back {}", again.value);
+    assert!(same(&again.value, &value), "{value} after a JSON round trip is {}", again.value);
     let mut normalized = value.clone();
     normal::normalize(schema, ty, &mut normalized).expect("what was decoded has the types of its fields");
     assert_eq!(normalized, value, "decoded is normal");
 
-    // Strings are cut short nowhere, but a value may be out of protobuf's range.
+    // Strings are never truncated, but a value may be out of protobuf's range.
     let Ok(message) = protobuf::encode(schema, ty, &value) else { return };
     let mut named = protobuf::decode(schema, ty, &message).expect("protobuf that was written is read");
-    // who they are is in the envelope
+    // These two fields are in the envelope.
     for name in ["apiVersion", "kind"] {
         if let (Some(known), Value::Object(object)) = (value.get(name), &mut named) {
             object.insert(name.into(), known.clone());
         }
     }
-    assert!(same(&named, &value), "{value} is in protobuf and back {named}");
+    assert!(same(&named, &value), "{value} after a protobuf round trip is {named}");
 }
 
-/// A text reads the same whatever it is held against.
+/// Checks that a text decodes the same, whichever earlier text it is compared with.
 fn held_against(like: &[u8], text: &[u8]) {
     let Ok(json::Parsed { value: like, parts, .. }) =
         json::parse_like(like, None, Some(&json::Parts::default()))
@@ -65,7 +65,7 @@ fn untyped(bytes: &[u8]) {
         return;
     }
     if let Ok(reference) = serde_json::from_slice::<Value>(bytes) {
-        assert!(parsed.is_ok(), "another reader takes it: {:?}", parsed.err());
+        assert!(parsed.is_ok(), "another parser accepts it: {:?}", parsed.err());
         let (value, duplicates) = parsed.as_ref().expect("just seen");
         if duplicates.is_empty() {
             assert!(same(value, &reference), "{value} and {reference}");
@@ -76,7 +76,7 @@ fn untyped(bytes: &[u8]) {
     assert_eq!(json::parse(&compact).as_ref().map(|(v, d)| (v, d)), Ok((&value, &duplicates)), "compact");
     let mut text = Vec::new();
     json::write_value(&value, &mut text);
-    // `1e10` is written as ten thousand million, and read as a whole number
+    // `1e10` is written as 10000000000, and read back as an integer.
     let (read, duplicates) = json::parse(&text).expect("JSON that was written is read");
     assert!(same(&read, &value) && duplicates.is_empty(), "written and read: {read} and {value}");
 }

@@ -1,4 +1,5 @@
-//! Paths of printer columns and selectable fields, on the first line; on a second one what they lead through, in JSON.
+//! Fuzzes the JSONPath of printer columns and selectable fields. The first line is a path, and the second the
+//! JSON that it is applied to.
 
 use apimachinery::jsonpath::JsonPath;
 use tree::Value;

@@ -1,4 +1,4 @@
-//! What the kubelet reads: the query of a request for logs or a session, and the lines of a log.
+//! Fuzzes the kubelet's parsers: the query of a log or streaming request, and log lines.
 
 use jiff::Timestamp;
 use kubelet::logs::{Formatter, Options, parse};
@@ -28,7 +28,7 @@ fn read(bytes: &[u8]) {
     if is_large(bytes) {
         return;
     }
-    // where a read ends makes no difference
+    // The result does not depend on where reads are split.
     let mut pieces = Formatter::new(asked.clone());
     let parts: Vec<u8> = log.chunks(7).flat_map(|piece| pieces.push(piece)).collect();
     assert_eq!(parts, text, "{asked:?}");

@@ -1,4 +1,4 @@
-//! One file per target, or per few that are alike.
+//! One file per target, or per group of similar targets.
 
 mod apply;
 mod cel;
@@ -77,7 +77,7 @@ impl<'a> Kind<'a> {
     }
 }
 
-/// The first line, and what stands behind it.
+/// Splits off the first line.
 fn first_line(bytes: &[u8]) -> (&[u8], &[u8]) {
     match bytes.iter().position(|b| *b == b'\n') {
         Some(at) => (&bytes[..at], &bytes[at + 1..]),
@@ -85,7 +85,7 @@ fn first_line(bytes: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Equal, numbers by their value and within the last bits of a double, in which other readers differ.
+/// Equality that compares numbers by value, and tolerates the last bits of a double, in which parsers differ.
 fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => match (a.as_f64(), b.as_f64()) {

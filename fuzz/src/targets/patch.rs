@@ -1,5 +1,5 @@
-//! JSON, merge and strategic merge patches. An input is a line with an object and then the patch; which of the
-//! three it is goes by its shape (a list is a JSON patch, an object is tried as both others).
+//! Fuzzes JSON, merge and strategic merge patches. An input is a line with an object, followed by the patch.
+//! A list is a JSON patch, and an object is tried as both other types.
 
 use apimachinery::codec::{json, normal};
 use apimachinery::patch::{json::Patch, merge, strategic};
@@ -35,11 +35,11 @@ pub fn run(bytes: &[u8]) {
     assert_eq!(untouched.as_ref(), Ok(&object), "an empty patch");
 }
 
-/// What comes of a patch either fits the type or is refused.
+/// Checks that a patched object either fits its type or is rejected.
 fn settle(kind: &Kind<'_>, patched: Value) {
     let schema = api::schema();
     let Ok(decoded) = normal::conform(schema, kind.ty, patched) else { return };
     let text = json::to_vec(schema, kind.ty, &decoded.value);
     let read = json::decode(schema, kind.ty, &text).expect("JSON that was written is read");
-    assert!(same(&read.value, &decoded.value), "{} is in JSON and back {}", decoded.value, read.value);
+    assert!(same(&read.value, &decoded.value), "{} after a JSON round trip is {}", decoded.value, read.value);
 }

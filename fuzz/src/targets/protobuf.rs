@@ -1,4 +1,4 @@
-//! An object in upstream's envelope, as bodies and stored values are.
+//! Fuzzes protobuf objects in upstream's envelope, the format of bodies and stored values.
 
 use apimachinery::codec::protobuf::envelope;
 use apimachinery::codec::{json, normal, protobuf};
@@ -18,7 +18,7 @@ pub fn run(bytes: &[u8]) {
     if is_large(bytes) {
         return;
     }
-    // what goes past the value, from bytes to bytes
+    // Transcoding goes from bytes to bytes, without a `Value`.
     let mut text = Vec::new();
     let transcoded = protobuf::to_json(schema, ty, opened.raw, &protobuf::Head::default(), &mut text);
     let mut spliced = Vec::new();
@@ -35,19 +35,19 @@ pub fn run(bytes: &[u8]) {
     text.clear();
     protobuf::to_json(schema, ty, &message, &head, &mut text).expect("just encoded");
     assert_eq!(after, text, "what came before changes nothing");
-    // JSON inside is passed on as it is, and not as it would be written
+    // Embedded JSON is passed through unchanged, not re-encoded.
     let (transcoded, _) = json::parse(&text).expect("JSON that was transcoded");
     let (written, _) = json::parse(&json::to_vec(schema, ty, &value)).expect("JSON that was written");
     assert!(same(&transcoded, &written), "transcoded {transcoded} and written {written}");
 
     let again = protobuf::decode(schema, ty, &message).expect("protobuf that was written is read");
-    assert!(same(&again, &value), "{value} is in protobuf and back {again}");
+    assert!(same(&again, &value), "{value} after a protobuf round trip is {again}");
     let mut normalized = value.clone();
     normal::normalize(schema, ty, &mut normalized).expect("what was decoded has the types of its fields");
     assert_eq!(normalized, value, "decoded is normal");
     let read = json::decode(schema, ty, &text).expect("JSON that was written is read");
     assert_eq!(read.strict_error(), None);
-    assert!(same(&read.value, &value), "{value} is in JSON and back {}", read.value);
+    assert!(same(&read.value, &value), "{value} after a JSON round trip is {}", read.value);
 
     if value["metadata"].get("creationTimestamp").is_some() || value["metadata"]["name"].is_string() {
         let mut expect = value.clone();

@@ -1,4 +1,4 @@
-//! Methods, paths and queries: `GET /api/v1/pods?limit=5`.
+//! Fuzzes the parsing of methods, paths and queries: `GET /api/v1/pods?limit=5`.
 
 use apiserver::options::{DeleteOptions, ListOptions, WriteOptions};
 use apiserver::proxy::location;
@@ -38,13 +38,14 @@ fn read(bytes: &[u8]) {
     forwarded(&query);
 }
 
-/// What goes on to a kubelet arrives there as it was meant.
+/// Checks that a query forwarded to a kubelet keeps its meaning.
 fn forwarded(query: &Query) {
     let containers = json!([{"name": "c"}]);
     let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "x", "containers": containers}});
     for subresource in ["exec", "log", "attach", "portforward"] {
         let Ok(Some(target)) = location::of_pod(&pod, subresource, query) else { continue };
-        let target: http::Uri = target.parse().unwrap_or_else(|e| panic!("{target:?} is no target: {e}"));
+        let target: http::Uri =
+            target.parse().unwrap_or_else(|e| panic!("{target:?} is not a valid URI: {e}"));
         let sent: Vec<&str> = match subresource {
             "exec" => query.all("command").collect(),
             "portforward" => query.all("ports").collect(),

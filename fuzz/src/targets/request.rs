@@ -1,8 +1,8 @@
-//! Whole requests to an API server in this process: a line with method and target, headers, an empty line, the
-//! body.
+//! Fuzzes whole requests to an in-process API server. An input is a line with method and target, headers, an
+//! empty line, and the body.
 //!
-//! Writes are dry runs, and where one is not (a deletion whose options are in its body) the next input finds a new
-//! server: so that what an input does depends on nothing before it. Store, clock and time are simulated and all is
+//! Writes are dry runs. After one that is not (a deletion with options in its body), the next input gets a
+//! new server, so no input depends on earlier ones. Store, clock and time are simulated, and everything runs
 //! on one thread.
 
 use std::cell::RefCell;
@@ -19,9 +19,9 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use tree::{Value, json};
 
-/// How often the store and the clock get their turn before the client hangs up.
+/// How often the store and the clock advance before the client disconnects.
 const TURNS: usize = 64;
-/// How much of an answer is read.
+/// The number of response frames that are read.
 const FRAMES: usize = 16;
 
 thread_local! {
@@ -42,7 +42,7 @@ pub fn run(bytes: &[u8]) {
     });
 }
 
-/// What a connection would make of these bytes.
+/// Parses these bytes as a connection would.
 fn parse(bytes: &[u8]) -> Option<Request<Body>> {
     let end = bytes.windows(2).position(|pair| pair == b"\n\n");
     let (head, rest) = match end {
@@ -70,7 +70,7 @@ fn parse(bytes: &[u8]) -> Option<Request<Body>> {
     Some(request)
 }
 
-/// An answer says what it is, and is that.
+/// Checks that a response's body matches its headers.
 fn judge(head: &http::response::Parts, bytes: &[u8]) {
     let kind = head.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let encoded = head.headers.contains_key(header::CONTENT_ENCODING);
@@ -148,7 +148,7 @@ impl World {
         world
     }
 
-    /// The answer and the beginning of its body; `None` if none comes.
+    /// The response and the beginning of its body; `None` if there is no response.
     fn send(&mut self, request: Request<Body>) -> Option<(http::response::Parts, Vec<u8>)> {
         let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
         let (server, writer) = (&self.server, &mut self.writer);
@@ -161,7 +161,7 @@ impl World {
                     let Some(Ok(frame)) = body.frame().await else { return (head, bytes) };
                     bytes.extend_from_slice(frame.data_ref().map(|data| &**data).unwrap_or_default());
                 }
-                // only a part of it, which says nothing
+                // The body is incomplete, so it cannot be checked.
                 (head, Vec::new())
             };
             let turns = async {
@@ -180,7 +180,7 @@ impl World {
     }
 }
 
-/// What inputs can ask for.
+/// The objects that inputs can request.
 fn fixtures() -> Vec<(&'static str, Value)> {
     let template = json!({
         "metadata": {"labels": {"app": "a"}},

@@ -1,5 +1,5 @@
-//! What happens to an object after it is decoded: defaults, validation, table cells, pod security, quota. An input
-//! is an object in JSON on one line, or in protobuf, and on a second line another version of it.
+//! Fuzzes the steps after decoding: defaults, validation, table cells, pod security, quota. An input is an
+//! object, in JSON on one line or in protobuf, and another version of it on a second line.
 
 use apimachinery::codec::protobuf::envelope;
 use apimachinery::codec::{json, normal, protobuf};
@@ -54,7 +54,7 @@ fn resource(kind: &Kind<'_>) -> Option<&'static Resource> {
     api::resources().by_kind(kind.group, kind.version, kind.kind)
 }
 
-/// With its defaults.
+/// The object with its defaults.
 fn prepared(kind: &Named, mut value: Value) -> Option<Value> {
     conversion::agree(&kind.group, &kind.kind, &mut value);
     kinds::defaults::apply(kind.ty, &mut value);
@@ -65,7 +65,8 @@ fn prepared(kind: &Named, mut value: Value) -> Option<Value> {
     Some(value)
 }
 
-/// Validation compares values, so that an absent field and a `null` must not stand for the same.
+/// Checks normal form. Validation compares values, so an absent field and `null` must not both occur for the
+/// same state.
 fn assert_normal(kind: &Named, value: &Value, after: &str) {
     let mut normal = value.clone();
     normal::normalize(api::schema(), kind.ty, &mut normal)
@@ -104,7 +105,7 @@ fn shown(kind: &Named, value: &Value) {
     let columns = kinds::columns(&kind.group, &kind.kind);
     let now = Timestamp::from_second(1_700_000_000).unwrap_or_default();
     let cells = (columns.cells)(value, now);
-    // upstream's rows of IPAddresses have one more
+    // Upstream's rows of IPAddresses have one extra cell.
     assert!(cells.len() >= columns.definitions.len(), "a cell for each column");
     let _ = (columns.conditions)(value);
     if let Some(order) = columns.order {

@@ -1,4 +1,4 @@
-//! Small texts that stand in fields: quantities, durations, times, schedules, names.
+//! Fuzzes the parsers of scalar fields: quantities, durations, times, schedules, names.
 
 use apimachinery::intstr::IntOrString;
 use apimachinery::quantity::{Format, Quantity};
@@ -36,7 +36,7 @@ fn quantity(text: &str) {
         size.neg();
     }
     if amount.format() == Format::DecimalSI && size >= Quantity::parse("1e21").expect("a quantity") {
-        return; // upstream, and so we, write them without the exponent for which there is no suffix
+        return; // As upstream, an exponent without a suffix is dropped on output.
     }
     let canonical = amount.canonical();
     let again = Quantity::parse(&canonical);

@@ -1,4 +1,4 @@
-//! Label and field selectors.
+//! Fuzzes label and field selectors.
 
 use apimachinery::labels::{LabelSelector, Selector};
 use apimachinery::{fields, labels};
@@ -36,7 +36,7 @@ fn by_label(text: &str) {
     if let Ok(structured) = LabelSelector::parse(text) {
         let selector = structured.to_selector().expect("a selector that was read from text");
         let direct = Selector::parse(text).expect("it was read before");
-        // `a=x,a=y` matches nothing, which a map of labels cannot say
+        // `a=x,a=y` matches nothing, which a label map cannot express.
         let keys: Vec<_> = direct.requirements().iter().map(labels::Requirement::key).collect();
         if keys.windows(2).all(|pair| pair[0] != pair[1]) {
             for label in [None, Some(""), Some("a"), Some("7")] {
@@ -61,7 +61,7 @@ fn by_field(text: &str) {
     }
 }
 
-/// They come in the order of their text, which escaping may change.
+/// The terms, sorted: their parsed order follows their text, which escaping may change.
 fn terms(selector: &fields::Selector) -> Vec<(&str, bool, &str)> {
     let mut terms: Vec<_> = selector.terms().iter().map(|t| (&*t.field, t.not, &*t.value)).collect();
     terms.sort_unstable();

@@ -1,4 +1,4 @@
-//! SPDY/3.1 frames, all that one side of a connection has sent.
+//! Fuzzes the SPDY/3.1 decoder with the bytes that one side of a connection sends.
 
 use streaming::spdy::{Decoder, Encoder, Frame, decode};
 
@@ -9,7 +9,7 @@ pub fn run(bytes: &[u8]) {
     if is_large(bytes) {
         return;
     }
-    // where a read ends makes no difference
+    // The result does not depend on where reads are split.
     let (mut decoder, mut pieces, mut fault) = (Decoder::default(), Vec::new(), None);
     for piece in bytes.chunks(5) {
         decoder.push(piece);
@@ -29,7 +29,7 @@ pub fn run(bytes: &[u8]) {
     assert_eq!((again, error), (frames, None), "written and read");
 }
 
-/// Parts of one data frame put together again.
+/// Reassembles data frames that were split.
 fn joined(frames: Vec<Frame>) -> Vec<Frame> {
     let mut out: Vec<Frame> = Vec::new();
     let mut open = false;

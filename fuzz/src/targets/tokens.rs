@@ -1,4 +1,4 @@
-//! What clients hand back or prove themselves with: `continue` tokens and bearer tokens.
+//! Fuzzes tokens from clients: `continue` tokens and bearer tokens.
 
 use std::future::Ready;
 use std::sync::{Arc, LazyLock};
@@ -16,13 +16,13 @@ use tree::{Value, json};
 use crate::bounded;
 
 const ISSUER: &str = "https://kubernetes.default.svc";
-/// One key of each kind; their private halves are nowhere.
+/// One public key of each type. The private keys were discarded.
 const KEYS: &str = include_str!("keys.pem");
 
 static PUBLIC: LazyLock<Vec<VerifyingKey>> =
     LazyLock::new(|| VerifyingKey::from_pem(KEYS.as_bytes()).expect("the keys are committed"));
 
-/// A server's whole chain.
+/// A server's whole authenticator chain.
 static CHAIN: LazyLock<Authenticator> = LazyLock::new(|| {
     let audiences = vec![ISSUER.to_owned()];
     let service_accounts = Verifier::new(vec![ISSUER.into()], audiences, PUBLIC.clone(), true);
@@ -31,15 +31,15 @@ static CHAIN: LazyLock<Authenticator> = LazyLock::new(|| {
         request_header: None,
         x509: None,
         service_accounts: Some(Arc::new(service_accounts)),
-        token_file: token_file::Tokens::parse("known-token,somebody,1,\"a,b\"\n").ok(),
+        token_file: token_file::Tokens::parse("known-token,token-user,1,\"a,b\"\n").ok(),
         bootstrap_tokens: true,
         ..Config::default()
     })
 });
 
-/// Nobody outside is asked, so nothing waits.
+/// No remote authenticator is configured, so nothing waits.
 static RUNTIME: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
-    tokio::runtime::Builder::new_current_thread().build().expect("a runtime without anything")
+    tokio::runtime::Builder::new_current_thread().build().expect("a runtime without I/O or timers")
 });
 
 pub fn run(bytes: &[u8]) {
@@ -55,7 +55,7 @@ fn token(bytes: &[u8]) {
     }
 
     let keys: Vec<_> = PUBLIC.iter().cloned().map(Arc::new).collect();
-    assert!(jwt::verify::<Value>(&text, &keys).is_err(), "a signature nobody can make");
+    assert!(jwt::verify::<Value>(&text, &keys).is_err(), "a forged signature was accepted");
     let _ = jwt::unverified_claims::<Value>(&text);
     let now = Timestamp::from_second(1_700_000_000).unwrap_or_default();
     let _ = bootstrap_token::authenticate(&text, &lookup, now);
@@ -74,7 +74,8 @@ fn token(bytes: &[u8]) {
         headers.insert(name, value);
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-        let catch_up = || -> Ready<bool> { panic!("a stranger makes the store wait, by {text:?}") };
+        let catch_up =
+            || -> Ready<bool> { panic!("an unauthenticated client makes the store wait, with {text:?}") };
         let found = RUNTIME.block_on(CHAIN.identify(&Peer::Plain, &headers, "/", &lookup, catch_up, now));
         if let Ok(user) = found.user {
             assert!(known(&user), "{user:?} by {text:?}");
@@ -82,12 +83,12 @@ fn token(bytes: &[u8]) {
     }
 }
 
-/// Who has a secret that an input can contain.
+/// Whether the user has a secret that an input could contain.
 fn known(user: &UserInfo) -> bool {
-    user.name == "somebody" || user.name == "system:bootstrap:abcdef"
+    user.name == "token-user" || user.name == "system:bootstrap:abcdef"
 }
 
-/// One bootstrap token is there.
+/// A store with one bootstrap token.
 fn lookup(resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let there = (resource, namespace, name) == ("secrets", "kube-system", "bootstrap-token-abcdef");
     there.then(|| {

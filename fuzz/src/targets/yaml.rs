@@ -1,4 +1,4 @@
-//! YAML: of no type, and of the type that it names.
+//! Fuzzes YAML decoding: untyped, and as the type that it names.
 
 use apimachinery::codec::{json, yaml};
 
@@ -12,7 +12,8 @@ pub fn run(bytes: &[u8]) {
         return;
     }
     let text = yaml::to_string(&value);
-    // Line ends to YAML 1.1, by which it is written, and characters like others to the parser: docs/compatibility/api-server.md.
+    // These are line breaks in YAML 1.1, which the writer follows, but ordinary characters to the parser. See
+    // docs/compatibility/api-server.md.
     if text.contains(['\u{2028}', '\u{2029}']) {
         return;
     }
@@ -24,8 +25,8 @@ pub fn run(bytes: &[u8]) {
     let Ok(decoded) = yaml::decode(schema, ty, bytes) else { return };
     let written = json::to_vec(schema, ty, &decoded.value);
     let read = json::decode(schema, ty, &written).expect("JSON that was written is read");
-    assert!(same(&read.value, &decoded.value), "{} is in JSON and back {}", decoded.value, read.value);
+    assert!(same(&read.value, &decoded.value), "{} after a JSON round trip is {}", decoded.value, read.value);
     let written = yaml::to_string(&decoded.value);
     let read = yaml::decode(schema, ty, written.as_bytes()).expect("YAML that was written is read");
-    assert!(same(&read.value, &decoded.value), "{} is in YAML and back {}", decoded.value, read.value);
+    assert!(same(&read.value, &decoded.value), "{} after a YAML round trip is {}", decoded.value, read.value);
 }

@@ -1,9 +1,9 @@
-//! [kube-rs](https://kube.rs) as a client under test: an API server of our own, a process with upstream's flags, for
-//! the tests in `tests/` to speak to.
+//! The harness for testing the API server with [kube-rs](https://kube.rs). It starts `corten kube-apiserver`
+//! as a process with upstream's flags, for the tests in `tests/`.
 //!
-//! This is a package of its own, since what kube-rs asks of shared dependencies would otherwise have them built a
-//! second time for every test of the binary. The binary is the one beside the tests in the target directory:
-//! `cargo build -p corten` makes it, and so do the tests of the whole workspace.
+//! This is a separate package, because the features that kube-rs enables in shared dependencies would
+//! otherwise cause a second build of them for every test of the binary. The tests use the binary in their
+//! target directory, which `cargo build -p corten` or testing the whole workspace builds.
 
 #[path = "../../../crates/corten/src/certificates/issue.rs"]
 mod issue;
@@ -19,12 +19,12 @@ use issue::{Authority, Subject};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-/// How long anything may take before it counts as hanging. It ends hanging tests, it measures nothing.
+/// The timeout of every wait. It only stops hanging tests, and measures nothing.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// A `corten kube-apiserver` with a store, certificates and a port of its own. Dropping it ends it.
+/// A `corten kube-apiserver` with its own store, certificates and port. Dropping it stops the process.
 pub struct Server {
     dir: tempfile::TempDir,
     port: u16,
@@ -33,7 +33,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts one and waits until it is ready.
+    /// Starts a server and waits until it is ready.
     pub async fn start() -> Result<Server> {
         let now = jiff::Timestamp::now();
         let port = TcpListener::bind((ADDRESS, 0))?.local_addr()?.port();
@@ -50,7 +50,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Ends the process as an operator would, with its store left behind.
+    /// Stops the process gracefully, and keeps its store.
     pub fn stop(&mut self) -> Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id())?);
@@ -60,7 +60,7 @@ impl Server {
             if begin.elapsed() > PATIENCE {
                 child.kill()?;
                 child.wait()?;
-                bail!("the API server did not end by itself");
+                bail!("the API server did not exit gracefully");
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -103,7 +103,7 @@ impl Server {
         }
     }
 
-    /// A client that may do everything, with a connection of its own.
+    /// An administrator's client, with its own connection.
     pub async fn client(&self) -> Result<Client> {
         self.client_of("kubernetes-admin", &["system:masters"]).await
     }
@@ -124,7 +124,7 @@ impl Server {
         self.connect(&format!("token: {token}")).await
     }
 
-    /// As a user would: by a kubeconfig, with `user` in it.
+    /// Connects through a kubeconfig with `user` in it, as a user would.
     async fn connect(&self, user: &str) -> Result<Client> {
         let text = format!(
             "{{apiVersion: v1, kind: Config, current-context: c,\n\
@@ -136,7 +136,7 @@ impl Server {
         );
         let kubeconfig = Kubeconfig::from_yaml(&text)?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        // a refusal with Retry-After is an answer here
+        // The tests need to see responses with Retry-After.
         config.default_retry = false;
         Ok(Client::try_from(config)?)
     }
@@ -158,12 +158,12 @@ impl Drop for Server {
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("=== kube-apiserver\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
         } else {
-            stopped.expect("the API server ends when it is told to");
+            stopped.expect("the API server exits on SIGTERM");
         }
     }
 }
 
-/// The program: `CORTEN` in the environment, or the one beside the directory of the tests.
+/// The path of the binary: `CORTEN` in the environment, or the one in the tests' target directory.
 pub fn corten() -> Result<PathBuf> {
     let path = match std::env::var_os("CORTEN") {
         Some(path) => PathBuf::from(path),
@@ -175,6 +175,6 @@ pub fn corten() -> Result<PathBuf> {
                 .join("corten")
         }
     };
-    ensure!(path.is_file(), "{} is not there: cargo build -p corten", path.display());
+    ensure!(path.is_file(), "{} does not exist: run cargo build -p corten", path.display());
     Ok(path)
 }

@@ -1,8 +1,9 @@
-//! `bare`: a server that only moves bytes, which shows how much of a goal this machine leaves for the work itself.
+//! `bare`: a baseline server that only moves bytes. It shows how much of a request's cost on this machine is
+//! transport and disk.
 //!
-//! It has the API server's TLS, HTTP/2 and allocator. It reads a request and answers with bytes that it has at hand; before it
-//! answers a PATCH, it has written bytes over those of a file and synced them, together with all who wait. It parses nothing,
-//! keeps nothing, and asks nobody who they are.
+//! It uses the API server's TLS, HTTP/2 and allocator. It reads a request and responds with fixed bytes.
+//! Before it responds to a PATCH, it overwrites part of a file and syncs it, batched with other waiting
+//! requests. It does not parse, store or authenticate anything.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -28,28 +29,28 @@ use tokio::sync::{mpsc, oneshot};
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Bytes, rounded down: of the ConfigMap that `load get` reads, and of the Deployment of `load apply` as it is answered.
+/// Response sizes in bytes, rounded down: the ConfigMap of `load get`, and the Deployment of `load apply`.
 const GOT: usize = 600;
 const APPLIED: usize = 23_000;
-/// The store logs only what an apply has changed; this is about the least that such a record takes.
+/// The store logs only what an apply changed. This is about the minimum size of such a record.
 const LOGGED: usize = 64;
-/// The file is as long as a segment of the store's log, and is laid in the same pieces.
+/// The file has the size of a segment of the store's log, and is preallocated in the same chunks.
 const FILE: usize = 16 << 20;
 const PIECE: usize = 64 << 10;
-/// Writes that share a sync, at most.
+/// Maximum number of writes that share a sync.
 const BATCH: usize = 64;
 
 #[derive(Parser)]
 struct Cli {
-    /// On 127.0.0.1
+    /// Port to listen on, at 127.0.0.1
     port: u16,
-    /// Where apiserver.crt and apiserver.key lie
+    /// Directory with apiserver.crt and apiserver.key
     pki: PathBuf,
-    /// The file to write; it must not be there
+    /// File to write; it must not exist
     log: PathBuf,
 }
 
-/// Who waits for a sync.
+/// A request that waits for a sync.
 type Write = oneshot::Sender<()>;
 
 #[tokio::main]
@@ -64,7 +65,7 @@ async fn main() -> Result<()> {
     std::thread::Builder::new()
         .spawn(move || write(&file, waiting).inspect_err(|error| eprintln!("writing the file: {error}")))?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await.context("listening")?;
-    // Cut anywhere, it is JSON.
+    // Padded with spaces, so it is still JSON when truncated.
     let answer = Bytes::from(format!("{:APPLIED$}", "{}"));
     loop {
         tokio::spawn(serve(listener.accept().await?.0, config.clone(), writes.clone(), answer.clone()));
@@ -86,7 +87,7 @@ fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::R
         file.sync_data()?;
         at = (at + length) % (FILE - bytes.len());
         for write in batch.drain(..) {
-            // Its client may have gone.
+            // The client may have disconnected.
             let _ = write.send(());
         }
     }

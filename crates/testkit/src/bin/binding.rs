@@ -1,10 +1,11 @@
-//! `binding`: how many pods a second a scheduler binds through an API server in the same process, durably.
+//! `binding`: measures how many pods per second the scheduler binds durably, through an API server in the
+//! same process.
 
 use anyhow::{Context, Result};
 use clap::Parser;
 use testkit::binding::{self, Plan};
 
-/// As in `corten`.
+/// The same allocator as in `corten`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

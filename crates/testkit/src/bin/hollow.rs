@@ -1,4 +1,5 @@
-//! `hollow`: nodes without machines, or a gate before an API server that cuts connections. Runs until it is killed.
+//! `hollow`: runs hollow nodes, or a TCP proxy that periodically cuts connections to an API server. Runs
+//! until it is killed.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,18 +24,18 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Nodes, each named as its kubeconfig's file without the ending
+    /// Run hollow nodes, each named after its kubeconfig file without the extension
     Nodes {
         #[arg(value_name = "KUBECONFIG", required = true)]
         kubeconfigs: Vec<PathBuf>,
     },
-    /// A relay before a server
+    /// Proxy connections to a server, and cut them periodically
     Gate {
         #[arg(long)]
         listen: SocketAddr,
         #[arg(long)]
         to: SocketAddr,
-        /// Seconds from one cut to the next
+        /// Seconds between cuts
         #[arg(long)]
         every: u64,
     },

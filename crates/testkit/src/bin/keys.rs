@@ -1,5 +1,5 @@
-//! `keys`: one measure per command against an etcd on this machine, Corten's or upstream's; the result is one line of
-//! JSON. `cargo xtask bench etcd` runs them all. It ends by itself.
+//! `keys`: a load generator for a local etcd, Corten's or upstream's. Each command runs one measurement,
+//! prints one line of JSON, and exits. `cargo xtask bench etcd` runs them all.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[derive(Parser)]
 struct Cli {
-    /// The members, of which clients take turns
+    /// The etcd members; clients are spread over them
     #[arg(long, value_name = "ADDRESS:PORT")]
     server: Vec<SocketAddr>,
     #[command(subcommand)]
@@ -32,14 +32,14 @@ enum Command {
     Put(calls::Load),
     /// Read single keys, linearizably
     Get(calls::Load),
-    /// Set many keys, many at once
+    /// Put many keys in batched transactions
     Fill {
         #[arg(long, default_value_t = 1_000_000)]
         count: usize,
     },
     /// Watch keys while they are written
     Watch(watchers::Plan),
-    /// Overwrite few keys many times
+    /// Overwrite a few keys many times
     Overwrite(overwrite::Plan),
     /// Put keys into Corten's store without a server
     Log {
@@ -54,7 +54,7 @@ enum Command {
 
 fn main() -> Result<()> {
     let Cli { server, command } = Cli::parse();
-    // One thread: the other core is the server's.
+    // One thread, which leaves the other core to the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let first = || server.first().copied().context("--server is missing");
     let result = runtime.block_on(async {
@@ -74,7 +74,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Waits until a linearizable read is answered: then there is a leader, and everything stored is there.
+/// Waits until a linearizable read succeeds. Then there is a leader, and all stored data is available.
 async fn ready(server: SocketAddr) -> Result<Value> {
     let begin = Instant::now();
     let read = RangeRequest { key: key(0), ..RangeRequest::default() };

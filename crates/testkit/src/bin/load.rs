@@ -1,5 +1,5 @@
-//! `load`: one measure per command against one API server on this machine; the result is one line of JSON.
-//! `cargo xtask bench` runs them all. It ends by itself.
+//! `load`: a load generator for one local API server. Each command runs one measurement, prints one line of
+//! JSON, and exits. `cargo xtask bench` runs them all.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ struct Cli {
     /// The API server
     #[arg(long, value_name = "ADDRESS:PORT")]
     server: SocketAddr,
-    /// Where ca.crt, admin.crt and admin.key lie
+    /// Directory with ca.crt, admin.crt and admin.key
     #[arg(long, value_name = "D")]
     pki: PathBuf,
     #[command(subcommand)]
@@ -52,18 +52,18 @@ enum Command {
         #[arg(long, default_value_t = 1000)]
         count: usize,
     },
-    /// Create custom objects without rules and with ten
+    /// Create custom objects without validation rules and with ten
     Rules(Load),
-    /// Create ConfigMaps without and with a policy that looks at them
+    /// Create ConfigMaps without and with a matching admission policy
     Policy(Load),
-    /// Create ConfigMaps and delete them by one request
+    /// Create ConfigMaps and delete them in one request
     DeleteCollection {
         #[arg(long)]
         pid: u32,
         #[arg(long, default_value_t = 5000)]
         count: usize,
     },
-    /// Create pods of 3 KiB that stay
+    /// Create pods of 3 KiB and leave them in the store
     Store {
         #[arg(long, default_value_t = 150_000)]
         count: usize,
@@ -80,7 +80,7 @@ enum Command {
         #[arg(long, default_value_t = 5000)]
         count: usize,
     },
-    /// List all of them: the first time counts as cold
+    /// List the ConfigMaps of fill; the first list counts as cold
     List {
         #[arg(long)]
         pid: u32,
@@ -91,7 +91,7 @@ enum Command {
         #[arg(long, value_enum, default_value_t = Form::Json)]
         form: Form,
     },
-    /// Watch them while others are created
+    /// Watch ConfigMaps while others are created
     Watch {
         #[arg(long)]
         pid: u32,
@@ -101,13 +101,13 @@ enum Command {
         per_connection: usize,
         #[arg(long, default_value_t = 300)]
         events: usize,
-        /// Milliseconds from one write to the next
+        /// Milliseconds between writes
         #[arg(long, default_value_t = 50)]
         every: u64,
     },
-    /// Lay nodes that nobody is, and make a Deployment, until all its pods are bound
+    /// Create Node objects and a Deployment, and wait until all its pods are bound
     Rollout {
-        /// Of all whose processor time is taken
+        /// Processes whose CPU time is measured
         #[arg(long, required = true)]
         pid: Vec<u32>,
         #[arg(long, default_value_t = 500)]
@@ -118,7 +118,7 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         stay: u64,
     },
-    /// Let pods wait, then start the program, a scheduler, until all are bound
+    /// Create pending pods, start the program, a scheduler, and wait until all are bound
     Waiting {
         #[arg(long, default_value_t = 500)]
         nodes: usize,
@@ -127,7 +127,7 @@ enum Command {
         #[arg(last = true)]
         program: Vec<String>,
     },
-    /// Lose a node with all pods, until all have another
+    /// Taint a node that has all pods, and wait until all are bound elsewhere
     Lost {
         #[arg(long, required = true)]
         pid: Vec<u32>,
@@ -136,16 +136,16 @@ enum Command {
         #[arg(long, default_value_t = 1000)]
         count: usize,
     },
-    /// Fill a namespace and delete it, until it is gone
+    /// Fill a namespace, delete it, and wait until it is gone
     Namespace {
         #[arg(long, required = true)]
         pid: Vec<u32>,
         #[arg(long, default_value_t = 10_000)]
         count: usize,
     },
-    /// Wait until /readyz answers 200
+    /// Wait until /readyz returns 200
     Ready,
-    /// Start the program again and again, and time it until /readyz answers 200
+    /// Start the program repeatedly, and time it until /readyz returns 200
     Start {
         #[arg(long, default_value_t = 5)]
         repeat: usize,
@@ -161,7 +161,7 @@ enum Command {
         #[arg(long, default_value_t = 20)]
         count: usize,
     },
-    /// Run pods that stay
+    /// Start pods and leave them running
     Hold {
         #[arg(long)]
         image: String,
@@ -173,7 +173,7 @@ enum Command {
 fn main() -> Result<()> {
     let Cli { server, pki, command } = Cli::parse();
     let target = Target::new(server, &pki)?;
-    // One thread: the other core is the server's.
+    // One thread, which leaves the other core to the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match command {

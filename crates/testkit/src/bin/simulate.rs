@@ -1,4 +1,4 @@
-//! `simulate`: runs seeds of the simulated control plane, and tells of the first that breaks a rule.
+//! `simulate`: runs seeds of the simulated control plane, and reports the first that violates an invariant.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use testkit::simulation::{self, Report};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Lines of the trace that are shown before a breach.
+/// Lines of the trace that are shown before a violation.
 const SHOWN: usize = 150;
 
 #[derive(Parser)]
@@ -20,16 +20,16 @@ struct Cli {
     /// How many seeds to run
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them
+    /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Begins no new seed after so many seconds
+    /// Start no new seed after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// Runs this seed alone and shows its whole trace; RUST_LOG adds what the components say
+    /// Run only this seed and show its whole trace; RUST_LOG adds the components' logs
     #[arg(long, conflicts_with_all = ["seeds", "from", "seconds"])]
     seed: Option<u64>,
-    /// Seeds that run at the same time; as many as there are processors
+    /// Seeds to run in parallel; by default the number of CPUs
     #[arg(long)]
     threads: Option<usize>,
 }
@@ -60,7 +60,7 @@ fn main() -> Result<ExitCode> {
             if report.violation.is_some()
                 && let Ok(mut failed) = failed.lock()
             {
-                // Of two at the same time the lower one, so that the same call always tells the same.
+                // Of two concurrent failures keep the lower seed, so that the output is reproducible.
                 if failed.as_ref().is_none_or(|other| seed < other.seed) {
                     *failed = Some(report);
                 }

@@ -1,4 +1,4 @@
-//! A TCP relay that drops all its connections at intervals.
+//! A TCP proxy that drops all its connections at intervals.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that answers each byte with the same one.
+    /// A server that echoes each byte.
     async fn echo(listener: TcpListener) {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {

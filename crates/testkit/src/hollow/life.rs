@@ -1,8 +1,8 @@
-//! What a kubelet would do next about a pod, and what it would say of it. Pure.
+//! The lifecycle of a pod on a hollow node: its next step, and the status to report. Pure.
 //!
-//! Containers do nothing. One whose command is `false` fails as soon as it runs; in a pod that is not restarted
-//! always, all others end well after a moment; the rest run until they are told to end. `sleep 5` makes a pod take
-//! five seconds more to become ready, and to end well.
+//! Containers run nothing. One whose command is `false` fails as soon as it starts. If the restart policy is
+//! not `Always`, all others succeed after a moment. The rest run until the pod is deleted. `sleep 5` delays a
+//! pod's readiness and its success by five seconds each.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use api::core::v1::{Container, Pod};
 use jiff::Timestamp;
 use tree::{Value, json};
 
-/// A pod's steps, in the only order in which they happen. Some are left out.
+/// A pod's steps, in order. Some may be skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// From Pending to Running and Ready.
     Start,
-    /// Its containers end by themselves.
+    /// Its containers exit.
     Finish,
-    /// It was deleted: its containers end, and the object goes.
+    /// The pod was deleted: its containers stop, and the object is removed.
     Stop,
 }
 
-/// Exit codes of a container that was told to end (SIGTERM), and of `false`.
+/// Exit codes of a container that got SIGTERM, and of `false`.
 const TERMINATED: i32 = 143;
 const FAILED: i32 = 1;
 
@@ -34,13 +34,13 @@ pub fn next(pod: &Pod) -> Option<Step> {
     match phase(pod) {
         "" | "Pending" => Some(Step::Start),
         "Running" if ends => Some(Step::Finish),
-        // The node was taken for lost, and somebody else has said so of its pods.
+        // The node was considered unreachable, and a controller marked its pods as not ready.
         "Running" if !is_ready(pod) => Some(Step::Start),
         _ => None,
     }
 }
 
-/// How long a step takes, spread by the pod's uid so that not all pods of a node change at once.
+/// How long a step takes, with jitter from the pod's UID so that a node's pods do not all change at once.
 pub fn takes(step: Step, pod: &Pod) -> Duration {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let spread = uid.bytes().fold(0u64, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
@@ -52,7 +52,7 @@ pub fn takes(step: Step, pod: &Pod) -> Duration {
     }
 }
 
-/// What its first container sleeps.
+/// The `sleep` duration of the pod's first container.
 fn pause(pod: &Pod) -> Duration {
     let command = pod.spec.iter().flat_map(|spec| &spec.containers).find_map(|c| c.command.as_deref());
     match command {
@@ -63,7 +63,8 @@ fn pause(pod: &Pod) -> Duration {
     }
 }
 
-/// Whether the API server is told of a step: not that containers have ended which had not begun or ended before.
+/// Whether a step is reported to the API server. A stop is not, if the containers never started or have
+/// already exited.
 pub fn tells(step: Step, pod: &Pod) -> bool {
     step != Step::Stop || phase(pod) == "Running"
 }
@@ -71,7 +72,7 @@ pub fn tells(step: Step, pod: &Pod) -> bool {
 /// A strategic merge patch of the pod's status after a step.
 ///
 /// # Parameters
-/// - `host`, `address`: addresses of the node and of the pod
+/// - `host`, `address`: the node IP and the pod IP
 pub fn status(pod: &Pod, step: Step, now: Timestamp, host: &str, address: &str) -> Value {
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);

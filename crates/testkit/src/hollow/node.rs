@@ -1,4 +1,4 @@
-//! One node: its object, its Lease, and the pods that are bound to it.
+//! One hollow node: its Node object, its Lease, and the pods that are bound to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,36 +18,36 @@ use tree::{Value, json};
 use super::life::{self, Step};
 
 const LEASES: &str = "kube-node-lease";
-/// How often the kubelet renews its Lease, and how often it tells a status in which nothing has changed.
+/// How often the kubelet renews its Lease, and how often it reports an unchanged status.
 const RENEW: Duration = Duration::from_secs(10);
 const REPORT: u32 = 30;
 const AGAIN: Duration = Duration::from_secs(1);
 /// A resource that only hollow nodes have.
 pub const TOKEN: &str = "hollow.example/token";
 
-/// A node that is kept Ready, and runs what is bound to it.
+/// A node that stays Ready, and pretends to run its pods.
 #[derive(Clone)]
 pub struct Hollow {
-    /// With the rights of the node.
+    /// A client with the node's identity.
     pub client: Client,
-    /// Of the node.
+    /// The node's name.
     pub name: String,
-    /// The third number of its pods' addresses, and the last of its own.
+    /// The third octet of its pod IPs, and the last of its node IP.
     pub number: u8,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// What has been done about a pod.
+/// The progress of the node's pods.
 #[derive(Default)]
 struct Known {
-    /// The last step that was taken to its end.
+    /// The last completed step of each pod.
     done: BTreeMap<String, Step>,
     busy: BTreeSet<String>,
     address: u8,
 }
 
-/// A step that has ended: whose, which, and whether it is done.
+/// The result of a step: the pod's key and UID, the step, and whether it succeeded.
 type Ended = (Key, String, Step, bool);
 
 impl Hollow {
@@ -69,7 +69,7 @@ impl Hollow {
         let mut turn = 0;
         loop {
             if let Err(error) = self.alive(turn).await {
-                tracing::warn!(node = self.name, "not told that it is alive: {error:#}");
+                tracing::warn!(node = self.name, "heartbeat failed: {error:#}");
                 tokio::time::sleep(AGAIN).await;
                 continue;
             }
@@ -88,7 +88,7 @@ impl Hollow {
             }
             Err(error) => return Err(error.into()),
         };
-        // Also when it was taken for lost, as a kubelet tells whatever is not as the API has it.
+        // Also report after the node was marked unreachable, as a kubelet corrects any status that differs.
         if !told || (turn > 0 && turn.is_multiple_of(REPORT)) {
             let patch = json!({"status": {"conditions": whole["status"]["conditions"].take()}});
             self.client.patch_status::<Node>("", &self.name, &Patch::Strategic(patch)).await?;
@@ -128,7 +128,7 @@ impl Hollow {
             let key: Key = tokio::select! {
                 biased;
                 Some((key, uid, step, done)) = ends.recv() => {
-                    // Of one that has gone meanwhile nothing is remembered.
+                    // Keep no state for a pod that was deleted meanwhile.
                     let is_there = informer.store().get_key(&key).is_some_and(|pod| pod.metadata.uid.as_ref() == Some(&uid));
                     known.end(uid, step, done && is_there);
                     key
@@ -156,13 +156,13 @@ impl Hollow {
         tokio::time::sleep(life::takes(step, &pod)).await;
         let taken = self.act(&key, &pod, step, address).await;
         if let Err(error) = &taken {
-            tracing::warn!(node = self.name, pod = %key, ?step, "step not taken: {error:#}");
+            tracing::warn!(node = self.name, pod = %key, ?step, "pod step failed: {error:#}");
             tokio::time::sleep(AGAIN).await;
         }
         (key, pod.metadata.uid.clone().unwrap_or_default(), step, taken.is_ok())
     }
 
-    /// A pod that is gone, or another of the same name, needs nothing more.
+    /// Performs a step. A pod that was deleted or replaced needs nothing more.
     async fn act(&self, key: &Key, pod: &Pod, step: Step, address: u8) -> Result<()> {
         let (host, own) = (own_address(self.number), format!("10.244.{}.{address}", self.number));
         if life::tells(step, pod) {
@@ -186,11 +186,12 @@ impl Hollow {
 }
 
 impl Known {
-    /// The step to take now, and an address for it, if one is due and none is under way.
+    /// The next step and a pod address, if a step is due and none is running.
     fn begin(&mut self, pod: &Pod) -> Option<(Step, u8)> {
         let uid = pod.metadata.uid.clone()?;
         let step = life::next(pod)?;
-        // What the informer has may be older than what was just told. A start that it shows is told again.
+        // The informer may lag behind the last status write. Start is repeated only for a pod that it shows
+        // as Running.
         let again = step == Step::Start && life::phase(pod) == "Running";
         let told = !again && self.done.get(&uid).is_some_and(|done| *done >= step);
         if told || !self.busy.insert(uid) {
@@ -217,7 +218,7 @@ fn own_address(number: u8) -> String {
     format!("198.51.100.{number}")
 }
 
-/// The object of a node that is Ready.
+/// The Node object of a Ready node.
 pub(crate) fn node(name: &str, number: u8, now: Timestamp) -> Value {
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let condition = |kind: &str, status: &str, reason: &str, message: &str| {
@@ -228,7 +229,7 @@ pub(crate) fn node(name: &str, number: u8, now: Timestamp) -> Value {
     };
     let labels =
         [("kubernetes.io/hostname", name), ("kubernetes.io/os", "linux"), ("kubernetes.io/arch", "amd64")];
-    // Of its last resource there is one, for whoever wants a node to himself.
+    // There is one unit of the last resource, so a pod can claim a node exclusively.
     let resources =
         json!({"cpu": "32", "memory": "256Gi", "ephemeral-storage": "100Gi", "pods": "110", TOKEN: "1"});
     json!({

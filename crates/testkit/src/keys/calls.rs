@@ -1,4 +1,4 @@
-//! Many clients, each waiting for its answer before it asks again.
+//! Closed-loop load on an etcd: each client waits for its response before the next call.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -17,31 +17,31 @@ use super::connection::{Connection, Method, framed};
 use super::{key, put};
 use crate::usage::{micros, processor, quantile};
 
-/// Nothing runs longer than this.
+/// The timeout of a run.
 const LIMIT: Duration = Duration::from_secs(1200);
 /// More clients than this share connections, as a program's goroutines do.
 const CONNECTIONS: usize = 100;
-/// Calls before the measured ones, for both sides to warm up.
+/// Unmeasured calls that warm up client and server.
 const WARM_UP: usize = 1000;
 /// Keys that one transaction of [`fill`] sets.
 const AT_ONCE: usize = 100;
 
-/// Clients and what they do together.
+/// The number of clients, operations and keys.
 #[derive(Clone, clap::Args)]
 pub struct Load {
-    /// The servers' processes, whose processor time is taken
+    /// Server processes whose CPU time is measured
     #[arg(long)]
     pub pid: Vec<u32>,
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
     #[arg(long, default_value_t = 20_000)]
     pub operations: usize,
-    /// Keys, taken in turns
+    /// Number of keys, used round-robin
     #[arg(long, default_value_t = 10_000)]
     pub among: usize,
 }
 
-/// The message of a number.
+/// Builds the n-th request message.
 type Operation = Arc<dyn Fn(usize) -> Bytes + Send + Sync>;
 
 /// Puts single keys.
@@ -50,7 +50,7 @@ pub async fn puts(servers: &[SocketAddr], load: &Load) -> Result<Value> {
     measured(servers, Method::Put, Arc::new(move |n| framed(&put(n % among, n))), load).await
 }
 
-/// Reads single keys, linearizably, in a stride that meets every one.
+/// Reads single keys linearizably, with a stride that visits every key.
 pub async fn reads(servers: &[SocketAddr], load: &Load) -> Result<Value> {
     let among = load.among.max(1);
     fill(servers, among).await?;
@@ -66,7 +66,7 @@ pub fn transaction(keys: Range<usize>, round: usize) -> TxnRequest {
     TxnRequest { success: keys.map(put).collect(), ..TxnRequest::default() }
 }
 
-/// Sets so many keys, many at once.
+/// Puts `count` keys in batched transactions.
 pub async fn fill(servers: &[SocketAddr], count: usize) -> Result<Value> {
     let keys = move |n: usize| n * AT_ONCE..((n + 1) * AT_ONCE).min(count);
     let operation: Operation = Arc::new(move |n| framed(&transaction(keys(n), 0)));
@@ -102,7 +102,7 @@ async fn measured(
     }))
 }
 
-/// One handle for each client, the servers in turns.
+/// One handle per client, spread round-robin over the servers.
 async fn connect(servers: &[SocketAddr], clients: usize) -> Result<Vec<Connection>> {
     let mut connections = Vec::new();
     for server in servers.iter().cycle().take(clients.clamp(1, CONNECTIONS)) {
@@ -111,10 +111,10 @@ async fn connect(servers: &[SocketAddr], clients: usize) -> Result<Vec<Connectio
     Ok(connections.iter().cycle().take(clients.max(1)).cloned().collect())
 }
 
-/// All clients work off the numbers together.
+/// Runs the numbered operations, shared among all clients.
 ///
 /// # Returns
-/// The clients' connections, and how long each call took, in microseconds.
+/// The clients' connections, and the latency of each call in microseconds.
 async fn round(
     connections: Vec<Connection>,
     method: Method,

@@ -18,12 +18,12 @@ use prost::Message;
 use tokio::net::TcpStream;
 
 const WINDOW: u32 = 8 << 20;
-/// Before each message: whether it is compressed, and its length.
+/// The gRPC message prefix: a compression flag and the length.
 const PREFIX: usize = 5;
 
 type Sent = Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>;
 
-/// A method that takes one message and gives one.
+/// A unary gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Put,
@@ -43,7 +43,7 @@ impl Method {
     }
 }
 
-/// A clone is the same connection.
+/// A gRPC connection. Clones share it.
 #[derive(Clone)]
 pub struct Connection {
     sender: http_plumbing::client::Http2<Sent>,
@@ -61,14 +61,14 @@ pub fn framed(message: &impl Message) -> Bytes {
 }
 
 impl Connection {
-    /// What carries it runs in a task of its own until the last handle is dropped.
+    /// Opens a connection. Its task runs until the last handle is dropped.
     pub async fn open(server: SocketAddr) -> Result<Connection> {
         if !server.ip().is_loopback() {
             bail!("{server} is not on this machine");
         }
         let stream = TcpStream::connect(server).await.context("connecting to the server")?;
         stream.set_nodelay(true)?;
-        // A request goes out in one piece, as gRPC for Go sends it; by itself hyper sends its head first.
+        // Write each request at once, as gRPC for Go does. By default hyper sends the headers first.
         let (wire, begun) = (Wire::new(stream), Begun::default());
         let (sender, carrier) = http2::Builder::new(begun.clone())
             .initial_stream_window_size(WINDOW)
@@ -77,7 +77,7 @@ impl Connection {
             .await
             .context("HTTP/2")?;
         let sender = http_plumbing::client::Sender::spawn(sender, async move {
-            // Its end shows in the calls that it carried.
+            // Connection errors surface in its calls.
             let _ = Turns::new(carrier.map_err(Into::into), wire, begun).await;
         });
         Ok(Connection { sender, server: server.to_string().parse()? })
@@ -98,10 +98,10 @@ impl Connection {
         Ok(body)
     }
 
-    /// Calls, and gives back the answer, not yet decoded.
+    /// Makes a call, and returns the undecoded response.
     ///
     /// # Errors
-    /// Also when the server answers with an error.
+    /// If the transport fails or the server returns an error.
     pub async fn call(&mut self, method: Method, message: Bytes) -> Result<Bytes> {
         let mut body = self.send(method.path(), Either::Left(Full::new(message))).await?;
         let mut answer = Bytes::new();
@@ -113,20 +113,20 @@ impl Connection {
             }
         }
         if answer.len() < PREFIX {
-            bail!("the server has answered nothing");
+            bail!("the server's response is empty");
         }
         Ok(answer.slice(PREFIX..))
     }
 
-    /// As [`Connection::call`], with the answer decoded.
+    /// Like [`Connection::call`], with the response decoded.
     pub async fn ask<T: Message + Default>(&mut self, method: Method, message: &impl Message) -> Result<T> {
-        T::decode(self.call(method, framed(message)).await?).context("reading an answer")
+        T::decode(self.call(method, framed(message)).await?).context("decoding a response")
     }
 
-    /// Opens a stream of watches, and asks for these.
+    /// Opens a watch stream, and sends these requests on it.
     pub async fn watch(&mut self, requests: Vec<Bytes>) -> Result<Answers> {
         let requests = futures::stream::iter(requests.into_iter().map(|bytes| Ok(Frame::data(bytes))));
-        // The client's side stays open, for the watches end with it.
+        // Keep the request stream open, because closing it ends the watches.
         let body = StreamBody::new(requests.chain(futures::stream::pending()));
         let body = self.send("/etcdserverpb.Watch/Watch", Either::Right(body.boxed_unsync())).await?;
         Ok(Answers { body, there: BytesMut::new(), _open: self.clone() })
@@ -136,7 +136,7 @@ impl Connection {
 fn check(headers: &HeaderMap) -> Result<()> {
     match headers.get("grpc-status") {
         Some(status) if status != "0" => {
-            bail!("the server refuses: {status:?} {:?}", headers.get("grpc-message"))
+            bail!("the server returned an error: {status:?} {:?}", headers.get("grpc-message"))
         }
         _ => Ok(()),
     }
@@ -158,7 +158,7 @@ impl Answers {
                 if self.there.len() >= PREFIX + length {
                     let answer = T::decode(&self.there[PREFIX..PREFIX + length]);
                     self.there.advance(PREFIX + length);
-                    return answer.context("reading an answer");
+                    return answer.context("decoding a response");
                 }
             }
             match self.body.frame().await.context("the stream has ended")??.into_data() {

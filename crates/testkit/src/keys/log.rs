@@ -1,4 +1,4 @@
-//! Corten's store without a server before it: what the log can take.
+//! Measures the write throughput of Corten's store without a server.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use tree::{Value, json};
 
 use super::put;
 
-/// So many writers put `operations` keys in an empty directory, each waiting until its last one is durable.
+/// `writers` put `operations` keys into a store in an empty directory. Each waits until its previous put is
+/// durable.
 pub async fn run(directory: &Path, writers: usize, operations: usize) -> Result<Value> {
     let disk = Arc::new(RealDisk::new(directory));
     let (store, writer) = Store::open(etcd::Config::default(), disk).context("opening the store")?;

@@ -1,4 +1,4 @@
-//! Few keys overwritten again and again, with compaction: how much disk that takes, and whether anybody waits.
+//! Overwrites a few keys many times with compaction, and measures disk use and write pauses.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,9 +20,9 @@ use super::connection::{Connection, Method, framed};
 use super::key;
 use crate::usage::{micros, quantile};
 
-/// Between two looks at the disk.
+/// The sampling interval for disk use.
 const LOOK: Duration = Duration::from_millis(20);
-/// Until whatever the server tidies up by itself is done.
+/// How long to wait for the server's background cleanup.
 const REST: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
@@ -39,17 +39,18 @@ pub struct Plan {
     pub at_once: usize,
     #[arg(long, default_value_t = 4)]
     pub clients: usize,
-    /// Overwrites from one compaction to the next
+    /// Overwrites between compactions
     #[arg(long, default_value_t = 100_000)]
     pub compact_every: usize,
 }
 
-/// Overwrites the keys in turns. Beside that one client puts a small key all the time: how long it waits shows pauses.
+/// Overwrites the keys round-robin. Meanwhile one client keeps putting a small key, and its latency reveals
+/// pauses.
 pub async fn run(server: SocketAddr, plan: Plan) -> Result<Value> {
     let plan = Arc::new(plan);
     let done = Arc::new(AtomicBool::new(false));
     let most = Arc::new(AtomicU64::new(0));
-    // In a thread of its own, for who looks at a directory waits while something is removed from it.
+    // Use a separate thread, because reading a directory blocks while a file is removed from it.
     let (data, until, seen) = (plan.data.clone(), Arc::clone(&done), Arc::clone(&most));
     let watching = tokio::task::spawn_blocking(move || watch_disk(&data, &until, &seen));
     let waiting = tokio::spawn(wait(Connection::open(server).await?, Arc::clone(&done)));
@@ -64,7 +65,7 @@ pub async fn run(server: SocketAddr, plan: Plan) -> Result<Value> {
     }
     let elapsed = begin.elapsed();
     done.store(true, Ordering::Relaxed);
-    let mut waited = waiting.await.context("the client that waits")??;
+    let mut waited = waiting.await.context("the client that measures latency")??;
     waited.sort_unstable();
     let mut connection = Connection::open(server).await?;
     compact(&mut connection).await?;
@@ -99,17 +100,17 @@ async fn client(mut connection: Connection, plan: Arc<Plan>, next: Arc<AtomicUsi
     }
 }
 
-/// Forgets everything but the newest state.
+/// Compacts up to the current revision.
 async fn compact(connection: &mut Connection) -> Result<()> {
     let read = RangeRequest { key: key(0), ..RangeRequest::default() };
     let answer: RangeResponse = connection.ask(Method::Range, &read).await?;
-    let revision = answer.header.context("an answer without a header")?.revision;
+    let revision = answer.header.context("a response without a header")?.revision;
     let request = CompactionRequest { revision, physical: false };
     let _: CompactionResponse = connection.ask(Method::Compact, &request).await?;
     Ok(())
 }
 
-/// Puts until `done`; how long each put took, in microseconds.
+/// Puts until `done`, and returns the latency of each put in microseconds.
 async fn wait(mut connection: Connection, done: Arc<AtomicBool>) -> Result<Vec<u32>> {
     let put = framed(&PutRequest { key: "small".into(), value: Bytes::new(), ..PutRequest::default() });
     let mut taken = Vec::new();
@@ -130,13 +131,13 @@ fn watch_disk(data: &Path, done: &AtomicBool, most: &AtomicU64) -> Result<()> {
     Ok(())
 }
 
-/// Bytes of disk that a directory takes.
+/// A directory's disk use, in bytes.
 fn taken(directory: &Path) -> Result<u64> {
-    let doing = || format!("looking at {}", directory.display());
+    let doing = || format!("reading {}", directory.display());
     let mut bytes = 0;
     for entry in std::fs::read_dir(directory).with_context(doing)? {
         let entry = entry.with_context(doing)?;
-        // A file may go between the listing and the look.
+        // A file may be removed between the listing and the stat.
         let Ok(about) = entry.metadata() else { continue };
         bytes += if about.is_dir() { taken(&entry.path())? } else { about.blocks() * 512 };
     }

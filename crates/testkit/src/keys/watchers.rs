@@ -17,25 +17,25 @@ use crate::usage::{micros, processor, quantile};
 /// How long the last event may take to reach the last watcher.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// How many watch what.
+/// The number of watchers and events.
 #[derive(clap::Args)]
 pub struct Plan {
     #[arg(long)]
     pub pid: u32,
     #[arg(long, default_value_t = 1000)]
     pub watchers: usize,
-    /// On one stream, which has a connection of its own
+    /// Watches per stream; each stream has its own connection
     #[arg(long, default_value_t = 100)]
     pub per_stream: usize,
     #[arg(long, default_value_t = 1000)]
     pub events: usize,
-    /// Milliseconds from one write to the next
+    /// Milliseconds between writes
     #[arg(long, default_value_t = 20)]
     pub every: u64,
 }
 
-/// Opens the watches, then puts `events` keys one by one. A delay counts from before the write's request until a
-/// watcher has the event; an event's last delay is that of the watcher who has it last.
+/// Opens the watches, then puts `events` keys one by one. A delay runs from before the write request until a
+/// watcher has the event. An event's last delay is that of its slowest watcher.
 pub async fn run(server: SocketAddr, plan: &Plan) -> Result<Value> {
     let sent: Arc<Mutex<Vec<Instant>>> = Arc::default();
     let mut streams = JoinSet::new();
@@ -81,8 +81,8 @@ pub async fn run(server: SocketAddr, plan: &Plan) -> Result<Value> {
     }))
 }
 
-/// Of a [`WatchResponse`] only the keys. One thread reads for all watchers, and reading everything takes it longer than a
-/// server takes to write it.
+/// Only the keys of a [`WatchResponse`]. One thread reads for all watchers, and decoding everything would
+/// take it longer than a server takes to write it.
 #[derive(prost::Message)]
 struct Keys {
     #[prost(message, repeated, tag = "11")]
@@ -101,10 +101,10 @@ struct KeyValue {
     key: String,
 }
 
-/// Reads a stream until each of its watches has had all events.
+/// Reads a stream until each of its watches has received all events.
 ///
 /// # Returns
-/// For each event, after how many microseconds the last of them had it.
+/// For each event, the delay of the slowest watch in microseconds.
 async fn follow(
     mut answers: Answers,
     sent: Arc<Mutex<Vec<Instant>>>,

@@ -1,4 +1,4 @@
-//! Looks at every revision of the store as soon as it is there.
+//! Checks the workloads' invariants on every revision of the store.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,10 +11,10 @@ use super::state::State;
 use super::workloads::{self, Seen, Wish, Workload};
 use super::world::World;
 
-/// The state, the rules, and the first breach of one.
+/// The cluster state, the workloads, and the first violation.
 pub struct Checker {
     inner: Mutex<Inner>,
-    /// Cancelled at the first breach.
+    /// Cancelled at the first violation.
     pub broken: CancellationToken,
 }
 
@@ -25,7 +25,7 @@ struct Inner {
 }
 
 impl Checker {
-    /// Follows the store from now on.
+    /// Starts watching the store.
     pub fn start(world: &Arc<World>) -> Arc<Checker> {
         let mut state = State::default();
         let everything = KeyRange::prefix(format!("{ROOT}/"));
@@ -53,8 +53,8 @@ impl Checker {
         let Inner { state, workloads, violation } = &mut *inner;
         let Some(change) = state.apply(event) else { return };
         let what = match (&change.old, &change.new) {
-            (_, None) => "gone",
-            (None, _) => "made",
+            (_, None) => "deleted",
+            (None, _) => "created",
             _ => "changed",
         };
         world.trace.line(format_args!("#{} {} {} {what}", event.kv.mod_revision, change.plural, change.key));
@@ -74,31 +74,31 @@ impl Checker {
         }
     }
 
-    /// The first breach.
+    /// The first violation.
     pub fn violation(&self) -> Option<String> {
         self.inner().violation.clone()
     }
 
-    /// What somebody wants now, of one kind of load.
+    /// A user request from a randomly chosen workload.
     pub fn wish(&self, random: &Random) -> Option<Wish> {
         let Inner { state, workloads, .. } = &mut *self.inner();
         let which = random.of(1..=u32::try_from(workloads.len()).ok()?) as usize;
         workloads.get_mut(which - 1)?.wish(random, state)
     }
 
-    /// What users do to let it come to rest.
+    /// The user requests that allow the workloads to converge.
     pub fn calm(&self) -> Vec<Wish> {
         let inner = self.inner();
         inner.workloads.iter().filter_map(|workload| workload.calm(&inner.state)).collect()
     }
 
-    /// What is not yet as it was asked for; `None` when all is.
+    /// The first difference from the desired state; `None` if the cluster has converged.
     pub fn missing(&self, world: &World) -> Option<String> {
         let inner = self.inner();
         inner.workloads.iter().find_map(|workload| workload.missing(&inner.state, world.now()))
     }
 
-    /// From here on only what is asked for later counts.
+    /// Resets the workloads' bounds, so that only later requests count.
     pub fn settled(&self) {
         let Inner { state, workloads, .. } = &mut *self.inner();
         workloads.iter_mut().for_each(|workload| workload.settled(state));

@@ -1,4 +1,4 @@
-//! The wall clock of a simulation: virtual time since a fixed date, and the jumps that it made.
+//! The wall clock of a simulation: virtual time since a fixed date, plus injected jumps.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 /// 2026-01-01T00:00:00Z.
 const EPOCH: i64 = 1_767_225_600;
 
-/// Follows the runtime's time, which is virtual, and jumps ahead of it when told to.
+/// Follows the runtime's virtual time, and can jump ahead of it.
 pub struct Wall {
     started: Instant,
-    /// Seconds that it has jumped so far.
+    /// The sum of all jumps, in seconds.
     ahead: AtomicI64,
 }
 

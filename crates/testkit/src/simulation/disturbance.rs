@@ -1,4 +1,4 @@
-//! What happens to a cluster that nobody asked for.
+//! Injected faults: killed components, lost nodes, clock jumps, broken watches and failed pods.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::Play;
 use super::state::is_ready;
 
 impl Play {
-    /// One mishap.
+    /// Injects one random fault.
     pub(super) async fn disturb(&self) {
         let (random, trace) = (&self.random, &self.world.trace);
         let of = |nodes: bool| {
@@ -30,13 +30,13 @@ impl Play {
                 trace.line(format_args!("{} is lost", node.name));
                 node.take_down();
                 if random.chance(200) {
-                    // The machine is gone for good; another will come under its name.
+                    // The machine is gone for good, and another will register under its name.
                     let _ = self.user.delete::<Node>("", &node.name, &background()).await;
                 }
                 if random.chance(300) {
-                    // Long enough for its pods to be given up, and replaced elsewhere.
+                    // Long enough for its pods to be evicted and replaced elsewhere.
                     let seconds = random.of(40..=120);
-                    trace.line(format_args!("nobody does anything about it for {seconds} s"));
+                    trace.line(format_args!("the node stays down for {seconds} s"));
                     sleep(Duration::from_secs(seconds.into())).await;
                 }
             }
@@ -56,7 +56,7 @@ impl Play {
             }
             9 => {
                 let revision = self.world.store.revision();
-                trace.line(format_args!("what was before #{revision} is forgotten"));
+                trace.line(format_args!("the store is compacted at #{revision}"));
                 let _ = self.world.store.compact(revision).await;
                 self.world.network.cut();
             }
@@ -64,7 +64,7 @@ impl Play {
         }
     }
 
-    /// A node runs out of something and ends a pod.
+    /// Simulates a node-pressure eviction of one pod.
     async fn fail_a_pod(&self) {
         let running: Vec<Key> = self.checker.with(|state| {
             let restarts = |pod: &&Pod| {

@@ -1,11 +1,16 @@
-//! The whole control plane in one thread, on virtual time, from one seed: the store, the API server, all
-//! controllers and the scheduler, as they are built for production, with hollow nodes, users and bad luck.
+//! A deterministic simulation of the whole control plane in one thread, on virtual time. It runs the
+//! production store, API server, controllers and scheduler with hollow nodes, random user requests and
+//! injected faults.
 //!
-//! Start with [`run`]. [`world`] puts the parts together as `corten up` does, [`network`] is where requests get
-//! lost, [`workloads`] has what users ask for and what must hold of it, [`checker`] looks at every revision.
-//! `cargo xtask simulate` runs it; a seed does the same whenever it is run.
+//! Start with [`run`]. [`world`] wires the components as `corten up` does, [`network`] injects request
+//! faults, [`workloads`] has the user requests and their invariants, and [`checker`] checks every revision.
+//! `cargo xtask simulate` runs it.
 //!
-//! What it does not have: containers, webhooks, extension servers, an API server that restarts.
+//! It does not cover containers, webhooks, extension servers, or API server restarts.
+//!
+//! **Invariant.** A seed always gives the same run. A component breaks this if it reads a real clock, uses
+//! randomness other than the given `Entropy`, or lets the order of a randomly seeded map reach a request. The
+//! tests detect that.
 
 pub mod checker;
 pub mod clock;
@@ -37,42 +42,43 @@ use trace::Trace;
 use workloads::Wish;
 use world::{Process, Role, World};
 
-/// Once nothing goes wrong any more, everything must be as it was asked for after this time. The longest waits are
-/// the queues' back-offs after many failures and the informers' after a lost connection.
+/// Seconds in which the cluster must converge after the faults stop. The longest waits are the backoffs of
+/// work queues after many failures, and of informers after a lost connection.
 const PATIENCE: u32 = 300;
-/// After that, and this pause, nothing may write for a while.
+/// After convergence and this pause, no component may write for a while.
 const PAUSE: Duration = Duration::from_secs(15);
 const REST: Duration = Duration::from_secs(30);
-/// Whose pods were forbidden so often in a row, as while a namespace has no account, may take the longest back-off more:
-/// nothing tells it when they are allowed, nor upstream's. It outlasts the patience from 17 failures on, of whatever sort.
+/// A controller whose pod creates were forbidden this often in a row, as while a namespace has no service
+/// account, may take the maximum backoff longer. As upstream, no event tells it when they are allowed. From
+/// 17 failures of any kind, the backoff exceeds the convergence timeout.
 const OFTEN: u32 = 14;
 const LONGEST_BACK_OFF: u32 = 1000;
-/// So many requests and changes in a minute are somebody's loop.
+/// This many requests and changes in a minute indicate a hot loop.
 const STORM: u64 = 8000;
 
-/// Without optimisation a request goes deep: everything is polled in one stack.
+/// Unoptimized builds need a large stack, because a whole request is polled on it.
 const STACK: usize = 16 << 20;
 
 thread_local! {
-    /// The first panic of this thread, and with it of this run.
+    /// The first panic of this thread, and so of this run.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// How a run ended.
 pub struct Report {
     pub seed: u64,
-    /// What was violated, if anything was.
+    /// The violated invariant, if any.
     pub violation: Option<String>,
-    /// Of the whole trace.
+    /// The hash of the whole trace.
     pub hash: u64,
     pub lines: u64,
     /// The newest lines of the trace, or all of them.
     pub trace: Vec<String>,
-    /// Virtual time.
+    /// The duration in virtual time.
     pub took: Duration,
 }
 
-/// One thread on virtual time, without a network.
+/// A single-threaded runtime on virtual time, without I/O.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -81,10 +87,10 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
         .context("starting the runtime")
 }
 
-/// Runs one seed to its end, in a thread of its own. `whole`: the report has the whole trace.
+/// Runs one seed to its end, on its own thread. With `whole`, the report has the whole trace.
 ///
 /// # Errors
-/// When the control plane cannot even be started; what goes wrong later is in the report.
+/// If the control plane cannot start. Later failures are in the report.
 pub fn run(seed: u64, whole: bool) -> Result<Report> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -116,14 +122,14 @@ fn play(seed: u64, whole: bool) -> Result<Report> {
             ended = play.perform() => ended,
         };
         let violation = play.checker.violation().or(ended.err().map(|error| format!("{error:#}")));
-        // A task that panics ends by itself, and the rest goes on.
+        // A panic ends only its own task, so check for one here.
         let violation = PANIC.take().or(violation);
         let (hash, lines) = (trace.hash(), trace.count());
         Ok(Report { seed, violation, hash, lines, trace: trace.lines(), took: started.elapsed() })
     })
 }
 
-/// Ends when there is one.
+/// Returns when it detects a hot loop.
 async fn storm(trace: &Trace) {
     loop {
         let before = trace.count();
@@ -160,7 +166,7 @@ struct Play {
 impl Play {
     async fn perform(&self) -> Result<()> {
         let home: Namespace = tree::from_value(tree::json!({"metadata": {"name": workloads::HOME}}))?;
-        self.user.create(&home).await.context("making the namespace for the load")?;
+        self.user.create(&home).await.context("creating the workloads' namespace")?;
         for _ in 0..self.random.of(1..=3) {
             self.world.network.set_weather(self.weather());
             for _ in 0..self.random.of(6..=24) {
@@ -176,8 +182,8 @@ impl Play {
         Ok(())
     }
 
-    /// Some sorts of trouble, the same throughout a round: with all of them at once nothing gets far enough to go
-    /// wrong in an interesting way.
+    /// Chooses a subset of faults for a whole round. With all faults at once, nothing gets far enough to fail
+    /// in an interesting way.
     fn weather(&self) -> Weather {
         let some = |most: u32| if self.random.chance(400) { self.random.of(1..=most) } else { 0 };
         Weather {
@@ -202,24 +208,24 @@ impl Play {
                 _ => "application/json",
             };
             let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, kind);
-            // What is refused was not to be had at this moment: the trace has the answer.
+            // A rejected request is not an error. The trace has its status.
             self.user.raw(request.body(Bytes::from(body.to_string()))?).await?;
             next = then.map(|then| *then);
         }
         Ok(())
     }
 
-    /// Nothing goes wrong any more: it must become as it was asked for, and then rest.
+    /// Stops all faults, and checks that the cluster converges and then stays idle.
     async fn settle(&self) -> Result<()> {
         self.world.network.clear_up().await;
         self.processes.iter().for_each(|process| process.restore());
         for wish in self.checker.calm() {
             self.ask(wish).await?;
         }
-        self.world.trace.line(format_args!("nothing goes wrong from here on"));
+        self.world.trace.line(format_args!("faults stop here"));
         let forbidden = self.world.network.acts().take_forbidden();
         let patience = if forbidden < OFTEN { PATIENCE } else { PATIENCE + LONGEST_BACK_OFF };
-        // It must hold for a while: a state that only passes by is not a settled one.
+        // The state must hold for a while, so that a transient match does not count.
         let (mut waited, mut held) = (0, 0);
         while held < 5 {
             sleep(Duration::from_secs(1)).await;
@@ -228,20 +234,20 @@ impl Play {
             if let Some(missing) = self.checker.missing(&self.world) {
                 held = 0;
                 if waited > patience {
-                    return Err(anyhow!("after {patience} s without trouble: {missing}"));
+                    return Err(anyhow!("after {patience} s without faults: {missing}"));
                 }
             }
         }
-        self.world.trace.line(format_args!("all is as it was asked for"));
+        self.world.trace.line(format_args!("the cluster has converged"));
         sleep(PAUSE).await;
         let before = self.world.network.writes();
         sleep(REST).await;
         let written = self.world.network.writes() - before;
         if written > 0 {
-            return Err(anyhow!("{written} writes where there was nothing left to do"));
+            return Err(anyhow!("{written} writes after the cluster had converged"));
         }
         if let Some(missing) = self.checker.missing(&self.world) {
-            return Err(anyhow!("what was settled did not stay so: {missing}"));
+            return Err(anyhow!("the cluster did not stay converged: {missing}"));
         }
         self.checker.settled();
         Ok(())

@@ -1,8 +1,8 @@
-//! The way from every component to the API server, in process, and all that goes wrong on it.
+//! The in-process transport from every component to the API server, with fault injection.
 //!
-//! Requests go through the API server's whole chain, under the component's own identity. What may happen to one:
-//! it never arrives; it is refused; it is done and nobody hears of it; it takes long. Watches lag, break and are
-//! too old. All of it is drawn from the seed.
+//! Requests pass through the API server's whole pipeline, under the component's own identity. A request can
+//! be lost, rejected or delayed, or take effect while its response is lost. Watches can lag, break or expire.
+//! The seed determines all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -25,24 +25,24 @@ use super::random::Random;
 use super::state::Change;
 use super::trace::Trace;
 
-/// How often, in a thousand requests (or frames of a watch), something goes wrong.
+/// Fault rates, per thousand requests or watch frames.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weather {
-    /// Takes up to three seconds, before or after it is done.
+    /// The request is delayed by up to three seconds, before or after it is handled.
     pub slow: u32,
-    /// Never arrives.
+    /// The request never arrives.
     pub lost: u32,
-    /// Is done, and the answer is lost.
+    /// The request takes effect, but the response is lost.
     pub unanswered: u32,
-    /// Is refused with a server's error.
+    /// The request fails with a server error.
     pub refused: u32,
-    /// 429, to come back in a second.
+    /// The request gets 429, with a retry delay of one second.
     pub throttled: u32,
-    /// An update is told that the object has changed.
+    /// An update gets a conflict.
     pub conflict: u32,
-    /// A frame of a watch comes up to five seconds late, and all after it.
+    /// A watch frame, and so all later ones, is delayed by up to five seconds.
     pub lag: u32,
-    /// The same by up to seven minutes: longer than anybody waits for what it expects.
+    /// The same by up to seven minutes, which is longer than any controller's expectations last.
     pub stall: u32,
     /// A watch breaks before a frame.
     pub cut: u32,
@@ -50,32 +50,32 @@ pub struct Weather {
     pub gone: u32,
 }
 
-/// What the name of whoever asks for an eviction begins with, among those who ask for deletions.
+/// The prefix of a deleter's name if it requested an eviction.
 pub const EVICTION: &str = "eviction by ";
 
-/// What all lines share.
+/// The state that all transports share.
 pub struct Network {
     server: Arc<ApiServer>,
     random: Random,
     trace: Arc<Trace>,
     weather: Mutex<Weather>,
-    /// Cancelled to break every watch that is open.
+    /// Cancelled to break every open watch.
     cut: Mutex<CancellationToken>,
     acts: Mutex<Acts>,
-    /// Writes that components have asked for, leases and events aside. Nodes write now and then in any case.
+    /// The number of writes by components, except Leases, Events, and the periodic writes of nodes.
     writes: AtomicU64,
 }
 
-/// Who did what, as far as what is stored does not tell.
+/// Facts about requests that the stored objects do not show.
 #[derive(Default)]
 pub struct Acts {
-    /// Who has asked for the deletion of what is at this path, one object or all of a collection.
+    /// The clients that requested a deletion, by the path of the object or collection.
     deletions: BTreeMap<String, Vec<Arc<str>>>,
-    /// Objects that were made, by uid, and pods that were bound, by path, without who did it having heard of it.
+    /// Creates (by UID) and bindings (by path) whose response never reached the client.
     unheard: BTreeSet<String>,
-    /// When the last watch that stalls goes on.
+    /// When the last stalled watch resumes.
     stalled: Option<Instant>,
-    /// How often in a row pods were forbidden, by their maker and their path.
+    /// Consecutive forbidden pod creates, by client and path.
     forbidden: BTreeMap<(Arc<str>, String), u32>,
 }
 
@@ -84,7 +84,7 @@ impl Acts {
         self.deletions.entry(path.to_owned()).or_default().push(who.into());
     }
 
-    /// It was not granted.
+    /// Removes the record of a deletion that was rejected.
     fn keeps(&mut self, path: &str, who: &str) {
         if let Some(asked) = self.deletions.get_mut(path)
             && let Some(last) = asked.iter().rposition(|other| **other == *who)
@@ -98,34 +98,34 @@ impl Acts {
         *row = if code == 403 { *row + 1 } else { 0 };
     }
 
-    /// The longest row of forbidden pods that has not ended. All are counted anew from here.
+    /// The longest current run of forbidden pod creates. Resets all counts.
     pub fn take_forbidden(&mut self) -> u32 {
         std::mem::take(&mut self.forbidden).into_values().max().unwrap_or_default()
     }
 
-    /// Who has asked for the deletion of an object, by itself or with all others.
+    /// The clients that requested the deletion of an object or of its collection.
     pub fn deleters(&self, change: &Change) -> impl Iterator<Item = &str> {
         let one = self.deletions.get(&format!("{}/{}", change.collection, change.key.name));
         let all = self.deletions.get(&change.collection);
         one.into_iter().chain(all).flatten().map(|who| &**who)
     }
 
-    /// The object is gone; another may come under its name.
+    /// Forgets a deleted object, whose name may be reused.
     pub fn forget(&mut self, change: &Change) {
         self.deletions.remove(&format!("{}/{}", change.collection, change.key.name));
     }
 
-    /// Whether a watch stalls, or did when a request that arrives now was sent.
+    /// Whether a watch is stalled, or was when a request that arrives now was sent.
     pub fn is_somebody_far_behind(&self) -> bool {
         self.stalled.is_some_and(|until| until.elapsed() <= Duration::from_secs(3))
     }
 
-    /// Whether the scheduler was never told that it has bound this pod.
+    /// Whether the response to this pod's binding was lost.
     pub fn is_bound_unheard(&self, pod: &Key) -> bool {
         self.unheard.contains(&format!("/api/v1/namespaces/{}/pods/{}/binding", pod.namespace, pod.name))
     }
 
-    /// Whether the maker of the object with this uid was never told that it was made.
+    /// Whether the response to the create of the object with this UID was lost.
     pub fn is_unheard(&self, uid: &str) -> bool {
         self.unheard.contains(uid)
     }
@@ -148,7 +148,7 @@ impl Network {
         *lock(&self.weather) = weather;
     }
 
-    /// Ends the bad weather, and waits for the watches that stall.
+    /// Stops injecting faults, and waits for stalled watches to resume.
     pub async fn clear_up(&self) {
         self.set_weather(Weather::default());
         let until = self.acts().stalled.unwrap_or_else(Instant::now);
@@ -174,17 +174,17 @@ impl Network {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// A client of one component. It works as long as the process `life` does, and has no trouble if it is
-    /// `steady`.
+    /// A client for one component. It works as long as the process `life` runs. A `steady` client gets no
+    /// faults.
     pub fn client(self: &Arc<Self>, who: &str, user: UserInfo, life: &Arc<Life>, steady: bool) -> Client {
         let line = Line { network: self.clone(), who: who.into(), user, life: life.clone(), steady };
         Client::new(Arc::new(Line::clone(&line)), who)
     }
 
-    /// What happens to a request, drawn before it is sent.
+    /// Draws the faults of a request before it is sent.
     fn fate(&self, steady: bool, watches: bool, updates: bool) -> Fate {
         let weather = *lock(&self.weather);
-        // Never without any time, or what repeats itself without end would stop the clock.
+        // Every request takes some time, or an endless retry loop would stop the virtual clock.
         let mut fate =
             Fate { before: Duration::from_millis(1), after: Duration::ZERO, outcome: Outcome::Done };
         if steady {
@@ -235,11 +235,11 @@ enum Outcome {
     Gone,
 }
 
-/// A process, which may end between any two of its requests.
+/// One run of a process, which may be killed between any two of its requests.
 pub struct Life {
-    /// Cancelled when it ends; nothing that it still tries gets through.
+    /// Cancelled when the process ends. Its remaining requests fail.
     pub ended: CancellationToken,
-    /// Writes until it is killed; below zero: none is counted.
+    /// Steps until it is killed; negative if no kill is scheduled.
     left: AtomicI64,
 }
 
@@ -248,17 +248,17 @@ impl Life {
         Arc::new(Life { ended: CancellationToken::new(), left: AtomicI64::new(-1) })
     }
 
-    /// Kills it at its `nth` end or beginning of a write from now.
+    /// Kills the process at its `nth` step from now. The start and the end of each write are steps.
     pub fn kill_at(&self, nth: u32) {
         self.left.store(i64::from(nth), Ordering::Relaxed);
     }
 
-    /// It is no longer to be killed.
+    /// Cancels a scheduled kill.
     pub fn spare(&self) {
         self.left.store(-1, Ordering::Relaxed);
     }
 
-    /// Between two requests. True if this is where it ends.
+    /// Counts a step, and returns whether the process has ended.
     fn step(&self) -> bool {
         let left = self.left.load(Ordering::Relaxed);
         if left > 0 {
@@ -271,7 +271,7 @@ impl Life {
     }
 }
 
-/// One component's way.
+/// One component's transport.
 #[derive(Clone)]
 struct Line {
     network: Arc<Network>,
@@ -333,7 +333,7 @@ impl Line {
         if let Some(status) = refusal {
             network
                 .trace
-                .line(format_args!("{who} {method} {path} is told {}: {:?}", status.code, fate.outcome));
+                .line(format_args!("{who} {method} {path} gets {}: {:?}", status.code, fate.outcome));
             return Ok(answer(&status));
         }
         let evicted = || path.strip_suffix("/eviction").map(|pod| (pod, format!("{EVICTION}{who}")));
@@ -351,7 +351,7 @@ impl Line {
             network.acts().keeps(object, &who);
         }
         if writes {
-            let lost = if fate.outcome == Outcome::Unanswered { ", unheard" } else { "" };
+            let lost = if fate.outcome == Outcome::Unanswered { ", response lost" } else { "" };
             network.trace.line(format_args!("{who} {method} {path} -> {code}{lost}"));
         }
         if watches && response.status().is_success() {
@@ -379,7 +379,7 @@ impl Line {
         Err(broken("no answer came in time"))
     }
 
-    /// The frames of a watch, as this component gets them.
+    /// Injects delays and breaks into a watch body.
     fn lagging(self, body: Body) -> Body {
         let cut = lock(&self.network.cut).clone();
         let frames = futures::stream::unfold(Some((self, body, cut)), |open| async move {

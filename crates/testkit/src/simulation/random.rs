@@ -1,4 +1,4 @@
-//! Everything that chance decides, from one seed.
+//! The simulation's seeded source of randomness.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ impl Random {
         Random(Arc::new(Mutex::new(seed)))
     }
 
-    /// Another source, so that what one part draws does not change what another gets.
+    /// An independent source, so that one part's draws do not change another's.
     pub fn fork(&self) -> Random {
         Random::new(self.next())
     }
@@ -29,24 +29,24 @@ impl Random {
         x ^ (x >> 31)
     }
 
-    /// A number of the range, each as likely.
+    /// A uniformly distributed number in the range.
     pub fn of(&self, range: RangeInclusive<u32>) -> u32 {
         let span = u64::from(range.end() - range.start()) + 1;
         range.start() + u32::try_from(self.next() % span).unwrap_or_default()
     }
 
-    /// True so many times in a thousand.
+    /// True with a probability of `in_thousand` / 1000.
     pub fn chance(&self, in_thousand: u32) -> bool {
         self.of(1..=1000) <= in_thousand
     }
 
-    /// One of them; `None` of nothing.
+    /// A random element; `None` for an empty slice.
     pub fn pick<'a, T>(&self, from: &'a [T]) -> Option<&'a T> {
         let last = u32::try_from(from.len()).ok()?.checked_sub(1)?;
         from.get(self.of(0..=last) as usize)
     }
 
-    /// Up to so many milliseconds.
+    /// A duration of up to `most` milliseconds.
     pub fn millis(&self, most: u32) -> Duration {
         Duration::from_millis(u64::from(self.of(1..=most.max(1))))
     }

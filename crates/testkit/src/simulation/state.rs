@@ -1,4 +1,4 @@
-//! The cluster as the store has it, decoded, one revision after the other.
+//! A decoded copy of the stored cluster state, updated one revision at a time.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use etcd::{Event, EventKind};
 type Erased = Arc<dyn Any + Send + Sync>;
 type Decode = fn(TypeId, &[u8], i64) -> Option<(Erased, ObjectMeta)>;
 
-/// A kind that is followed: its plural, and how its objects are read.
+/// A tracked kind: its plural, and how its objects are decoded.
 struct Followed {
     plural: &'static str,
     /// `/apis/apps/v1`
@@ -48,7 +48,7 @@ fn followed<K: Kind + serde::de::DeserializeOwned>() -> Option<Followed> {
     Some(Followed { plural: K::URL_PATH_SEGMENT, root, prefix, object: storage.object, decode })
 }
 
-/// An object of any kind that is followed.
+/// An object of any tracked kind.
 #[derive(Clone)]
 pub struct Object {
     object: Erased,
@@ -66,7 +66,7 @@ pub struct Change {
     /// The plural of its kind.
     pub plural: &'static str,
     pub key: Key,
-    /// Where the API has all of its kind and namespace.
+    /// The API path of its collection.
     pub collection: String,
     pub old: Option<Object>,
     pub new: Option<Object>,
@@ -80,14 +80,14 @@ impl Change {
     }
 }
 
-/// Everything that is followed.
+/// All tracked objects.
 pub struct State {
     kinds: Vec<Followed>,
     objects: BTreeMap<&'static str, BTreeMap<Key, Object>>,
 }
 
 impl Default for State {
-    /// Nothing yet.
+    /// An empty state.
     fn default() -> State {
         let kinds = [
             followed::<Pod>(),
@@ -110,7 +110,7 @@ impl Default for State {
 }
 
 impl State {
-    /// Takes in one event of the store; `None` if nothing that is followed has changed.
+    /// Applies one store event; `None` if no tracked object changed.
     pub fn apply(&mut self, event: &Event) -> Option<Change> {
         let path = std::str::from_utf8(&event.kv.key).ok()?;
         let kind = self.kinds.iter().find(|kind| path.starts_with(&kind.prefix))?;
@@ -140,14 +140,14 @@ impl State {
         self.objects.get(K::URL_PATH_SEGMENT)?.get(key)?.of()
     }
 
-    /// Of every kind: its plural, the key and the metadata.
+    /// The plural, key and metadata of every object.
     pub fn everything(&self) -> impl Iterator<Item = (&'static str, &Key, &ObjectMeta)> {
         self.objects
             .iter()
             .flat_map(|(plural, all)| all.iter().map(|(key, object)| (*plural, key, &object.meta)))
     }
 
-    /// Whether an object with this uid is there.
+    /// Whether an object with this UID exists.
     pub fn has(&self, uid: &str) -> bool {
         self.everything().any(|(_, _, meta)| meta.uid.as_deref() == Some(uid))
     }
@@ -175,7 +175,7 @@ pub fn has_ended(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Counts as a replica: neither ended nor being deleted.
+/// Whether a pod counts as a replica: it has not terminated and is not being deleted.
 pub fn is_active(pod: &Pod) -> bool {
     !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()
 }

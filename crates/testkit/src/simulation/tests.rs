@@ -2,9 +2,9 @@ use std::time::{Duration, Instant};
 
 use super::run;
 
-/// Each of the tests below begins seeds for so long. Two of them run at a time, so that CI spends up to two minutes.
+/// Each test below starts new seeds for this long. Two run at a time, so CI spends up to two minutes.
 const TIME: Duration = Duration::from_secs(50);
-/// No test gets so far.
+/// Seeds reserved for each test, more than it can run.
 const EACH: u64 = 1000;
 
 fn hold(part: u64) {
@@ -20,7 +20,7 @@ fn holds(seed: u64) {
     }
 }
 
-/// See `docs/dev/testing.md`. They guard their mends only as long as seeds play as they did.
+/// See `docs/dev/testing.md`. These seeds guard their fixes only as long as seeds replay unchanged.
 #[test]
 fn seeds_that_have_broken_a_rule() {
     [61181, 61257].into_iter().for_each(holds);
@@ -54,7 +54,7 @@ fn a_seed_does_the_same_again() {
         let differs = first.trace.iter().zip(&again.trace).find(|(a, b)| a != b);
         assert_eq!(differs, None, "seed {seed}");
         assert_eq!((first.lines, first.hash), (again.lines, again.hash));
-        assert!(first.lines > 300, "nothing much has happened");
+        assert!(first.lines > 300, "the trace is too short");
         assert_ne!(first.hash, run(5, false).unwrap().hash);
     }
 }

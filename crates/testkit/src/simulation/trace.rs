@@ -1,4 +1,4 @@
-//! What happened in a run, line by line: the newest lines for reading, all of them as one number for comparing.
+//! The trace of a run: the newest lines for reading, and a hash of all lines for comparing runs.
 
 use std::collections::VecDeque;
 use std::fmt::{Arguments, Write as _};
@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-/// So many lines are kept unless all are wanted.
+/// The number of lines kept, unless the whole trace is requested.
 const KEPT: usize = 4000;
 
 pub struct Trace {
@@ -22,10 +22,10 @@ struct Inner {
 }
 
 impl Trace {
-    /// `whole`: keeps every line.
+    /// Starts a trace. With `whole`, it keeps every line.
     pub fn start(whole: bool) -> Trace {
         let most = if whole { usize::MAX } else { KEPT };
-        // FNV-1a's first value.
+        // The FNV-1a offset basis.
         let inner = Inner { lines: VecDeque::new(), most, hash: 0xcbf2_9ce4_8422_2325, count: 0 };
         Trace { started: Instant::now(), inner: Mutex::new(inner) }
     }
@@ -47,7 +47,7 @@ impl Trace {
         inner.lines.push_back(line);
     }
 
-    /// Two runs with the same number did the same.
+    /// Two runs with the same hash behaved the same.
     pub fn hash(&self) -> u64 {
         self.inner().hash
     }

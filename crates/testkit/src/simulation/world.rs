@@ -1,4 +1,4 @@
-//! One control plane in one thread: the store on a simulated disk, the API server, and the processes around it.
+//! The simulated control plane: the store on a simulated disk, the API server, and the processes around it.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use super::random::Random;
 use super::trace::Trace;
 use crate::hollow::node::Hollow;
 
-/// As in `corten up`: what the controllers that would take its finalizers off are not there for.
+/// Admission plugins that are disabled, because no controller here would remove their finalizers.
 const WITHOUT: [&str; 1] = ["StorageObjectInUseProtection"];
 
 pub struct World {
@@ -32,11 +32,11 @@ pub struct World {
     pub clock: Arc<Wall>,
     pub random: Random,
     pub trace: Arc<Trace>,
-    /// Takes part in leader election, since there are two of each.
+    /// Whether there are two controller managers and two schedulers, with leader election.
     pub elects: bool,
 }
 
-/// A process that is started again whenever it ends.
+/// A process that is restarted whenever it ends.
 pub struct Process {
     pub name: String,
     role: Role,
@@ -49,7 +49,7 @@ pub struct Process {
 pub enum Role {
     Manager,
     Scheduler,
-    /// With its number.
+    /// A hollow node, with its number.
     Node(u8),
 }
 
@@ -63,11 +63,11 @@ fn open(disk: SimDisk) -> Result<Store> {
 fn server(store: &Store, clock: &Arc<Wall>, random: &Random) -> Result<Arc<ApiServer>> {
     let mut config = Config::new(authentication::Config::default());
     config.admission = Chain::new(&[], &WITHOUT, Configuration::default());
-    config.service_cidrs = vec!["10.96.0.0/16".parse().map_err(|_| anyhow!("reading the service range"))?];
+    config.service_cidrs = vec!["10.96.0.0/16".parse().map_err(|_| anyhow!("parsing the Service CIDR"))?];
     Ok(ApiServer::build(config, store.clone(), clock.clone(), Arc::new(random.fork())))
 }
 
-/// A disk with what every cluster has from the start, made once for all runs. Not to be called within a runtime.
+/// A disk with the bootstrap objects, created once for all runs. Must not be called within a runtime.
 pub fn disk() -> Result<SimDisk> {
     static MADE: OnceLock<Option<SimDisk>> = OnceLock::new();
     let made = MADE.get_or_init(|| {
@@ -81,7 +81,7 @@ pub fn disk() -> Result<SimDisk> {
         });
         laid.is_ok().then_some(disk)
     });
-    made.clone().context("laying the first objects")
+    made.clone().context("creating the bootstrap objects")
 }
 
 impl World {
@@ -99,13 +99,13 @@ impl World {
         Ok(Arc::new(World { network, store, clock, random, trace, elects }))
     }
 
-    /// Somebody with all rights and no trouble.
+    /// An administrator's client that gets no faults.
     pub fn user(self: &Arc<Self>) -> Client {
         let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
         self.network.client("user", admin, &Life::begin(), true)
     }
 
-    /// Starts a process and keeps it, until the runtime ends.
+    /// Starts a process, and restarts it until the runtime ends.
     pub fn keep(self: &Arc<Self>, name: &str, role: Role) -> Arc<Process> {
         let process = Arc::new(Process {
             name: name.to_owned(),
@@ -168,7 +168,7 @@ impl World {
         self.network.client(who, UserInfo::new(user, &["system:authenticated"]), life, false)
     }
 
-    /// Does the work when it is this process' turn.
+    /// Runs `work` once this process is the leader.
     async fn lead<F: Future<Output = ()>>(
         &self,
         lease: &str,
@@ -227,18 +227,18 @@ impl Process {
         matches!(self.role, Role::Node(_))
     }
 
-    /// Kills it at its `nth` step from now; it comes back by itself.
+    /// Kills the process at its `nth` step from now. It restarts by itself.
     pub fn kill_at(&self, nth: u32) {
         self.life().kill_at(nth);
     }
 
-    /// Ends it at once, until [`Process::restore`].
+    /// Stops the process at once, until [`Process::restore`].
     pub fn take_down(&self) {
         self.down.send_replace(true);
         self.life().ended.cancel();
     }
 
-    /// Lets it start again, and live.
+    /// Lets the process restart, and cancels a scheduled kill.
     pub fn restore(&self) {
         self.life().spare();
         self.down.send_replace(false);

@@ -1,12 +1,13 @@
-//! A guestbook: the web tier of the sample application. It keeps its entries in redis, which it finds by its
-//! Service's name, and says which pod has answered. Only the standard library, one thread a connection.
+//! A guestbook: the web tier of the sample application. It stores its entries in Redis, which it finds by its
+//! Service's name, and shows which pod served the request. It uses only the standard library, with one thread
+//! per connection.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Entries shown and kept.
+/// The number of entries that are stored and shown.
 const KEPT: usize = 50;
 const LONGEST_ENTRY: usize = 500;
 
@@ -114,7 +115,7 @@ fn form_value(body: &str, name: &str) -> String {
     String::from_utf8_lossy(&out).chars().take(LONGEST_ENTRY).collect()
 }
 
-/// A connection that speaks as much of redis' protocol as is needed here.
+/// A connection with a minimal implementation of the Redis protocol.
 struct Redis {
     address: String,
     stream: BufReader<TcpStream>,
@@ -128,7 +129,7 @@ impl Redis {
         Ok(Redis { address: address.to_owned(), stream: BufReader::new(stream) })
     }
 
-    /// Sends a command and gives the strings of its answer.
+    /// Sends a command and returns the strings of its reply.
     fn call(&mut self, words: &[&str]) -> std::io::Result<Vec<String>> {
         let mut request = format!("*{}\r\n", words.len());
         for word in words {

@@ -1,11 +1,11 @@
-//! An authority and a certificate of it, made anew at every start. The keys never leave the process.
+//! A CA and a serving certificate, generated at every start. The keys never leave the process.
 
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 
-/// What a server for `name` shows, and the authority in PEM.
+/// The TLS configuration of a server for `name`, and the CA in PEM.
 pub fn make(name: &str) -> Result<(ServerConfig, String)> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

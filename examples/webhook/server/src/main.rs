@@ -1,8 +1,8 @@
-//! A webhook of admission, small and whole: HTTPS with a certificate that it makes for itself when it starts, and of
-//! which it tells the API server by writing the authority into its own configurations.
+//! A small but complete admission webhook. It generates its serving certificate at startup, and writes the CA
+//! into its own webhook configurations, so that the API server trusts it.
 //!
-//! `rules` is what it decides, without I/O; `certificate` is what it shows; everything else is here. `/mutate` and
-//! `/validate` take an `AdmissionReview` of `admission.k8s.io/v1`, `/healthz` says that it runs.
+//! `rules` has the decisions, without I/O, and `certificate` generates the certificate. `/mutate` and
+//! `/validate` take an `AdmissionReview` of `admission.k8s.io/v1`, and `/healthz` is the health check.
 
 mod certificate;
 mod rules;
@@ -36,11 +36,11 @@ async fn main() -> Result<()> {
     let from = |name: &str, usual: &str| std::env::var(name).unwrap_or_else(|_| usual.to_owned());
     let service = from("SERVICE", "policy.webhook-example.svc");
     let configuration = from("CONFIGURATION", "webhook-example");
-    let port: u16 = from("PORT", "8443").parse().context("PORT is no port")?;
+    let port: u16 = from("PORT", "8443").parse().context("PORT is not a valid port")?;
 
-    let (tls, authority) = certificate::make(&service).context("making a certificate")?;
+    let (tls, authority) = certificate::make(&service).context("generating a certificate")?;
     let listener = TcpListener::bind(("0.0.0.0", port)).await.context("listening")?;
-    println!("answering for {service} on port {port}");
+    println!("serving {service} on port {port}");
     let host = from("KUBERNETES_SERVICE_HOST", "");
     if !host.is_empty() {
         let access = Access::in_cluster(Path::new(ACCOUNT), &host, &from("KUBERNETES_SERVICE_PORT", "443"));
@@ -90,15 +90,15 @@ fn text(code: u16, text: &'static str) -> Result<Response<Full<Bytes>>> {
     Ok(Response::builder().status(code).body(text.into())?)
 }
 
-/// Writes the authority into both configurations, until both have it.
+/// Writes the CA into both configurations, retrying until it succeeds.
 async fn introduce(access: Access, name: String, authority: String) {
     let bundle = STANDARD.encode(authority);
     for plural in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
         while let Err(error) = write(&access, plural, &name, &bundle).await {
-            eprintln!("writing the authority into {plural}/{name}: {error:#}");
+            eprintln!("writing the CA into {plural}/{name}: {error:#}");
             tokio::time::sleep(RETRY).await;
         }
-        println!("{plural}/{name} knows the authority");
+        println!("wrote the CA into {plural}/{name}");
     }
 }
 

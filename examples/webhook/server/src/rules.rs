@@ -1,11 +1,11 @@
-//! What is decided: pods say which team they belong to, and run no image without a version. Pure.
+//! The admission rules: pods get a team label, and may not run an image without a version. Pure.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use tree::{Value, json};
 
 const TEAM: &str = "example.com/team";
 
-/// The answer to a review, by one of the rules.
+/// The response to a review, decided by one of the rules.
 pub fn review(review: &Value, decide: fn(&Value) -> Value) -> Value {
     let request = &review["request"];
     let mut response = decide(request);
@@ -13,7 +13,7 @@ pub fn review(review: &Value, decide: fn(&Value) -> Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response})
 }
 
-/// A pod without a team belongs to its namespace's.
+/// A pod without a team label gets its namespace as the team.
 pub fn mutate(request: &Value) -> Value {
     let labels = &request["object"]["metadata"]["labels"];
     if !labels[TEAM].is_null() {
@@ -27,7 +27,7 @@ pub fn mutate(request: &Value) -> Value {
     json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
 }
 
-/// No container runs `image`, `image:latest`; what is fetched at every start is warned of.
+/// Rejects `image` and `image:latest`, and warns about images that are pulled at every start.
 pub fn validate(request: &Value) -> Value {
     let spec = &request["object"]["spec"];
     let containers = || {
@@ -45,12 +45,12 @@ pub fn validate(request: &Value) -> Value {
     }
     let warnings: Vec<String> = containers()
         .filter(|container| container["imagePullPolicy"] == "Always")
-        .map(|container| format!("container {:?} fetches its image at every start", name(container)))
+        .map(|container| format!("container {:?} pulls its image at every start", name(container)))
         .collect();
     json!({"allowed": true, "warnings": warnings})
 }
 
-/// Neither a digest nor a tag but `latest`.
+/// Whether an image has no digest, and no tag other than `latest`.
 fn is_floating(image: &str) -> bool {
     let last = image.rsplit('/').next().unwrap_or_default();
     if last.contains('@') {
@@ -83,7 +83,7 @@ mod tests {
         let refused = validate(&json!({"object": pod("web")}));
         assert_eq!(refused["status"]["message"], "container \"c\" needs an image with a version");
         let allowed = validate(&json!({"object": pod("web:1")}));
-        assert_eq!(allowed["warnings"], json!(["container \"c\" fetches its image at every start"]));
+        assert_eq!(allowed["warnings"], json!(["container \"c\" pulls its image at every start"]));
         let patch = |labels: Value| {
             let answer = mutate(&json!({"namespace": "ns", "object": {"metadata": {"labels": labels}}}));
             answer["patch"].as_str().map(|patch| String::from_utf8(STANDARD.decode(patch).unwrap()).unwrap())

@@ -16,7 +16,7 @@ fn wanted() -> watcher::Config {
     watcher::Config::default().labels("made-by=kube-rs")
 }
 
-/// What the server has: name → resource version.
+/// The objects on the server: name → resource version.
 async fn listed(maps: &Api<ConfigMap>) -> BTreeMap<String, String> {
     let list = maps.list(&ListParams::default().labels("made-by=kube-rs")).await.unwrap();
     list.into_iter().map(|map| (map.metadata.name.unwrap(), map.metadata.resource_version.unwrap())).collect()
@@ -34,7 +34,7 @@ async fn agrees(store: &Store<ConfigMap>, maps: &Api<ConfigMap>) {
     .await;
 }
 
-/// An informer sees the start, changes, a server that goes and comes back, and what happens then.
+/// An informer sees the initial objects, later changes, and changes after a server restart.
 async fn informer(config: watcher::Config) {
     let (mut server, _, maps) = world().await;
     make(&maps, 25).await;
@@ -49,7 +49,7 @@ async fn informer(config: watcher::Config) {
     maps.patch("m-004", &PatchParams::default(), &change).await.unwrap();
     maps.delete("m-005", &DeleteParams::default()).await.unwrap();
     maps.create(&PostParams::default(), &config_map("n", "1")).await.unwrap();
-    // no longer selected is as good as deleted
+    // An object that leaves the selector counts as deleted.
     let unlabelled = Patch::Merge(json!({"metadata": {"labels": null}}));
     maps.patch("m-006", &PatchParams::default(), &unlabelled).await.unwrap();
     agrees(&reader, &maps).await;
@@ -100,7 +100,7 @@ async fn of_metadata() {
     }
 }
 
-/// Whoever comes back after too long hears 410 and starts again.
+/// A watch that resumes too late gets 410 and starts again.
 #[tokio::test]
 async fn too_late() {
     let (_server, _, maps) = world().await;
@@ -119,7 +119,7 @@ async fn too_late() {
     assert!(status.message.starts_with("too old resource version: "), "{}", status.message);
     let list = maps.list(&ListParams::default().at(&old).matching(kube::api::VersionMatch::Exact)).await;
     assert_eq!(crate::refusal(list).code, 410);
-    // an informer that has heard it lists anew
+    // After a 410, an informer lists again.
     let first = pin!(watcher(maps.clone(), wanted())).next().await;
     assert!(matches!(first, Some(Ok(Event::Init))), "{first:?}");
 }
@@ -129,7 +129,7 @@ async fn make_and_delete(maps: &Api<ConfigMap>) {
     maps.delete("b", &DeleteParams::default()).await.unwrap();
 }
 
-/// Bookmarks move a quiet watch on.
+/// Bookmarks advance an idle watch.
 #[tokio::test]
 async fn initial_events() {
     let (_server, _, maps) = world().await;

@@ -1,5 +1,5 @@
-//! Leader election as controllers written with kube-rs do it: a Lease that is taken and renewed by whoever wins the
-//! race to write it.
+//! Leader election as kube-rs controllers do it: the candidate that wins the race to write a Lease holds and
+//! renews it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use kube::api::{Api, ObjectMeta, PostParams};
 
 use crate::{until, world};
 
-/// Whether the candidate holds the lease after it has tried to.
+/// Tries to acquire or renew the Lease, and returns whether the candidate holds it.
 async fn campaign(leases: &Api<Lease>, name: &str, seconds: i32) -> bool {
     let now = Timestamp::now();
     let spec = LeaseSpec {
@@ -41,7 +41,7 @@ async fn campaign(leases: &Api<Lease>, name: &str, seconds: i32) -> bool {
     };
     match written {
         Ok(_) => true,
-        // somebody was faster
+        // Another candidate wrote first.
         Err(kube::Error::Api(status)) if status.code == 409 => false,
         Err(other) => panic!("{name}: {other}"),
     }
@@ -66,7 +66,7 @@ async fn one_leader_at_a_time() {
         holders.dedup();
         let changes = i32::try_from(holders.len()).unwrap() - 1;
         assert_eq!(holder.lease_transitions.unwrap_or(0), changes);
-        // the holder renews, then gives up
+        // The holder renews, and then releases the Lease.
         assert!(campaign(&leases, &winners[0], 3600).await);
         let mut lease = leases.get("leader").await.unwrap();
         lease.spec.as_mut().unwrap().lease_duration_seconds = Some(1);

@@ -1,4 +1,4 @@
-//! What programs written with kube-rs do, against our API server.
+//! Tests of typical kube-rs programs against the API server.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -18,7 +18,7 @@ mod streams;
 mod subresources;
 mod writes;
 
-/// Asks again and again until there is an answer.
+/// Polls until `ask` returns a value.
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let asking = async {
         loop {
@@ -31,7 +31,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut
     tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what}: not so in all that time"))
 }
 
-/// What the server has against it.
+/// The API error of a request that must fail.
 #[track_caller]
 fn refusal<T: Debug>(answer: kube::Result<T>) -> Status {
     match answer {
@@ -52,7 +52,7 @@ fn config_map(name: &str, value: &str) -> ConfigMap {
     }
 }
 
-/// A server, a client that may do all, and the config maps of the namespace `default`.
+/// A server, an administrator's client, and the ConfigMaps of the namespace `default`.
 async fn world() -> (Server, kube::Client, Api<ConfigMap>) {
     let server = Server::start().await.unwrap();
     let client = server.client().await.unwrap();

@@ -1,4 +1,4 @@
-//! Finalizers, and a controller with what it owns.
+//! Tests of finalizers, and of a controller with owned objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ async fn finalizers() {
         assert_eq!(seen, expect);
     };
     let uid = maps.create(&PostParams::default(), &config_map("a", "1")).await.unwrap().uid().unwrap();
-    // the first call only writes the finalizer down
+    // The first call only adds the finalizer.
     step("nothing").await;
     assert_eq!(maps.get("a").await.unwrap().finalizers(), ["example.com/clean"]);
     step("apply").await;
@@ -82,7 +82,7 @@ async fn a_controller_keeps_what_it_owns() {
     };
     until("five secrets", async || (values().await == ["first"; 5]).then_some(())).await;
 
-    // whatever is done to them is undone, also after the server was away
+    // The controller reverts any change to them, also after a server restart.
     secrets.delete("m-001", &DeleteParams::default()).await.unwrap();
     until("five secrets again", async || (values().await == ["first"; 5]).then_some(())).await;
     server.stop().unwrap();

@@ -9,7 +9,7 @@ async fn objects_lists_and_metadata() {
     let (server, client, maps) = world().await;
     make(&maps, 25).await;
 
-    // one
+    // Get one object.
     let whole = maps.get("m-003").await.unwrap();
     assert_eq!(whole.data.as_ref().unwrap()["value"], "first");
     let meta = maps.get_metadata("m-003").await.unwrap();
@@ -24,7 +24,7 @@ async fn objects_lists_and_metadata() {
     assert_eq!(maps.get_with("m-003", &GetParams::at(&version)).await.unwrap(), whole);
     assert_eq!(maps.get_with("m-003", &GetParams::any()).await.unwrap(), whole);
 
-    // many
+    // List objects.
     let all = ListParams::default().labels("made-by=kube-rs");
     let names = |list: &kube::core::ObjectList<ConfigMap>| -> Vec<String> {
         list.iter().map(|map| map.metadata.name.clone().unwrap()).collect()
@@ -51,12 +51,12 @@ async fn objects_lists_and_metadata() {
     assert_eq!(brief.items.len(), 25);
     assert_eq!(brief.items[3].metadata, whole.metadata);
 
-    // gone
+    // Delete the collection.
     let gone = maps.delete_collection(&DeleteParams::default(), &all).await.unwrap();
     assert_eq!(gone.left().map(|list| list.items.len()), Some(25));
     assert_eq!(maps.list(&all).await.unwrap().items, []);
 
-    // somebody else
+    // A user without permissions.
     let nobody = server.client_of("nobody", &[]).await.unwrap();
     let secrets: Api<Secret> = Api::default_namespaced(nobody.clone());
     let forbidden = refusal(secrets.list(&ListParams::default()).await);
@@ -67,7 +67,7 @@ async fn objects_lists_and_metadata() {
     let theirs: Api<ConfigMap> = Api::default_namespaced(nobody);
     let forbidden = refusal(theirs.create(&PostParams::default(), &config_map("x", "y")).await);
     assert_eq!(forbidden.code, 403);
-    let stranger = server.client_with_token("not-a-token").await.unwrap();
-    let unknown = Api::<ConfigMap>::default_namespaced(stranger).get("x").await;
+    let unauthenticated = server.client_with_token("not-a-token").await.unwrap();
+    let unknown = Api::<ConfigMap>::default_namespaced(unauthenticated).get("x").await;
     assert_eq!(refusal(unknown).code, 401);
 }

@@ -1,4 +1,4 @@
-//! What goes on inside a container, on a real node: exec, attach, port-forward and logs, over WebSockets.
+//! Tests of exec, attach, port-forward and logs over WebSockets, on a real node.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -26,13 +26,13 @@ fn find(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// A cluster of one node in a directory of its own. Dropping it takes it away.
+/// A single-node cluster in its own directory. Dropping it removes the cluster.
 struct Node {
     dir: tempfile::TempDir,
 }
 
 impl Node {
-    /// `None` where this machine cannot run one; where it must (`CI` is set), that is a failure.
+    /// `None` if this machine cannot run a node. With `CI` set, that fails the test.
     fn start() -> Option<Node> {
         let mut missing: Vec<&str> = ["containerd", "runc", "nft", "busybox"].into();
         missing.retain(|program| find(program).is_none());
@@ -84,7 +84,7 @@ impl Drop for Node {
     }
 }
 
-/// Everything that a process has said, and how it ended: `Success` or the reason and the exit code.
+/// A process's output and its result: `Success`, or the reason and the exit code.
 async fn ended(mut process: AttachedProcess) -> (String, String, String) {
     let (mut out, mut err) = (String::new(), String::new());
     let (stdout, stderr) = (process.stdout(), process.stderr());
@@ -132,12 +132,12 @@ async fn exec_attach_forward_and_logs() {
     let running = await_condition(pods.clone(), "p", conditions::is_pod_running());
     tokio::time::timeout(kube_rs::PATIENCE, running).await.expect("the pod runs").unwrap();
 
-    // output, errors and the exit code
+    // Standard output, standard error and the exit code.
     let piped = || AttachParams::default().stdin(false).stdout(true).stderr(true).tty(false);
     let process = pods.exec("p", ["sh", "-c", "echo out; echo err >&2; exit 3"], &piped()).await.unwrap();
     assert_eq!(ended(process).await, ("out\n".into(), "err\n".into(), "NonZeroExitCode 3".into()));
 
-    // input to its end
+    // Standard input, up to EOF.
     let mut process = pods.exec("p", ["cat"], &piped().stdin(true)).await.unwrap();
     let mut stdin = process.stdin().unwrap();
     let text = "0123456789\n".repeat(20_000);
@@ -149,14 +149,14 @@ async fn exec_attach_forward_and_logs() {
     assert!(out == text, "{} of {} bytes", out.len(), text.len());
     assert_eq!((err.as_str(), how.as_str()), ("", "Success"));
 
-    // a terminal and its size
+    // A terminal and its size.
     let sized = ["sh", "-c", "while [ \"$(stty size 2>&1)\" != '33 77' ]; do sleep 0.1; done; echo sized"];
     let mut process = pods.exec("p", sized, &AttachParams::interactive_tty()).await.unwrap();
     let mut size = process.terminal_size().unwrap();
     size.try_send(TerminalSize { height: 33, width: 77 }).unwrap();
     assert_eq!(ended(process).await, ("sized\r\n".into(), String::new(), "Success".into()));
 
-    // the container's own input and output
+    // Attach to the container's own input and output.
     let mut attached = pods.attach("p", &piped().stdin(true)).await.unwrap();
     attached.stdin().unwrap().write_all(b"a line\n").await.unwrap();
     let mut stdout = attached.stdout().unwrap();
@@ -175,7 +175,7 @@ async fn exec_attach_forward_and_logs() {
     let last = LogParams { tail_lines: Some(1), ..Default::default() };
     assert_eq!(pods.logs("p", &last).await.unwrap(), "got a line\n");
 
-    // a port, twice over one connection's worth of streams each
+    // Forward a port twice, each time over its own connection.
     for _ in 0..2 {
         let mut forwarded = pods.portforward("p", &[8080]).await.unwrap();
         let mut stream = forwarded.take_stream(8080).unwrap();

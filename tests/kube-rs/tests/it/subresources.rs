@@ -77,7 +77,7 @@ async fn pods() {
         pods.patch_status(name, &PatchParams::default(), &Patch::Strategic(ready)).await.unwrap();
     }
 
-    // a budget that is spent refuses, one that is not counts
+    // An exhausted budget rejects an eviction, and another one counts it.
     let budgets: Api<PodDisruptionBudget> = Api::default_namespaced(client);
     let budget = typed(json!({"metadata": {"name": "web"},
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}}}));
@@ -113,7 +113,7 @@ async fn tokens() {
     let forbidden = refusal(pods.list(&ListParams::default()).await);
     assert!(forbidden.message.contains("system:serviceaccount:default:robot"), "{}", forbidden.message);
 
-    // a token of an account that is gone is none
+    // The token of a deleted service account is invalid.
     accounts.delete("robot", &Default::default()).await.unwrap();
     until("the token counts no more", async || {
         let answer = pods.list(&ListParams::default()).await;

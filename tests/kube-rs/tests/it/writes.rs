@@ -29,7 +29,7 @@ async fn create_replace_delete() {
     assert_eq!((invalid.code, invalid.reason.as_str()), (422, "Invalid"));
     assert_eq!(invalid.details.unwrap().causes[0].field, "metadata.name");
 
-    // get, or make, or change: kube-rs' own read-modify-write
+    // Get, create or update with the read-modify-write API of kube-rs.
     let entry = maps.entry("b").await.unwrap().or_insert(|| config_map("b", "1"));
     let mut entry = entry.and_modify(|map| {
         map.data.get_or_insert_default().insert("value".into(), "2".into());
@@ -68,11 +68,11 @@ async fn server_side_apply() {
     let ours = PatchParams::apply("ours");
     let first = deployments.patch("web", &ours, &Patch::Apply(deployment("a:1"))).await.unwrap();
     assert_eq!(owners(&first), ["ours Apply"]);
-    // the same again changes nothing
+    // Applying again changes nothing.
     let again = deployments.patch("web", &ours, &Patch::Apply(deployment("a:1"))).await.unwrap();
     assert_eq!(again, first);
 
-    // somebody else wants something else
+    // Another manager applies a conflicting value.
     let theirs = PatchParams::apply("theirs");
     let conflict = refusal(deployments.patch("web", &theirs, &Patch::Apply(deployment("a:2"))).await);
     assert_eq!((conflict.code, conflict.reason.as_str()), (409, "Conflict"));
@@ -86,7 +86,7 @@ async fn server_side_apply() {
         deployments.patch("web", &theirs.clone().force(), &Patch::Apply(deployment("a:2"))).await.unwrap();
     assert_eq!(owners(&forced), ["ours Apply", "theirs Apply"]);
 
-    // what its manager no longer wants goes, unless another wants it too
+    // A field that its manager omits is removed, unless another manager owns it too.
     let mut less = deployment("a:2");
     less["metadata"]["labels"] = json!({"tier": "front"});
     deployments.patch("web", &theirs, &Patch::Apply(&less)).await.unwrap();
@@ -95,7 +95,7 @@ async fn server_side_apply() {
     assert_eq!(without.metadata.labels, None);
     assert_eq!(without.spec.unwrap().replicas, Some(2));
 
-    // typed objects are applied just so, and a dry run leaves no trace
+    // Typed objects are applied in the same way, and a dry run stores nothing.
     let dry = theirs.clone().dry_run();
     let shown = deployments.patch("web", &dry, &Patch::Apply(deployment("a:2"))).await.unwrap();
     assert_eq!(shown.metadata.name.as_deref(), Some("web"));
@@ -119,7 +119,7 @@ async fn patches() {
     };
     let add = json!({"spec": {"template": {"spec": {"containers": [{"name": "side", "image": "b:1"}]}}}});
 
-    // a strategic patch merges containers by their names, a merge patch replaces them
+    // A strategic merge patch merges containers by name, and a merge patch replaces them.
     let patched = deployments.patch("web", &params, &Patch::Strategic(&add)).await.unwrap();
     assert_eq!(containers(&patched), ["side=b:1", "web=a:1"]);
     let patched = deployments.patch("web", &params, &Patch::Merge(&add)).await.unwrap();

@@ -1,4 +1,4 @@
-//! CronJobs: one Job for each time, and with `Forbid` only one at a time.
+//! The CronJob workload: one Job per scheduled time, and with `Forbid` only one at a time.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{HOME, Seen, Wish, Workload, create, delete, patch};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, uid};
 
-/// CronJobs by uid, with the times for which a Job was made.
+/// The CronJob UIDs and scheduled times for which a Job was created.
 #[derive(Default)]
 pub struct CronJobs(BTreeSet<(String, String)>);
 
@@ -57,7 +57,7 @@ impl Workload for CronJobs {
         });
         let running = others.filter(|other| uid(&other.metadata) != uid(&job.metadata)).count();
         if policy == Some("Forbid") && running > 0 {
-            return Err(format!("{} was made while another Job of {NAME} ran", change.key));
+            return Err(format!("{} was created while another Job of {NAME} ran", change.key));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! DaemonSets: one pod on every node, never two.
+//! The DaemonSet workload: one pod on every node, never two.
 
 use api::apps::v1::DaemonSet;
 use api::core::v1::{Node, Pod};
@@ -13,7 +13,7 @@ use crate::simulation::state::{Change, State, controller, is_active, node_of, ui
 pub struct DaemonSets;
 
 const NAME: &str = "agent";
-/// How many templates a set has had, and which of them a pod was made from.
+/// The keys of the template generation on a DaemonSet, and on its pods.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 const POD_GENERATION: &str = "pod-template-generation";
 
@@ -36,7 +36,7 @@ impl Workload for DaemonSets {
     }
 
     fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
-        // They need no room: a full node has to take them.
+        // The pods request no resources, so that a full node can take them.
         let mut template = template(NAME, random);
         template["spec"]["containers"][0]["resources"] = json!({});
         if state.get::<DaemonSet>(&Key::new(HOME, NAME)).is_none() {
@@ -59,8 +59,9 @@ impl Workload for DaemonSets {
         let there = seen.state.pods_of(&owner.uid).filter(|pod| is_active(pod) && target(pod) == node);
         let (unheard, heard): (Vec<&Pod>, Vec<&Pod>) =
             there.partition(|pod| seen.acts.is_unheard(uid(&pod.metadata)));
-        // One whose maker was not told of it is counted as not made and, when it is seen, as made: then the maker no longer
-        // waits for another of its pods, and makes that again (upstream's expectations).
+        // A create whose response was lost lowers the expectations twice: as failed, and again when it is
+        // observed. The controller then stops waiting for another pod, and creates that one again, as
+        // upstream does.
         let untold =
             seen.state.pods_of(&owner.uid).filter(|pod| seen.acts.is_unheard(uid(&pod.metadata))).count();
         if heard.len() > 1 + untold {
@@ -81,7 +82,8 @@ impl Workload for DaemonSets {
         state.all::<DaemonSet>().find_map(|set| {
             let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
             let newest = template.and_then(|meta| meta.annotations.as_ref()?.get("version"));
-            // Pods that another set of this name has left pass for new when they are of as many templates as this has had.
+            // Pods left by an earlier DaemonSet of this name count as current if they have the same template
+            // generation.
             let generation = set.metadata.annotations.as_ref().and_then(|all| all.get(GENERATION));
             let inherited = |pod: &Pod| {
                 let own = pod.metadata.labels.as_ref().and_then(|labels| labels.get(POD_GENERATION));
@@ -96,7 +98,7 @@ impl Workload for DaemonSets {
             let told = [status.desired_number_scheduled, status.number_ready];
             let told = told.map(|number| usize::try_from(number).unwrap_or_default());
             (have != nodes || told != [nodes.len(); 2])
-                .then(|| format!("DaemonSet {NAME} is on {have:?} of {nodes:?} and tells of {told:?}"))
+                .then(|| format!("DaemonSet {NAME} is on {have:?} of {nodes:?} and reports {told:?}"))
         })
     }
 }

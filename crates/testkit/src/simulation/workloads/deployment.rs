@@ -1,4 +1,4 @@
-//! Deployments: rolled, scaled and deleted, never above what surge allows, never below what must be available.
+//! The Deployment workload: rollouts, scaling and deletion, within `maxSurge` and `maxUnavailable`.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ use crate::simulation::state::{Change, State, controller, is_active, is_ready, u
 #[derive(Default)]
 pub struct Deployments(BTreeMap<String, Bounds>);
 
-/// What held since everything was settled.
+/// The loosest bounds since the cluster last converged.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
-    /// Replicas and surge, at most.
+    /// The maximum of replicas plus surge.
     ceiling: i32,
-    /// What had to be available, at least.
+    /// The minimum number of pods that had to be available.
     floor: i32,
-    /// Pods that ceased to be ready by no doing of the controllers.
+    /// Pods that became unready for reasons other than the controllers.
     lost: i32,
 }
 
@@ -49,7 +49,7 @@ fn bounds(d: &Deployment) -> Bounds {
     Bounds { ceiling: wanted(d) + surge, floor: wanted(d).saturating_sub(unavailable).max(0), lost: 0 }
 }
 
-/// The Deployment above a pod, by uid.
+/// The UID of the Deployment that owns a pod.
 fn above<'a>(state: &'a State, pod: &Pod) -> Option<&'a str> {
     let owner = controller(&pod.metadata).filter(|owner| owner.kind == "ReplicaSet")?;
     let key = Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), &owner.name);
@@ -105,7 +105,8 @@ impl Workload for Deployments {
             let all = self.0.entry(uid(&d.metadata).to_owned()).or_insert(new);
             all.ceiling = all.ceiling.max(new.ceiling);
             all.floor = all.floor.min(new.floor);
-            // Who scales down amid a rollout loses pods of each set in proportion, ready or not, as upstream has it.
+            // As upstream, scaling down during a rollout removes pods from each ReplicaSet proportionally,
+            // ready or not.
             if sets(seen.state, uid(&d.metadata)).filter(|set| size(set) > 0).count() > 1 {
                 all.lost += (old.map_or(0, wanted) - wanted(d)).max(0);
             }
@@ -115,12 +116,13 @@ impl Workload for Deployments {
             && let Some(owner) = controller(&set.metadata)
             && let Some(bounds) = self.0.get(&owner.uid)
         {
-            // One that its maker was never told of is not reckoned with until the informer tells, as upstream does it.
+            // As upstream, a ReplicaSet whose create response was lost is not counted until the informer
+            // shows it.
             let told = sets(seen.state, &owner.uid).filter(|set| !seen.acts.is_unheard(uid(&set.metadata)));
             let total: i32 = told.map(size).sum();
             if total > bounds.ceiling {
                 return Err(format!(
-                    "the ReplicaSets of Deployment {} ask for {total} pods where {} were ever allowed",
+                    "the ReplicaSets of Deployment {} ask for {total} pods but at most {} were allowed",
                     owner.name, bounds.ceiling
                 ));
             }
@@ -131,7 +133,7 @@ impl Workload for Deployments {
         }
         let Some(owner) = above(seen.state, old) else { return Ok(()) };
         let Some(bounds) = self.0.get_mut(owner) else { return Ok(()) };
-        // Who has not heard that a pod is ready deletes that first, as upstream does.
+        // As upstream, a controller that has not seen a pod become ready deletes that pod first.
         let is_chosen = seen.acts.deleters(change).any(|who| who.contains("replicaset-controller"));
         if !is_chosen || seen.acts.is_somebody_far_behind() {
             bounds.lost += 1;
@@ -143,7 +145,7 @@ impl Workload for Deployments {
         let ready = i32::try_from(ready).unwrap_or(i32::MAX);
         if ready < bounds.floor - bounds.lost {
             return Err(format!(
-                "deleting pod {} leaves {ready} ready where {} were always to be, {} of them lost",
+                "deleting pod {} leaves {ready} ready but at least {} were required, {} of them lost",
                 change.key, bounds.floor, bounds.lost
             ));
         }
@@ -158,7 +160,7 @@ impl Workload for Deployments {
                 [status.replicas, status.updated_replicas, status.ready_replicas, status.available_replicas]
                     .map(Option::unwrap_or_default);
             if status.observed_generation != d.metadata.generation || told != [want; 4] {
-                return Some(format!("Deployment {name} wants {want} and tells of {told:?}"));
+                return Some(format!("Deployment {name} wants {want} and reports {told:?}"));
             }
             let template = d.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
             let newest =

@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets: an eviction leaves as many pods as must be available.
+//! The PodDisruptionBudget workload: an eviction leaves as many pods as must be available.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,15 @@ use crate::simulation::state::{Change, State, is_ready, uid};
 
 #[derive(Default)]
 pub struct Budgets {
-    /// The least that had to be available since everything was settled, and how many pods were lost otherwise.
+    /// By UID: the minimum availability since the cluster last converged, and the pods lost for other
+    /// reasons.
     by_uid: BTreeMap<String, (usize, usize)>,
-    /// How many pods have ceased to be ready since then, with or without a budget.
+    /// The pods that became unready since then, with or without a budget.
     gone: usize,
 }
 
 const NAME: &str = "budget";
-/// The app whose pods it keeps.
+/// The app whose pods the budget protects.
 const APP: &str = "web";
 
 fn least(budget: &PodDisruptionBudget) -> usize {
@@ -89,7 +90,8 @@ impl Workload for Budgets {
             let new = least(budget);
             let kept = self.by_uid.entry(uid(&budget.metadata).to_owned()).or_insert((new, 0));
             kept.0 = kept.0.min(new);
-            // Behind a late watch its first count has pods that went before it was made, as upstream's.
+            // As upstream, with a lagging watch the first count includes pods that were gone before the
+            // budget was created.
             let counted = old.and_then(|old| old.status.as_ref()?.observed_generation);
             if counted.unwrap_or_default() == 0 {
                 let told = budget.status.as_ref().and_then(|status| status.current_healthy);
@@ -124,6 +126,6 @@ impl Workload for Budgets {
         let (status, have) = (budget.status.clone().unwrap_or_default(), ready(state));
         let told = usize::try_from(status.current_healthy.unwrap_or_default()).unwrap_or_default();
         (told != have || status.observed_generation != budget.metadata.generation)
-            .then(|| format!("the budget tells of {told} pods of {have}"))
+            .then(|| format!("the budget reports {told} pods of {have}"))
     }
 }

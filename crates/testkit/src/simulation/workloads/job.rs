@@ -1,4 +1,4 @@
-//! Jobs: as many completions as asked for, each counted once.
+//! The Job workload: as many completions as requested, each counted once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,13 @@ use crate::simulation::state::{Change, State, controller, is_active, phase, uid}
 
 #[derive(Default)]
 pub struct Jobs {
-    /// By the uid of the job: the pods that have ended well, by uid.
+    /// The UIDs of succeeded pods, by Job UID.
     done: BTreeMap<String, BTreeSet<String>>,
-    /// Those of them that were already to go: they may have been counted as failed, and replaced.
+    /// Those that were already terminating. They may have been counted as failed, and replaced.
     late: BTreeSet<String>,
 }
 
-/// A spec whose pods end after some seconds, now and then with a fault.
+/// A spec whose pods exit after a few seconds, sometimes with a failure.
 pub fn spec(app: &str, random: &Random) -> Value {
     let mut template = template(app, random);
     template["spec"]["restartPolicy"] = json!("Never");
@@ -31,7 +31,7 @@ pub fn spec(app: &str, random: &Random) -> Value {
         "template": template})
 }
 
-/// Whether it has ended, and how.
+/// Whether the Job has finished, and how.
 pub fn ended(job: &Job) -> Option<&str> {
     let conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let mut ended = conditions.filter(|c| c.status == "True" && matches!(&*c.type_, "Complete" | "Failed"));
@@ -69,7 +69,7 @@ impl Workload for Jobs {
             let same = old.is_some_and(|old| old.metadata.uid == job.metadata.uid);
             if told > done || (same && told < before) {
                 return Err(format!(
-                    "Job {} tells of {told} completions after {before}, and there were {done}",
+                    "Job {} reports {told} completions after {before}, and there were {done}",
                     change.key
                 ));
             }
@@ -126,7 +126,7 @@ impl Workload for Jobs {
                 finalizers.into_iter().any(|finalizer| finalizer == "batch.kubernetes.io/job-tracking")
             };
             let pod = state.pods_of(uid(&job.metadata)).find(|pod| is_active(pod) || tracked(pod))?;
-            Some(format!("Job {name} has ended and has not let go of pod {:?}", pod.metadata.name))
+            Some(format!("Job {name} has ended and has not released pod {:?}", pod.metadata.name))
         })
     }
 }

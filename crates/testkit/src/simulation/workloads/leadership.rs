@@ -1,4 +1,4 @@
-//! Leases of those who lead: none changes hands before its holder must have given up.
+//! The leader election invariant: no Lease changes its holder before the previous one must have stepped down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::simulation::state::Change;
 #[derive(Default)]
 pub struct Leadership(BTreeMap<Key, Instant>);
 
-/// Who holds it, and for how long after it was written.
+/// The Lease's holder and duration.
 fn held(lease: &Lease) -> Option<(&str, Duration)> {
     let spec = lease.spec.as_ref()?;
     let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok())?;

@@ -1,6 +1,6 @@
-//! What users ask for, and what must hold of it: one file for each kind of load.
+//! The workloads: random user requests and the invariants that must hold, one file per workload.
 //!
-//! A new one is a file with a [`Workload`] and a line in [`all`].
+//! To add one, add a file with a [`Workload`] and a line in [`all`].
 
 mod cron_job;
 mod daemon_set;
@@ -24,9 +24,9 @@ use super::network::Acts;
 use super::random::Random;
 use super::state::{Change, State};
 
-/// The namespace that is always there.
+/// The permanent namespace.
 pub const HOME: &str = "load";
-/// One that comes and goes.
+/// A namespace that is repeatedly created and deleted.
 pub const ROOM: &str = "room";
 
 /// A request of a user.
@@ -34,57 +34,57 @@ pub struct Wish {
     pub method: Method,
     pub path: String,
     pub body: Value,
-    /// What the user asks for right after it.
+    /// A request that is sent right after this one.
     pub then: Option<Box<Wish>>,
 }
 
 impl Wish {
-    /// This and at once another.
+    /// Chains another request after this one.
     fn then(self, next: Wish) -> Wish {
         Wish { then: Some(Box::new(next)), ..self }
     }
 }
 
-/// What is known when a change is looked at.
+/// The context in which a change is checked.
 pub struct Seen<'a> {
-    /// After the change.
+    /// The state after the change.
     pub state: &'a State,
     pub acts: &'a Acts,
     pub now: Timestamp,
 }
 
-/// Some load and its rules. All of them see all changes.
+/// A source of user requests, with its invariants. Every workload sees all changes.
 pub trait Workload {
-    /// The controller without which nothing of this happens; empty if there is none.
+    /// The controller that this workload needs; empty if there is none.
     fn controller(&self) -> &'static str {
         ""
     }
 
-    /// Something that a user wants now.
+    /// A random user request.
     fn wish(&mut self, _random: &Random, _state: &State) -> Option<Wish> {
         None
     }
 
-    /// What a user does so that it can come to rest.
+    /// A user request that allows the workload to converge.
     fn calm(&self, _state: &State) -> Option<Wish> {
         None
     }
 
-    /// Everything is as it was asked for: from here on only what is asked for later counts.
+    /// Called when the cluster has converged. From then on only later requests count.
     fn settled(&mut self, _state: &State) {}
 
-    /// What is wrong with a change.
+    /// Checks the invariants on a change.
     fn check(&mut self, _change: &Change, _seen: &Seen<'_>) -> Result<(), String> {
         Ok(())
     }
 
-    /// What is not yet as it was asked for.
+    /// A difference from the desired state, if there is one.
     fn missing(&self, _state: &State, _now: Timestamp) -> Option<String> {
         None
     }
 }
 
-/// Those whose controllers are built.
+/// The workloads whose controllers are implemented.
 pub fn all() -> Vec<Box<dyn Workload + Send>> {
     let all: Vec<Box<dyn Workload + Send>> = vec![
         Box::new(leadership::Leadership::default()),
@@ -119,20 +119,20 @@ pub fn patch<K: Kind>(namespace: &str, name: &str, change: Value) -> Wish {
     Wish { method: Method::PATCH, path, body: change, then: None }
 }
 
-/// With one of the three ways to deal with what it owns.
+/// A delete with one of the three propagation policies.
 pub fn delete<K: Kind>(namespace: &str, name: &str, random: &Random) -> Wish {
     let policy = random.pick(&["Background", "Background", "Foreground", "Orphan"]);
     let path = format!("{}/{name}", collection::<K>(namespace));
     Wish { method: Method::DELETE, path, body: json!({"propagationPolicy": policy}), then: None }
 }
 
-/// Mostly the one that stays.
+/// A random namespace, usually the permanent one.
 fn somewhere(random: &Random) -> &'static str {
     if random.chance(250) { ROOM } else { HOME }
 }
 
-/// A pod template: eight such pods fill a node. Its pods take up to some seconds more to start, and leave a lost node
-/// soon.
+/// A pod template; eight such pods fill a node. Its pods take up to a few extra seconds to start, and are
+/// evicted soon from a lost node.
 fn template(app: &str, random: &Random) -> Value {
     let seconds = if random.chance(200) { random.of(1..=20) } else { 0 };
     let leave = |condition: &str| {
@@ -150,7 +150,7 @@ fn template(app: &str, random: &Random) -> Value {
     })
 }
 
-/// What a pod was made from.
+/// The version of the template that a pod was created from.
 fn version(pod: &Pod) -> &str {
     pod.metadata.annotations.as_ref().and_then(|a| a.get("version")).map_or("", String::as_str)
 }

@@ -1,4 +1,4 @@
-//! A namespace that comes and goes with everything in it.
+//! The namespace workload: a namespace that is repeatedly created, and deleted with its contents.
 
 use api::core::v1::{ConfigMap, Namespace};
 use client::Key;

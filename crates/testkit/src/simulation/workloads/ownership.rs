@@ -1,4 +1,4 @@
-//! Owners and what they own: nothing is left without its owners, and nothing goes that still has one.
+//! The garbage collection workload: no object outlives its owners, and none is collected while it has one.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ use crate::simulation::state::{Change, State, uid};
 
 #[derive(Default)]
 pub struct Ownership {
-    /// Uids of owners whose deletion in the foreground was made into another sort. The collector may have looked before that.
+    /// UIDs of owners whose foreground deletion was changed to another policy. The collector may have seen
+    /// the earlier one.
     relented: BTreeSet<String>,
 }
 
@@ -22,7 +23,7 @@ fn waits(meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().any(|f| f == "foregroundDeletion")
 }
 
-/// The collector's account, under which its requests are known.
+/// The garbage collector's service account, which identifies its requests.
 const COLLECTOR: &str = "generic-garbage-collector";
 
 impl Workload for Ownership {
@@ -39,7 +40,7 @@ impl Workload for Ownership {
                 return None;
             }
             let deletion = delete::<ConfigMap>(HOME, &name, random);
-            // What is made at once under the name of an owner is another one.
+            // An object that is recreated at once under an owner's name is a different object.
             let anew = || create::<ConfigMap>(HOME, json!({"metadata": {"name": name}}));
             return Some(if random.chance(300) { deletion.then(anew()) } else { deletion });
         }
@@ -67,14 +68,14 @@ impl Workload for Ownership {
         if !seen.acts.deleters(change).any(|who| who.contains(COLLECTOR)) {
             return Ok(());
         }
-        // An owner that waits for what it owns lets it go.
+        // An owner in foreground deletion does not keep its dependents.
         let keeps = |owner: &str| {
             !self.relented.contains(owner)
                 && seen.state.everything().any(|(_, _, meta)| uid(meta) == owner && !waits(meta))
         };
         let owners = old.meta.owner_references.as_deref().unwrap_or_default();
         if owners.is_empty() || owners.iter().any(|owner| keeps(&owner.uid)) {
-            return Err(format!("{} {} was collected while somebody owned it", change.plural, change.key));
+            return Err(format!("{} {} was collected while it had an owner", change.plural, change.key));
         }
         Ok(())
     }

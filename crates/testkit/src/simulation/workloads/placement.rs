@@ -1,4 +1,5 @@
-//! Pods on nodes: none on a node that cannot hold it, none taken away while its containers run.
+//! The placement invariants: no pod is bound to a node that cannot hold it, and none is removed while its
+//! containers run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +17,19 @@ use crate::simulation::state::{Change, State, has_ended, is_active, node_of};
 
 #[derive(Default)]
 pub struct Placement {
-    /// Since when nodes have been there.
+    /// When each node was created.
     came: BTreeMap<String, Instant>,
-    /// Pods that were declared failed while their node was gone, by uid. Whoever deletes them later need not wait.
+    /// UIDs of pods that were marked as failed while their node was gone. They may be deleted without
+    /// waiting.
     given_up: BTreeSet<Option<String>>,
 }
 
-/// Pods of a node that was gone may still be collected so long after it has come back: one after the other, each with
-/// several requests.
+/// The pods of a deleted node may still be collected this long after it returns, because each takes several
+/// sequential requests.
 const COLLECTING: Duration = Duration::from_secs(90);
 
-/// Whether a container runs, as far as its node has told. Others may call a pod failed whose containers run.
+/// Whether a container runs, according to the node. A controller may mark a pod as failed while its
+/// containers run.
 fn runs(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
@@ -60,7 +63,7 @@ impl Workload for Placement {
             let taken = new.is_none() && runs(old) && stays && !self.given_up.contains(&old.metadata.uid);
             if taken && !seen.acts.deleters(change).any(|who| who == node) {
                 let by: Vec<&str> = seen.acts.deleters(change).collect();
-                return Err(format!("pod {} was taken away by {by:?} while it ran on {node}", change.key));
+                return Err(format!("pod {} was deleted by {by:?} while it ran on {node}", change.key));
             }
         }
         let Some(pod) = new.filter(|pod| !node_of(pod).is_empty()) else { return Ok(()) };
@@ -73,7 +76,8 @@ impl Workload for Placement {
         }
         let name = node_of(pod);
         let Some(node) = seen.state.get::<Node>(&Key::new("", name)) else { return Ok(()) };
-        // A place whose binding nobody has heard of is taken for free until a watch tells.
+        // If a binding's response was lost, the scheduler considers the capacity free until its watch shows
+        // the pod.
         let counts = |pod: &&Pod| {
             let key = key_of(*pod);
             node_of(pod) == name

@@ -1,4 +1,4 @@
-//! ReplicaSets: as many pods as asked for, and none made that was not wanted.
+//! The ReplicaSet workload: as many pods as requested, and no surplus pod is ever created.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::hollow::node::TOKEN;
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, uid};
 
-/// By uid: the most pods that were wanted since everything was settled.
+/// By UID: the maximum number of replicas since the cluster last converged.
 #[derive(Default)]
 pub struct ReplicaSets(BTreeMap<String, usize>);
 
@@ -30,7 +30,7 @@ impl Workload for ReplicaSets {
     fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
         let (name, replicas) = ("set", random.of(0..=4));
         if state.get::<ReplicaSet>(&Key::new(HOME, name)).is_none() {
-            // Four nodes have room for one such pod each: there is none to spare.
+            // Each of the four nodes fits exactly one such pod, so there is no spare capacity.
             let mut template = template(name, random);
             template["spec"]["containers"][0]["resources"] = json!({"limits": {TOKEN: "1"}});
             let selector = json!({"matchLabels": {"app": name}});
@@ -57,12 +57,12 @@ impl Workload for ReplicaSets {
             return Ok(());
         };
         let active: Vec<&Pod> = seen.state.pods_of(&owner.uid).filter(|pod| is_active(pod)).collect();
-        // One that its maker has not heard of is made again.
+        // A pod whose create response was lost is created again.
         let unheard = active.iter().filter(|pod| seen.acts.is_unheard(uid(&pod.metadata))).count();
         let most = self.0.get(&owner.uid).copied().unwrap_or_default() + unheard;
         if active.len() > most {
             return Err(format!(
-                "{} of ReplicaSet {} is its pod number {} where {most} were ever wanted",
+                "{} of ReplicaSet {} is its pod number {} but at most {most} were requested",
                 change.key,
                 owner.name,
                 active.len()
@@ -80,7 +80,7 @@ impl Workload for ReplicaSets {
             let want = wanted(set);
             ([have, told, ready] != [want; 3]).then(|| {
                 let name = set.metadata.name.as_deref().unwrap_or_default();
-                format!("ReplicaSet {name} has {have} of {want} pods, and tells of {told}, {ready} ready")
+                format!("ReplicaSet {name} has {have} of {want} pods, and reports {told}, {ready} ready")
             })
         })
     }

@@ -1,4 +1,4 @@
-//! StatefulSets: each ordinal once, in order, and back after every loss.
+//! The StatefulSet workload: each ordinal exists once, starts in order, and is recreated after every loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +16,11 @@ const NAME: &str = "db";
 
 #[derive(Default)]
 pub struct StatefulSets {
-    /// By uid: the most replicas that were wanted since everything was settled.
+    /// By UID: the maximum number of replicas since the cluster last converged.
     wanted: BTreeMap<String, i32>,
     /// Sets and ordinals that have been ready once.
     been_ready: BTreeSet<(String, i32)>,
-    /// The sets whose pods need not wait for one another. A pod may come when its set has gone.
+    /// The sets with parallel pod management. A pod may be created after its set is gone.
     parallel: BTreeSet<String>,
 }
 
@@ -83,12 +83,12 @@ impl Workload for StatefulSets {
         }
         let most = self.wanted.get(&owner.uid).copied().unwrap_or_default();
         if number >= most {
-            return Err(format!("pod {} was made where {most} replicas were ever wanted", change.key));
+            return Err(format!("pod {} was created but at most {most} replicas were requested", change.key));
         }
         let skipped = (0..number).find(|before| !self.been_ready.contains(&(owner.uid.clone(), *before)));
         match skipped {
             Some(before) if !self.parallel.contains(&owner.uid) => {
-                Err(format!("pod {} was made before number {before} was ever ready", change.key))
+                Err(format!("pod {} was created before number {before} was ever ready", change.key))
             }
             _ => Ok(()),
         }
@@ -108,7 +108,7 @@ impl Workload for StatefulSets {
             have.sort_unstable();
             let right = have.iter().copied().eq(0..want);
             (!right || told != [want; 3] || status.observed_generation != set.metadata.generation)
-                .then(|| format!("StatefulSet {NAME} wants {want}, has {have:?} and tells of {told:?}"))
+                .then(|| format!("StatefulSet {NAME} wants {want}, has {have:?} and reports {told:?}"))
         })
     }
 }

@@ -1,5 +1,4 @@
-//! Makes the image of the example as an archive that `corten image import` takes:
-//! `image PROGRAM ARCHIVE`.
+//! Builds the example's image as an archive for `corten image import`: `image PROGRAM ARCHIVE`.
 
 use std::path::Path;
 
