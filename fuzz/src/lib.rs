@@ -1,13 +1,13 @@
 //! Fuzz targets, as plain functions, for every parser that takes bytes from a client.
 //!
 //! Start at [`TARGETS`]. They have two callers: the fuzzer (`fuzz/libfuzzer`, built by `cargo xtask fuzz`
-//! with coverage counters), and `tests/it.rs`, which replays `corpus/` and the [`hostile`] inputs that are
+//! with coverage counters), and `tests/it.rs`, which replays `corpus/` and the [`hostile_inputs`] that are
 //! too large to commit. Besides not panicking, a target checks properties of accepted input: a decoded value
 //! round-trips, and a selector's text parses to an equal selector.
 //!
 //! Targets use no network, and no files except for the store of [`targets::request`].
 
-pub mod hostile;
+pub mod hostile_inputs;
 pub mod targets;
 
 use std::panic::{self, AssertUnwindSafe};
@@ -16,7 +16,7 @@ use std::panic::{self, AssertUnwindSafe};
 static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
 /// The peak memory that one input may use, in bytes.
-pub const MEMORY: usize = 64 << 20;
+pub const MAX_MEMORY: usize = 64 << 20;
 
 /// A parser under test.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ impl Target {
     /// Runs one input.
     ///
     /// # Panics
-    /// If the target panics, or peak memory exceeds [`MEMORY`]. For large inputs only the code in [`bounded`]
+    /// If the target panics, or peak memory exceeds [`MAX_MEMORY`]. For large inputs only the code in [`bounded`]
     /// counts: the parser, and not the checks on its results.
     pub fn check(&self, bytes: &[u8]) {
         match is_large(bytes) {
@@ -68,16 +68,16 @@ pub fn is_large(bytes: &[u8]) -> bool {
 /// Runs `make` under the memory limit, and returns its result.
 ///
 /// # Panics
-/// If its peak memory exceeds [`MEMORY`]. Tables that are initialized once do not count, because they already
+/// If its peak memory exceeds [`MAX_MEMORY`]. Tables that are initialized once do not count, because they already
 /// exist when it is retried.
 pub fn bounded<T>(mut make: impl FnMut() -> T) -> T {
     let (made, held) = measured(&mut make);
-    if held <= MEMORY {
+    if held <= MAX_MEMORY {
         return made;
     }
     drop(made);
     let (made, held) = measured(&mut make);
-    assert!(held <= MEMORY, "peak memory is {held} bytes");
+    assert!(held <= MAX_MEMORY, "peak memory is {held} bytes");
     made
 }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use fuzz::{Target, hostile};
+use fuzz::{Target, hostile_inputs};
 
 /// Memory is counted for the whole process, so only one input runs at a time.
 static TURN: Mutex<()> = Mutex::new(());
@@ -33,7 +33,7 @@ fn replay(name: &str) {
     for path in corpus.iter().chain(vectors.iter().filter(|path| is_for(target, path))) {
         check(path.display().to_string(), &std::fs::read(path).expect("a file"));
     }
-    for (what, bytes) in hostile::inputs(target) {
+    for (what, bytes) in hostile_inputs::inputs(target) {
         check(format!("hostile: {what}"), &bytes);
     }
     assert!(faults.is_empty(), "{} of {name}:\n{}", faults.len(), faults.join("\n"));

@@ -28,12 +28,12 @@ use tree::{Value, json};
 
 use crate::hollow::node::node;
 use crate::rollout::pod;
-use crate::usage::processor;
+use crate::usage::cpu_time;
 
 /// The timeout of each wait.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Disabled admission plugins: no controller runs that would remove the taints.
-const WITHOUT: [&str; 1] = ["TaintNodesByCondition"];
+const DISABLED_PLUGINS: [&str; 1] = ["TaintNodesByCondition"];
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -51,20 +51,20 @@ pub struct Plan {
 }
 
 /// An in-process transport to the server that counts bindings.
-struct Line {
+struct CountingTransport {
     server: Arc<ApiServer>,
     user: UserInfo,
-    bound: Arc<Bound>,
+    bound: Arc<BindingCounter>,
 }
 
-struct Bound {
+struct BindingCounter {
     count: AtomicUsize,
     wanted: usize,
     first: Notify,
     all: Notify,
 }
 
-impl Transport for Line {
+impl Transport for CountingTransport {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
         let (server, peer, bound) =
             (self.server.clone(), Peer::Identity(self.user.clone().into()), self.bound.clone());
@@ -98,7 +98,7 @@ pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
     let begin = Instant::now();
     let writing = std::thread::spawn(move || writer.run(move || begin.elapsed()));
     let mut config = Config::new(authentication::Config::default());
-    config.admission = Chain::new(&[], &WITHOUT, Configuration::default());
+    config.admission = Chain::new(&[], &DISABLED_PLUGINS, Configuration::default());
     let server = ApiServer::build(config, store.clone(), clock.clone(), entropy.clone());
     apiserver::bootstrap::run(&server)
         .await
@@ -106,24 +106,24 @@ pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
         .context("creating the bootstrap objects")?;
     fill(&server, plan).await?;
 
-    let bound = Arc::new(Bound {
+    let bound = Arc::new(BindingCounter {
         count: AtomicUsize::new(0),
         wanted: plan.waiting,
         first: Notify::new(),
         all: Notify::new(),
     });
     let user = UserInfo::new("system:kube-scheduler", &["system:authenticated"]);
-    let line = Line { server: server.clone(), user, bound: bound.clone() };
+    let line = CountingTransport { server: server.clone(), user, bound: bound.clone() };
     let client = Client::new(Arc::new(line), "kube-scheduler");
     let informers = SharedInformers::new(client.clone(), entropy.clone());
     let scheduler = Scheduler::build(scheduler::Config::default(), client, clock, entropy, informers)?;
     let (shutdown, started) = (CancellationToken::new(), Instant::now());
     let scheduling = tokio::spawn(scheduler.run(shutdown.clone()));
-    tokio::time::timeout(LIMIT, bound.first.notified()).await.context("no pod was bound")?;
-    let (before, used) = (started.elapsed(), processor(std::process::id())?);
-    tokio::time::timeout(LIMIT, bound.all.notified()).await.context("not all pods were bound")?;
+    tokio::time::timeout(TIMEOUT, bound.first.notified()).await.context("no pod was bound")?;
+    let (before, used) = (started.elapsed(), cpu_time(std::process::id())?);
+    tokio::time::timeout(TIMEOUT, bound.all.notified()).await.context("not all pods were bound")?;
     let seconds = (started.elapsed() - before).as_secs_f64();
-    let used = (processor(std::process::id())? - used).as_secs_f64();
+    let used = (cpu_time(std::process::id())? - used).as_secs_f64();
     shutdown.cancel();
     scheduling.await.context("the scheduler")?;
     server.stop();

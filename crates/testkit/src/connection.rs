@@ -102,7 +102,7 @@ const JSON: &str = "application/json";
 
 /// A request, without its server.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct ApiRequest {
     pub method: Method,
     pub path: String,
     pub accept: &'static str,
@@ -110,14 +110,14 @@ pub struct Ask {
     pub body: Bytes,
 }
 
-impl Ask {
+impl ApiRequest {
     /// A request that sends and accepts JSON.
-    pub fn new(method: Method, path: impl Into<String>, body: impl Into<Bytes>) -> Ask {
-        Ask { method, path: path.into(), accept: JSON, content_type: JSON, body: body.into() }
+    pub fn new(method: Method, path: impl Into<String>, body: impl Into<Bytes>) -> ApiRequest {
+        ApiRequest { method, path: path.into(), accept: JSON, content_type: JSON, body: body.into() }
     }
 
-    pub fn get(path: impl Into<String>) -> Ask {
-        Ask::new(Method::GET, path, Bytes::new())
+    pub fn get(path: impl Into<String>) -> ApiRequest {
+        ApiRequest::new(Method::GET, path, Bytes::new())
     }
 }
 
@@ -131,8 +131,8 @@ pub struct Connection {
 impl Connection {
     /// Sends a request and returns before the response body is read. A status other than 2xx is an error with
     /// the body's text.
-    pub async fn send(&mut self, ask: Ask) -> Result<Response<Incoming>> {
-        let Ask { method, path, accept, content_type, body } = ask;
+    pub async fn send(&mut self, ask: ApiRequest) -> Result<Response<Incoming>> {
+        let ApiRequest { method, path, accept, content_type, body } = ask;
         let mut request = Request::builder()
             .method(&method)
             .uri(format!("https://{}{path}", self.authority))
@@ -153,14 +153,14 @@ impl Connection {
 
     /// [`Connection::send`] in JSON.
     pub async fn open(&mut self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>> {
-        self.send(Ask::new(method, path, body)).await
+        self.send(ApiRequest::new(method, path, body)).await
     }
 
     /// Sends a request, and reads and discards the response body.
     ///
     /// # Returns
     /// The length of the body in bytes.
-    pub async fn exchange(&mut self, ask: Ask) -> Result<usize> {
+    pub async fn exchange(&mut self, ask: ApiRequest) -> Result<usize> {
         let mut answer = self.send(ask).await?.into_body();
         let mut length = 0;
         while let Some(frame) = answer.frame().await {
@@ -171,11 +171,11 @@ impl Connection {
 
     /// [`Connection::exchange`] in JSON.
     pub async fn drain(&mut self, method: Method, path: &str, body: Bytes) -> Result<usize> {
-        self.exchange(Ask::new(method, path, body)).await
+        self.exchange(ApiRequest::new(method, path, body)).await
     }
 
     /// Sends a request and reads the response as text.
-    pub async fn text(&mut self, ask: Ask) -> Result<String> {
+    pub async fn text(&mut self, ask: ApiRequest) -> Result<String> {
         let answer = self.send(ask).await?.into_body().collect().await?.to_bytes();
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }

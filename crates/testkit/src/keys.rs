@@ -14,7 +14,7 @@ use bytes::Bytes;
 use etcd::proto::etcdserverpb::PutRequest;
 
 /// The size of every value, in bytes.
-pub const VALUE: usize = 1024;
+pub const VALUE_BYTES: usize = 1024;
 
 /// A key's name.
 pub fn key(number: usize) -> Bytes {
@@ -23,7 +23,7 @@ pub fn key(number: usize) -> Bytes {
 
 /// A put request for a key. Each `round` has a different value.
 pub fn put(number: usize, round: usize) -> PutRequest {
-    let mut value = vec![b'v'; VALUE];
+    let mut value = vec![b'v'; VALUE_BYTES];
     let round = (round as u64).to_le_bytes();
     value.iter_mut().zip(round).for_each(|(byte, other)| *byte = other);
     PutRequest { key: key(number), value: value.into(), ..PutRequest::default() }

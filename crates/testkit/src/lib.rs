@@ -2,7 +2,7 @@
 //!
 //! Start with the binary `load` (`src/bin/load.rs`), the generator behind `cargo xtask bench`, which has one
 //! command per measurement. [`connection`] speaks HTTP/2 over TLS to one API server with minimal overhead,
-//! because it shares the machine with the server. [`requests`], [`collections`], [`watchers`], [`crowd`],
+//! because it shares the machine with the server. [`requests`], [`collections`], [`watchers`], [`pod_objects`],
 //! [`pods`], [`rollout`] and [`start`] are the workloads, and [`nodes`] creates Node objects for some of
 //! them. [`usage`] reads a server's CPU time from `/proc`.
 //!
@@ -22,11 +22,11 @@
 pub mod binding;
 pub mod collections;
 pub mod connection;
-pub mod crowd;
-pub mod custom;
+pub mod custom_resources;
 pub mod hollow;
 pub mod keys;
 pub mod nodes;
+pub mod pod_objects;
 pub mod pods;
 pub mod requests;
 pub mod rollout;

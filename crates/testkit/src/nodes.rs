@@ -9,20 +9,25 @@ use jiff::Timestamp;
 use tokio::task::JoinSet;
 use tree::{Value, json};
 
-use crate::connection::{Ask, Connection, Target};
+use crate::connection::{ApiRequest, Connection, Target};
 use crate::hollow::node::node;
 
 const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// The kubelet's Lease renewal interval.
-const RENEW: Duration = Duration::from_secs(10);
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 8;
 
 /// Renews the nodes' Leases until it is dropped.
-pub struct Alive(#[expect(dead_code, reason = "ends the renewals when it is dropped")] JoinSet<()>);
+pub struct LeaseRenewer(#[expect(dead_code, reason = "ends the renewals when it is dropped")] JoinSet<()>);
 
 /// Creates `count` nodes with capacity for `pods` pods each. Nodes that are not hollow are cordoned.
-pub async fn lay(target: &Target, prefix: &'static str, count: usize, pods: usize) -> Result<Alive> {
+pub async fn create(
+    target: &Target,
+    prefix: &'static str,
+    count: usize,
+    pods: usize,
+) -> Result<LeaseRenewer> {
     let mut connection = target.connect().await?;
     let others = connection.json(Method::GET, NODES, Bytes::new()).await?;
     for other in others["items"].as_array().into_iter().flatten() {
@@ -43,14 +48,14 @@ pub async fn lay(target: &Target, prefix: &'static str, count: usize, pods: usiz
     let mut renewals = JoinSet::new();
     renewals.spawn(async move {
         loop {
-            tokio::time::sleep(RENEW).await;
+            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
             for name in &names {
                 // A failed renewal shows up as an unreachable node.
                 let _ = connection.exchange(merge(format!("{LEASES}/{name}"), &renewed())).await;
             }
         }
     });
-    Ok(Alive(renewals))
+    Ok(LeaseRenewer(renewals))
 }
 
 async fn make(mut connection: Connection, names: Vec<String>, pods: usize) -> Result<()> {
@@ -75,7 +80,7 @@ fn renewed() -> Value {
 }
 
 /// A JSON merge patch.
-pub fn merge(path: String, change: &Value) -> Ask {
+pub fn merge(path: String, change: &Value) -> ApiRequest {
     let content_type = "application/merge-patch+json";
-    Ask { content_type, ..Ask::new(Method::PATCH, path, change.to_string()) }
+    ApiRequest { content_type, ..ApiRequest::new(Method::PATCH, path, change.to_string()) }
 }

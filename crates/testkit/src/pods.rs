@@ -14,8 +14,8 @@ use crate::connection::{Connection, Target};
 use crate::usage::{micros, quantile};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const LIMIT: Duration = Duration::from_secs(60);
-const REST: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Creates `count` pods in sequence, and measures the time until a watch shows each as Running. After each
 /// pod, three direct calls to the runtime create the same sandbox and container.
@@ -30,11 +30,11 @@ pub async fn run(target: &Target, endpoint: &str, image: &str, count: usize) -> 
     // The first pod warms up both sides.
     for number in 0..=count {
         let name = format!("measured-{}-{number}", std::process::id());
-        let pod = tokio::time::timeout(LIMIT, running(&mut connection, &name, image))
+        let pod = tokio::time::timeout(TIMEOUT, running(&mut connection, &name, image))
             .await
             .with_context(|| format!("the pod {name} did not run in time"))??;
         // Pause, so that the kubelet's remaining work and the teardown do not compete with the next pod.
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE).await;
         let call = bare(&runtime, &name, image).await?;
         let path = format!("{PODS}/{name}?gracePeriodSeconds=0");
         connection.drain(Method::DELETE, &path, Bytes::new()).await?;
@@ -42,7 +42,7 @@ pub async fn run(target: &Target, endpoint: &str, image: &str, count: usize) -> 
             pods.push(micros(pod));
             calls.push(micros(call));
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE).await;
     }
     pods.sort_unstable();
     calls.sort_unstable();
@@ -61,7 +61,7 @@ pub async fn hold(target: &Target, image: &str, count: usize) -> Result<Value> {
     let mut connection = target.connect().await?;
     for number in 0..count {
         let name = format!("held-{number}");
-        tokio::time::timeout(LIMIT, running(&mut connection, &name, image))
+        tokio::time::timeout(TIMEOUT, running(&mut connection, &name, image))
             .await
             .with_context(|| format!("the pod {name} did not run in time"))??;
     }

@@ -11,13 +11,13 @@ use http::Method;
 use tokio::task::JoinSet;
 use tree::{Value, json};
 
-use crate::connection::{Ask, Connection, Form, Target};
-use crate::usage::{micros, processor, quantile};
+use crate::connection::{ApiRequest, Connection, Form, Target};
+use crate::usage::{cpu_time, micros, quantile};
 
 /// The timeout of a run.
-const LIMIT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The collection that the GET and LIST measurements read.
-pub const FILLED: &str = "/api/v1/namespaces/default/configmaps";
+pub const FILLED_COLLECTION: &str = "/api/v1/namespaces/default/configmaps";
 /// Unmeasured operations that warm up client and server.
 const WARM_UP: usize = 500;
 const VALUE: &str = "0123456789abcdefghijklmnopqrstuv";
@@ -34,7 +34,7 @@ pub fn config_map(name: &str) -> Bytes {
 }
 
 /// Builds the n-th request.
-type Operation = Arc<dyn Fn(usize) -> Ask + Send + Sync>;
+type Operation = Arc<dyn Fn(usize) -> ApiRequest + Send + Sync>;
 
 /// The number of clients and operations.
 #[derive(Clone, Copy, clap::Args)]
@@ -52,7 +52,7 @@ pub struct Load {
 /// Creates the objects that GET and LIST read.
 pub async fn fill(target: &Target, collection: &str, count: usize) -> Result<Value> {
     let collection = collection.to_owned();
-    let operation = move |n| Ask::new(Method::POST, &*collection, config_map(&format!("filled-{n}")));
+    let operation = move |n| ApiRequest::new(Method::POST, &*collection, config_map(&format!("filled-{n}")));
     work(target, Arc::new(operation), 16, count).await
 }
 
@@ -72,7 +72,7 @@ pub async fn create(target: &Target, load: Load) -> Result<Value> {
     let tag = std::process::id();
     let operation = move |n| {
         let body = config_map(&format!("created-{tag}-{n}"));
-        Ask::new(Method::POST, "/api/v1/namespaces/bench/configmaps", body)
+        ApiRequest::new(Method::POST, "/api/v1/namespaces/bench/configmaps", body)
     };
     measured(target, Arc::new(operation), load).await
 }
@@ -81,7 +81,10 @@ pub async fn create(target: &Target, load: Load) -> Result<Value> {
 pub async fn get(target: &Target, load: Load, among: usize, form: Form) -> Result<Value> {
     let operation = move |n: usize| {
         let chosen = n.wrapping_mul(7919) % among.max(1);
-        Ask { accept: form.accept(), ..Ask::get(format!("{FILLED}/filled-{chosen}")) }
+        ApiRequest {
+            accept: form.accept(),
+            ..ApiRequest::get(format!("{FILLED_COLLECTION}/filled-{chosen}"))
+        }
     };
     measured(target, Arc::new(operation), load).await
 }
@@ -98,14 +101,14 @@ pub async fn writes(target: &Target, load: Load) -> Result<Value> {
     };
     let create = move |n| {
         let body = config_map(&format!("written-{tag}-{n}"));
-        Ask::new(Method::POST, "/api/v1/namespaces/bench/configmaps", body)
+        ApiRequest::new(Method::POST, "/api/v1/namespaces/bench/configmaps", body)
     };
-    let put = move |n| Ask::new(Method::PUT, path(n), replaced(n).to_string());
-    let patch = move |n| Ask {
+    let put = move |n| ApiRequest::new(Method::PUT, path(n), replaced(n).to_string());
+    let patch = move |n| ApiRequest {
         content_type: "application/merge-patch+json",
-        ..Ask::new(Method::PATCH, path(n), json!({"data": {"value": VALUE}}).to_string())
+        ..ApiRequest::new(Method::PATCH, path(n), json!({"data": {"value": VALUE}}).to_string())
     };
-    let delete = move |n| Ask::new(Method::DELETE, path(n), Bytes::new());
+    let delete = move |n| ApiRequest::new(Method::DELETE, path(n), Bytes::new());
     let mut results = tree::Map::new();
     let all: [(&str, Operation); 4] = [
         ("create", Arc::new(create)),
@@ -124,7 +127,7 @@ pub async fn writes(target: &Target, load: Load) -> Result<Value> {
 /// a new image that none is in the server's caches.
 pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     const OBJECTS: usize = 128;
-    const RESTED: usize = 2_000;
+    const UNCACHED_OBJECTS: usize = 2_000;
     target.connect().await?.namespace("applied").await?;
     target.connect().await?.namespace("rested").await?;
     // Fill in a text template: building an object per request would cost the generator more than the server.
@@ -133,7 +136,10 @@ pub async fn apply(target: &Target, load: Load) -> Result<Value> {
             let name = format!("applied-{}", n % objects);
             let body = text.replace("NAME", &name).replace("ROUND", &format!("v{}", round + n / objects));
             let path = format!("{collection}/{name}?fieldManager=load");
-            Ask { content_type: "application/apply-patch+yaml", ..Ask::new(Method::PATCH, path, body) }
+            ApiRequest {
+                content_type: "application/apply-patch+yaml",
+                ..ApiRequest::new(Method::PATCH, path, body)
+            }
         })
     };
     let object = deployment("NAME", "ROUND");
@@ -158,9 +164,10 @@ pub async fn apply(target: &Target, load: Load) -> Result<Value> {
     let mut object = deployment("NAME", "v0");
     object["spec"]["template"]["spec"]["containers"][0]["image"] =
         "registry.example.org/some/image:ROUND".into();
-    let rested =
-        |round| applies("/apis/apps/v1/namespaces/rested/deployments", RESTED, object.to_string(), round);
-    work(target, rested(0), load.clients, RESTED).await?;
+    let rested = |round| {
+        applies("/apis/apps/v1/namespaces/rested/deployments", UNCACHED_OBJECTS, object.to_string(), round)
+    };
+    work(target, rested(0), load.clients, UNCACHED_OBJECTS).await?;
     let rested = measured(target, rested(1), load).await?;
     Ok(
         json!({"json": json, "yaml": yaml, "unchanged": unchanged, "flat": flat, "rested": rested, "bytes": bytes}),
@@ -223,12 +230,12 @@ async fn closed_loop(
     }
     let numbers = warm_up.end..warm_up.end + operations;
     let connections = round(connections, &operation, warm_up).await?.0;
-    let used = pid.map(processor).transpose()?;
+    let used = pid.map(cpu_time).transpose()?;
     let begin = Instant::now();
     let (connections, mut taken) = round(connections, &operation, numbers).await?;
     let elapsed = begin.elapsed();
     let used = match (pid, used) {
-        (Some(pid), Some(before)) => Some(processor(pid)?.saturating_sub(before)),
+        (Some(pid), Some(before)) => Some(cpu_time(pid)?.saturating_sub(before)),
         _ => None,
     };
     drop(connections);
@@ -280,7 +287,7 @@ async fn round(
         }
         Ok((connections, taken))
     };
-    tokio::time::timeout(LIMIT, all).await.context("the load did not end in time")?
+    tokio::time::timeout(TIMEOUT, all).await.context("the load did not end in time")?
 }
 
 #[cfg(test)]

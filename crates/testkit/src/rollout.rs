@@ -13,25 +13,25 @@ use hyper::body::Incoming;
 use tokio::process::Command;
 use tree::{Value, json};
 
-use crate::connection::{Ask, Target};
+use crate::connection::{ApiRequest, Target};
 use crate::nodes::{self, merge};
 use crate::requests::{config_map, work};
-use crate::usage::processor;
+use crate::usage::cpu_time;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default pod capacity of a node.
-const ROOM: usize = 110;
+const PODS_PER_NODE: usize = 110;
 const POLL: Duration = Duration::from_millis(5);
 
 /// A watch of pods that become bound.
-struct Bound {
+struct BindingWatch {
     body: Incoming,
     rest: Vec<u8>,
 }
 
-impl Bound {
+impl BindingWatch {
     /// Starts watching all namespaces. Only metadata is sent, to keep the watch cheap.
-    async fn watch(target: &Target) -> Result<Bound> {
+    async fn watch(target: &Target) -> Result<BindingWatch> {
         const SELECTED: &str = "fieldSelector=spec.nodeName!%3D";
         let mut connection = target.connect().await?;
         let listed = connection.json(Method::GET, "/api/v1/pods?limit=1", Bytes::new()).await?;
@@ -40,8 +40,8 @@ impl Bound {
         let path =
             format!("/api/v1/pods?watch=true&{SELECTED}&resourceVersion={revision}&timeoutSeconds=600");
         let accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
-        let body = connection.send(Ask { accept, ..Ask::get(path) }).await?.into_body();
-        Ok(Bound { body, rest: Vec::new() })
+        let body = connection.send(ApiRequest { accept, ..ApiRequest::get(path) }).await?.into_body();
+        Ok(BindingWatch { body, rest: Vec::new() })
     }
 
     /// Waits until `count` more pods are bound.
@@ -58,25 +58,25 @@ impl Bound {
             }
             Ok(())
         };
-        tokio::time::timeout(LIMIT, all).await.context("not all pods were bound in time")?
+        tokio::time::timeout(TIMEOUT, all).await.context("not all pods were bound in time")?
     }
 }
 
 /// Waits until the processes are nearly idle. They may still be writing Events for earlier objects, for
 /// example.
 async fn rest(pids: &[u32]) -> Result<()> {
-    const LOOK: Duration = Duration::from_millis(500);
+    const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
     const IDLE: Duration = Duration::from_millis(10);
     let quiet = async {
         loop {
             let before = used(pids)?;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             if used(pids)?.saturating_sub(before) < IDLE {
                 return Ok(());
             }
         }
     };
-    tokio::time::timeout(LIMIT, quiet).await.context("the processes did not become idle")?
+    tokio::time::timeout(TIMEOUT, quiet).await.context("the processes did not become idle")?
 }
 
 /// Measures the CPU time of processes from its creation.
@@ -93,17 +93,17 @@ impl Meter<'_> {
 
     fn stop(&self, operations: usize) -> Result<Value> {
         let (seconds, now) = (self.begin.elapsed().as_secs_f64(), used(self.pids)?);
-        let processor = now.saturating_sub(self.used).as_secs_f64();
+        let cpu_time = now.saturating_sub(self.used).as_secs_f64();
         Ok(json!({
             "seconds": seconds,
-            "processorSeconds": processor,
-            "processorMillisEach": processor * 1e3 / operations.max(1) as f64,
+            "processorSeconds": cpu_time,
+            "processorMillisEach": cpu_time * 1e3 / operations.max(1) as f64,
         }))
     }
 }
 
 fn used(pids: &[u32]) -> Result<Duration> {
-    pids.iter().map(|pid| processor(*pid)).sum()
+    pids.iter().map(|pid| cpu_time(*pid)).sum()
 }
 
 /// A Deployment of small pods.
@@ -155,12 +155,12 @@ async fn namespace(target: &Target, name: &str) -> Result<()> {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(LIMIT, there).await.context("the default service account was not created")
+    tokio::time::timeout(TIMEOUT, there).await.context("the default service account was not created")
 }
 
 /// Creates `deployments` Deployments with `pods` pods in total, and waits until all are bound.
 async fn deploy(target: &Target, space: &str, pods: usize, deployments: usize) -> Result<()> {
-    let mut bound = Bound::watch(target).await?;
+    let mut bound = BindingWatch::watch(target).await?;
     let mut connection = target.connect().await?;
     let path = format!("/apis/apps/v1/namespaces/{space}/deployments");
     for number in 0..deployments {
@@ -176,7 +176,7 @@ async fn deploy(target: &Target, space: &str, pods: usize, deployments: usize) -
 /// - `pids`: the processes whose CPU time is measured
 /// - `stay`: how long the nodes are kept alive afterwards, so that the caller can inspect the processes
 pub async fn run(target: &Target, pids: &[u32], nodes: usize, pods: usize, stay: Duration) -> Result<Value> {
-    let _alive = nodes::lay(target, "hollow", nodes, ROOM).await?;
+    let _alive = nodes::create(target, "hollow", nodes, PODS_PER_NODE).await?;
     namespace(target, "rollout").await?;
     // Wait for the work that the new nodes have triggered.
     rest(pids).await?;
@@ -190,14 +190,14 @@ pub async fn run(target: &Target, pids: &[u32], nodes: usize, pods: usize, stay:
 /// Creates pending pods, starts the program, a scheduler, and stops it when all are bound.
 pub async fn waiting(target: &Target, program: &[String], nodes: usize, pods: usize) -> Result<Value> {
     let [name, args @ ..] = program else { bail!("no program was named") };
-    let _alive = nodes::lay(target, "hollow", nodes, ROOM).await?;
+    let _alive = nodes::create(target, "hollow", nodes, PODS_PER_NODE).await?;
     namespace(target, "waiting").await?;
     let make = |number: usize| {
         let pod = pod(&format!("waiting-{number}")).to_string();
-        Ask::new(Method::POST, "/api/v1/namespaces/waiting/pods", pod)
+        ApiRequest::new(Method::POST, "/api/v1/namespaces/waiting/pods", pod)
     };
     work(target, Arc::new(make), 16, pods).await?;
-    let mut bound = Bound::watch(target).await?;
+    let mut bound = BindingWatch::watch(target).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let begin = Instant::now();
     let mut scheduler = Command::new(name)
@@ -209,7 +209,7 @@ pub async fn waiting(target: &Target, program: &[String], nodes: usize, pods: us
         .with_context(|| format!("starting {name}"))?;
     bound.wait(pods).await?;
     let seconds = begin.elapsed().as_secs_f64();
-    let used = processor(scheduler.id().context("the scheduler exited unexpectedly")?)?;
+    let used = cpu_time(scheduler.id().context("the scheduler exited unexpectedly")?)?;
     scheduler.kill().await.context("stopping the scheduler")?;
     Ok(json!({"seconds": seconds, "schedulerSeconds": used.as_secs_f64()}))
 }
@@ -217,12 +217,12 @@ pub async fn waiting(target: &Target, program: &[String], nodes: usize, pods: us
 /// Gives an untolerated taint to a node with all pods of ten Deployments, and waits until all are bound
 /// elsewhere.
 pub async fn lost(target: &Target, pids: &[u32], nodes: usize, pods: usize) -> Result<Value> {
-    let _first = nodes::lay(target, "lost", 1, pods + ROOM).await?;
+    let _first = nodes::create(target, "lost", 1, pods + PODS_PER_NODE).await?;
     namespace(target, "lost").await?;
     deploy(target, "lost", pods, 10).await?;
-    let _others = nodes::lay(target, "hollow", nodes, ROOM).await?;
+    let _others = nodes::create(target, "hollow", nodes, PODS_PER_NODE).await?;
     rest(pids).await?;
-    let mut bound = Bound::watch(target).await?;
+    let mut bound = BindingWatch::watch(target).await?;
     let meter = Meter::start(pids)?;
     let taint = json!({"spec": {"taints": [{"key": "example.org/lost", "effect": "NoExecute"}]}});
     target.connect().await?.exchange(merge("/api/v1/nodes/lost-0".into(), &taint)).await?;
@@ -243,7 +243,7 @@ pub async fn namespace_deletion(target: &Target, pids: &[u32], objects: usize) -
             let name = format!("object-{number}");
             let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
             let body = if from == 0 { config_map(&name) } else { Bytes::from(secret.to_string()) };
-            Ask::new(Method::POST, &*path, body)
+            ApiRequest::new(Method::POST, &*path, body)
         };
         work(target, Arc::new(make), 16, if from == 0 { objects / 2 } else { objects - from }).await?;
     }
@@ -256,6 +256,6 @@ pub async fn namespace_deletion(target: &Target, pids: &[u32], objects: usize) -
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(LIMIT, gone).await.context("the namespace was not deleted in time")?;
+    tokio::time::timeout(TIMEOUT, gone).await.context("the namespace was not deleted in time")?;
     meter.stop(objects)
 }

@@ -10,8 +10,8 @@ use tree::{Value, json};
 use crate::connection::Target;
 use crate::usage::{micros, quantile};
 
-const LIMIT: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Starts the program `repeat` times. Each time it waits for readiness, sends SIGTERM, and waits for the
 /// exit.
@@ -27,11 +27,11 @@ pub async fn run(target: &Target, program: &[String], repeat: usize) -> Result<V
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("starting {name}"))?;
-        tokio::time::timeout(LIMIT, ready(target)).await.context("the server did not become ready")?;
+        tokio::time::timeout(TIMEOUT, ready(target)).await.context("the server did not become ready")?;
         taken.push(micros(begin.elapsed()));
         let pid = server.id().context("the server exited unexpectedly")?;
         Command::new("kill").arg(pid.to_string()).status().await.context("sending SIGTERM to the server")?;
-        tokio::time::timeout(LIMIT, server.wait()).await.context("the server did not exit")??;
+        tokio::time::timeout(TIMEOUT, server.wait()).await.context("the server did not exit")??;
     }
     taken.sort_unstable();
     Ok(json!({
@@ -50,9 +50,9 @@ pub async fn ready(target: &Target) {
                 if connection.is_ready().await {
                     return;
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 /// The CPU time of all live threads, in nanosecond resolution (from `schedstat`; `stat` counts in hundredths
 /// of a second). Exited threads are not included, which is fine because a server's threads persist.
-pub fn processor(pid: u32) -> Result<Duration> {
+pub fn cpu_time(pid: u32) -> Result<Duration> {
     let directory = format!("/proc/{pid}/task");
     let mut total = 0;
     for task in fs::read_dir(&directory).with_context(|| format!("reading {directory}"))? {
@@ -49,14 +49,14 @@ mod tests {
     }
 
     #[test]
-    fn work_costs_processor_time() {
+    fn work_costs_cpu_time() {
         let pid = std::process::id();
-        let before = processor(pid).unwrap();
+        let before = cpu_time(pid).unwrap();
         let mut sum = 0u64;
         for number in 0..2_000_000u64 {
             sum = std::hint::black_box(sum.wrapping_add(number));
         }
         std::thread::yield_now();
-        assert!(processor(pid).unwrap() > before, "{sum}");
+        assert!(cpu_time(pid).unwrap() > before, "{sum}");
     }
 }

@@ -10,13 +10,13 @@ use http_body_util::BodyExt;
 use tokio::task::JoinSet;
 use tree::{Value, json};
 
-use crate::connection::{Ask, Connection, Target};
+use crate::connection::{ApiRequest, Connection, Target};
 use crate::requests::config_map;
-use crate::usage::{micros, processor, quantile};
+use crate::usage::{cpu_time, micros, quantile};
 
 const COLLECTION: &str = "/api/v1/namespaces/bench/configmaps";
 /// How long the last event may take to reach the last watcher.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The number of watchers and events.
 pub struct Plan {
@@ -52,7 +52,7 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let made = encodings(&mut writer).await?;
-    let before = processor(pid)?;
+    let before = cpu_time(pid)?;
     let begin = Instant::now();
     let mut pace = tokio::time::interval(plan.every);
     for number in 0..plan.events {
@@ -73,8 +73,8 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
         Ok::<_, anyhow::Error>((delays, last))
     };
     let (mut delays, mut last) =
-        tokio::time::timeout(LIMIT, all).await.context("not every watcher saw every event")??;
-    let used = processor(pid)?.saturating_sub(before);
+        tokio::time::timeout(TIMEOUT, all).await.context("not every watcher saw every event")??;
+    let used = cpu_time(pid)?.saturating_sub(before);
     let elapsed = begin.elapsed();
     let made = encodings(&mut writer).await?.zip(made).map(|(now, before)| now - before);
     delays.sort_unstable();
@@ -96,7 +96,7 @@ pub async fn run(target: &Target, pid: u32, plan: &Plan) -> Result<Value> {
 /// The server's counter of object encodings. Upstream's server has none.
 async fn encodings(connection: &mut Connection) -> Result<Option<f64>> {
     const NAME: &str = "corten_object_encodings_total ";
-    let text = connection.text(Ask { accept: "text/plain", ..Ask::get("/metrics") }).await?;
+    let text = connection.text(ApiRequest { accept: "text/plain", ..ApiRequest::get("/metrics") }).await?;
     let line = text.lines().find_map(|line| line.strip_prefix(NAME));
     line.map(|count| count.trim().parse().context("a count")).transpose()
 }

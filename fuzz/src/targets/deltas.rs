@@ -66,19 +66,19 @@ fn edit(value: &mut Vec<u8>, verb: u8, rest: &[u8]) -> bool {
 }
 
 /// By revision: the key, and its value unless it was deleted.
-type Written = BTreeMap<i64, (&'static str, Option<Vec<u8>>)>;
-type Asked = Pin<Box<dyn Future<Output = Result<Written, Error>>>>;
+type History = BTreeMap<i64, (&'static str, Option<Vec<u8>>)>;
+type PendingWrite = Pin<Box<dyn Future<Output = Result<History, Error>>>>;
 
 struct Run {
     disk: SimDisk,
     store: Store,
     writer: Writer,
-    waiting: Vec<Asked>,
-    written: Written,
+    waiting: Vec<PendingWrite>,
+    written: History,
 }
 
 impl Run {
-    fn on(disk: SimDisk, written: Written) -> Run {
+    fn on(disk: SimDisk, written: History) -> Run {
         // Small limits, so that a short input reaches several segments and snapshots. No window, so that
         // reads use the log.
         let config = Config {
@@ -106,8 +106,8 @@ impl Run {
         });
     }
 
-    fn ask(&mut self, asked: impl Future<Output = Result<Written, Error>> + 'static) {
-        let mut asked: Asked = Box::pin(asked);
+    fn ask(&mut self, asked: impl Future<Output = Result<History, Error>> + 'static) {
+        let mut asked: PendingWrite = Box::pin(asked);
         match poll(&mut asked) {
             Poll::Pending => self.waiting.push(asked),
             // A value that is too long is rejected at once.
@@ -129,7 +129,7 @@ impl Run {
         let (store, compacted) = (self.store.clone(), self.store.compact_revision());
         let revision = compacted.midpoint(store.revision());
         if revision > compacted {
-            self.ask(async move { store.compact(revision).await.map(|_| Written::new()) });
+            self.ask(async move { store.compact(revision).await.map(|_| History::new()) });
             self.commit();
         }
     }
@@ -157,6 +157,6 @@ impl Run {
     }
 }
 
-fn poll(asked: &mut Asked) -> Poll<Result<Written, Error>> {
+fn poll(asked: &mut PendingWrite) -> Poll<Result<History, Error>> {
     asked.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }

@@ -44,7 +44,7 @@ pub fn run(bytes: &[u8]) {
         let before = world.state();
         let answer = world.send(&request);
         if json {
-            judge(&answer);
+            check_response(&answer);
         }
         if world.state() != before {
             world.put();
@@ -54,7 +54,7 @@ pub fn run(bytes: &[u8]) {
 }
 
 /// Checks that the gateway returns JSON: one object, or one per line of a stream.
-fn judge(answer: &[u8]) {
+fn check_response(answer: &[u8]) {
     let Some(at) = answer.windows(4).position(|end| end == b"\r\n\r\n") else { return };
     let (head, body) = (String::from_utf8_lossy(&answer[..at]), &answer[at + 4..]);
     if head.contains("application/json") {
@@ -66,7 +66,7 @@ fn judge(answer: &[u8]) {
 
 /// Long work may wait for the connection, so it runs on its own thread.
 #[allow(clippy::disallowed_methods, reason = "a fuzzer is its own binary and makes its threads")]
-fn aside(work: etcd::server::Work) {
+fn spawn_thread(work: etcd::server::Work) {
     std::thread::spawn(work);
 }
 
@@ -91,7 +91,7 @@ impl World {
         let world = etcd::server::World {
             seconds: Arc::new(|| 1_700_000_000),
             random: Arc::new(|bytes| bytes.fill(7)),
-            aside: Arc::new(aside),
+            aside: Arc::new(spawn_thread),
         };
         let tokens = Tokens::parse("simple", Duration::from_secs(300)).expect("simple tokens");
         let config = Config { v2: true, bcrypt_cost: 4, ..Config::default() };

@@ -34,7 +34,7 @@ pub fn run(bytes: &[u8]) {
         let world = slot.get_or_insert_with(World::new);
         let revision = world.store.revision();
         if let Some((head, bytes)) = world.send(request) {
-            judge(&head, &bytes);
+            check_response(&head, &bytes);
         }
         if world.store.revision() != revision {
             *slot = None;
@@ -71,7 +71,7 @@ fn parse(bytes: &[u8]) -> Option<Request<Body>> {
 }
 
 /// Checks that a response's body matches its headers.
-fn judge(head: &http::response::Parts, bytes: &[u8]) {
+fn check_response(head: &http::response::Parts, bytes: &[u8]) {
     let kind = head.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let encoded = head.headers.contains_key(header::CONTENT_ENCODING);
     if encoded || bytes.is_empty() {
@@ -89,15 +89,15 @@ fn judge(head: &http::response::Parts, bytes: &[u8]) {
     }
 }
 
-struct Still;
+struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(1_700_000_000).unwrap_or_default()
     }
 }
 
-impl Entropy for Still {
+impl Entropy for FixedClock {
     fn fill(&self, bytes: &mut [u8]) {
         for (at, byte) in bytes.iter_mut().enumerate() {
             *byte = (at as u8).wrapping_mul(167).wrapping_add(13);
@@ -134,8 +134,12 @@ impl World {
         let disk = Arc::new(etcd::disk::SimDisk::new());
         let (store, writer) = etcd::Store::open(small, disk).expect("an empty disk");
         let _inside = runtime.enter();
-        let server =
-            ApiServer::build(Config::new(authentication), store.clone(), Arc::new(Still), Arc::new(Still));
+        let server = ApiServer::build(
+            Config::new(authentication),
+            store.clone(),
+            Arc::new(FixedClock),
+            Arc::new(FixedClock),
+        );
         drop(_inside);
         let mut world = World { runtime, server, store, writer };
         for (path, object) in fixtures() {

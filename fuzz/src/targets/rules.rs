@@ -19,12 +19,12 @@ pub fn run(bytes: &[u8]) {
         let Ok(opened) = envelope::unwrap(bytes) else { return };
         let kind = Kind::of(opened.api_version, opened.kind);
         let Ok(value) = protobuf::decode(api::schema(), kind.ty, opened.raw) else { return };
-        (Named::of(&kind), resource(&kind), value)
+        (OwnedKind::of(&kind), resource(&kind), value)
     } else {
         let (api_version, name) = json::type_meta(first).unwrap_or_default();
         let kind = Kind::of(&api_version, &name);
         let Ok(decoded) = json::decode(api::schema(), kind.ty, first) else { return };
-        (Named::of(&kind), resource(&kind), decoded.value)
+        (OwnedKind::of(&kind), resource(&kind), decoded.value)
     };
     let Some(new) = prepared(&kind, new) else { return };
     let old = json::decode(api::schema(), kind.ty, second).ok().map(|decoded| decoded.value);
@@ -36,17 +36,17 @@ pub fn run(bytes: &[u8]) {
     }
 }
 
-struct Named {
+struct OwnedKind {
     group: String,
     version: String,
     kind: String,
     ty: apimachinery::schema::TypeId,
 }
 
-impl Named {
-    fn of(kind: &Kind<'_>) -> Named {
+impl OwnedKind {
+    fn of(kind: &Kind<'_>) -> OwnedKind {
         let text = str::to_owned;
-        Named { group: text(kind.group), version: text(kind.version), kind: text(kind.kind), ty: kind.ty }
+        OwnedKind { group: text(kind.group), version: text(kind.version), kind: text(kind.kind), ty: kind.ty }
     }
 }
 
@@ -55,7 +55,7 @@ fn resource(kind: &Kind<'_>) -> Option<&'static Resource> {
 }
 
 /// The object with its defaults.
-fn prepared(kind: &Named, mut value: Value) -> Option<Value> {
+fn prepared(kind: &OwnedKind, mut value: Value) -> Option<Value> {
     conversion::agree(&kind.group, &kind.kind, &mut value);
     kinds::defaults::apply(kind.ty, &mut value);
     let mut again = value.clone();
@@ -67,14 +67,14 @@ fn prepared(kind: &Named, mut value: Value) -> Option<Value> {
 
 /// Checks normal form. Validation compares values, so an absent field and `null` must not both occur for the
 /// same state.
-fn assert_normal(kind: &Named, value: &Value, after: &str) {
+fn assert_normal(kind: &OwnedKind, value: &Value, after: &str) {
     let mut normal = value.clone();
     normal::normalize(api::schema(), kind.ty, &mut normal)
         .expect("what is filled in has the type of its field");
     assert_eq!(&normal, value, "normal form after the rules for {after}");
 }
 
-fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) {
+fn written(kind: &OwnedKind, resource: Option<&Resource>, new: &Value, old: &Value) {
     const NOW: &str = "2023-11-14T22:13:20Z";
     let strategy = kinds::strategy(&kind.group, &kind.kind);
     let mut created = new.clone();
@@ -101,7 +101,7 @@ fn written(kind: &Named, resource: Option<&Resource>, new: &Value, old: &Value) 
     }
 }
 
-fn shown(kind: &Named, value: &Value) {
+fn shown(kind: &OwnedKind, value: &Value) {
     let columns = kinds::columns(&kind.group, &kind.kind);
     let now = Timestamp::from_second(1_700_000_000).unwrap_or_default();
     let cells = (columns.cells)(value, now);

@@ -20,7 +20,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
 /// The timeout of every wait. It only stops hanging tests, and measures nothing.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -57,7 +57,7 @@ impl Server {
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)?;
         let begin = Instant::now();
         while child.try_wait()?.is_none() {
-            if begin.elapsed() > PATIENCE {
+            if begin.elapsed() > TIMEOUT {
                 child.kill()?;
                 child.wait()?;
                 bail!("the API server did not exit gracefully");
@@ -96,7 +96,7 @@ impl Server {
                 return Ok(());
             }
             let ended = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
-            if ended.is_some() || begin.elapsed() > PATIENCE {
+            if ended.is_some() || begin.elapsed() > TIMEOUT {
                 bail!("the API server is not ready:\n{}", std::fs::read_to_string(self.path("log"))?);
             }
             std::thread::sleep(Duration::from_millis(20));

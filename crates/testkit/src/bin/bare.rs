@@ -30,15 +30,15 @@ use tokio::sync::{mpsc, oneshot};
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// Response sizes in bytes, rounded down: the ConfigMap of `load get`, and the Deployment of `load apply`.
-const GOT: usize = 600;
-const APPLIED: usize = 23_000;
+const GET_RESPONSE_BYTES: usize = 600;
+const APPLY_RESPONSE_BYTES: usize = 23_000;
 /// The store logs only what an apply changed. This is about the minimum size of such a record.
-const LOGGED: usize = 64;
+const RECORD_BYTES: usize = 64;
 /// The file has the size of a segment of the store's log, and is preallocated in the same chunks.
-const FILE: usize = 16 << 20;
-const PIECE: usize = 64 << 10;
+const FILE_BYTES: usize = 16 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of writes that share a sync.
-const BATCH: usize = 64;
+const MAX_BATCH: usize = 64;
 
 #[derive(Parser)]
 struct Cli {
@@ -59,14 +59,16 @@ async fn main() -> Result<()> {
     let config =
         server_config(&pki).with_context(|| format!("reading the certificate in {}", pki.display()))?;
     let file = File::create_new(&log).with_context(|| format!("making {}", log.display()))?;
-    (0..FILE as u64).step_by(PIECE).try_for_each(|at| file.write_all_at(&[0; PIECE], at))?;
+    (0..FILE_BYTES as u64)
+        .step_by(CHUNK_BYTES)
+        .try_for_each(|at| file.write_all_at(&[0; CHUNK_BYTES], at))?;
     file.sync_all()?;
     let (writes, waiting) = mpsc::unbounded_channel();
     std::thread::Builder::new()
         .spawn(move || write(&file, waiting).inspect_err(|error| eprintln!("writing the file: {error}")))?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await.context("listening")?;
     // Padded with spaces, so it is still JSON when truncated.
-    let answer = Bytes::from(format!("{:APPLIED$}", "{}"));
+    let answer = Bytes::from(format!("{:APPLY_RESPONSE_BYTES$}", "{}"));
     loop {
         tokio::spawn(serve(listener.accept().await?.0, config.clone(), writes.clone(), answer.clone()));
     }
@@ -80,12 +82,12 @@ fn server_config(pki: &Path) -> Result<Arc<ServerConfig>> {
 }
 
 fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::Result<()> {
-    let (bytes, mut batch, mut at) = (vec![1; BATCH * LOGGED], Vec::new(), 0);
-    while waiting.blocking_recv_many(&mut batch, BATCH) > 0 {
-        let length = batch.len() * LOGGED;
+    let (bytes, mut batch, mut at) = (vec![1; MAX_BATCH * RECORD_BYTES], Vec::new(), 0);
+    while waiting.blocking_recv_many(&mut batch, MAX_BATCH) > 0 {
+        let length = batch.len() * RECORD_BYTES;
         file.write_all_at(&bytes[..length], at as u64)?;
         file.sync_data()?;
-        at = (at + length) % (FILE - bytes.len());
+        at = (at + length) % (FILE_BYTES - bytes.len());
         for write in batch.drain(..) {
             // The client may have disconnected.
             let _ = write.send(());
@@ -120,7 +122,7 @@ async fn respond(
         writes.send(write)?;
         synced.await?;
     } else {
-        answer.truncate(GOT);
+        answer.truncate(GET_RESPONSE_BYTES);
     }
     Ok(Response::new(answer.into()))
 }

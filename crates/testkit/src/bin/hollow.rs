@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 use client::{Access, Client, HttpTransport};
 use linux::time::{SystemClock, SystemEntropy};
 use testkit::hollow::gate;
-use testkit::hollow::node::Hollow;
+use testkit::hollow::node::HollowNode;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -59,7 +59,7 @@ async fn nodes(kubeconfigs: &[PathBuf]) -> Result<()> {
     for (number, path) in (1u8..=250).zip(kubeconfigs) {
         let name = path.file_stem().context("a kubeconfig without a name")?.to_string_lossy().into_owned();
         let transport = HttpTransport::new(Access::from_kubeconfig(path, None)?)?;
-        let hollow = Hollow {
+        let hollow = HollowNode {
             client: Client::new(Arc::new(transport), "hollow"),
             name,
             number,

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use testkit::connection::{Form, Target};
-use testkit::requests::{FILLED, Load};
-use testkit::{collections, crowd, custom, pods, requests, rollout, start, watchers};
+use testkit::requests::{FILLED_COLLECTION, Load};
+use testkit::{collections, custom_resources, pod_objects, pods, requests, rollout, start, watchers};
 
 #[derive(Parser)]
 struct Cli {
@@ -177,15 +177,15 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match command {
-            Command::Fill { count } => requests::fill(&target, FILLED, count).await,
+            Command::Fill { count } => requests::fill(&target, FILLED_COLLECTION, count).await,
             Command::Create(load) => requests::create(&target, load).await,
             Command::Get { load, among, form } => requests::get(&target, load, among, form).await,
             Command::Writes(load) => requests::writes(&target, load).await,
             Command::Apply(load) => requests::apply(&target, load).await,
             Command::DeleteCollection { pid, count } => collections::delete(&target, pid, count).await,
-            Command::Store { count } => crowd::store(&target, count).await,
+            Command::Store { count } => pod_objects::store(&target, count).await,
             Command::Pages { pid } => collections::pages(&target, pid).await,
-            Command::Bind { watchers, count } => crowd::bind(&target, watchers, count).await,
+            Command::Bind { watchers, count } => pod_objects::bind(&target, watchers, count).await,
             Command::List { pid, count, repeat, form } => {
                 collections::list(&target, pid, count, repeat, form).await
             }
@@ -207,9 +207,9 @@ fn main() -> Result<()> {
                 tokio::time::timeout(limit, start::ready(&target)).await?;
                 Ok(tree::json!({}))
             }
-            Command::Definitions { pid, count } => custom::definitions(&target, pid, count).await,
-            Command::Rules(load) => custom::rules(&target, load).await,
-            Command::Policy(load) => custom::policy(&target, load).await,
+            Command::Definitions { pid, count } => custom_resources::definitions(&target, pid, count).await,
+            Command::Rules(load) => custom_resources::rules(&target, load).await,
+            Command::Policy(load) => custom_resources::policy(&target, load).await,
             Command::Start { repeat, program } => start::run(&target, &program, repeat).await,
             Command::Pods { endpoint, image, count } => pods::run(&target, &endpoint, &image, count).await,
             Command::Hold { image, count } => pods::hold(&target, &image, count).await,

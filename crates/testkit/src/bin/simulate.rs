@@ -13,7 +13,7 @@ use testkit::simulation::{self, Report};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Lines of the trace that are shown before a violation.
-const SHOWN: usize = 150;
+const TRACE_LINES_SHOWN: usize = 150;
 
 #[derive(Parser)]
 struct Cli {
@@ -78,7 +78,7 @@ fn main() -> Result<ExitCode> {
     let (done, seconds) = (done.into_inner(), began.elapsed().as_secs_f64());
     println!("{done} seeds in {seconds:.1} s, {:.0} a minute", done as f64 * 60.0 / seconds);
     let Ok(Some(report)) = failed.into_inner() else { return Ok(ExitCode::SUCCESS) };
-    let skipped = report.trace.len().saturating_sub(SHOWN);
+    let skipped = report.trace.len().saturating_sub(TRACE_LINES_SHOWN);
     report.trace.iter().skip(skipped).for_each(|line| println!("{line}"));
     Ok(conclude(&report))
 }

@@ -15,19 +15,19 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-use super::life::{self, Step};
+use super::lifecycle::{self, Step};
 
 const LEASES: &str = "kube-node-lease";
 /// How often the kubelet renews its Lease, and how often it reports an unchanged status.
-const RENEW: Duration = Duration::from_secs(10);
-const REPORT: u32 = 30;
-const AGAIN: Duration = Duration::from_secs(1);
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
+const RENEWALS_PER_STATUS_REPORT: u32 = 30;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A resource that only hollow nodes have.
-pub const TOKEN: &str = "hollow.example/token";
+pub const EXCLUSIVE_RESOURCE: &str = "hollow.example/token";
 
 /// A node that stays Ready, and pretends to run its pods.
 #[derive(Clone)]
-pub struct Hollow {
+pub struct HollowNode {
     /// A client with the node's identity.
     pub client: Client,
     /// The node's name.
@@ -40,7 +40,7 @@ pub struct Hollow {
 
 /// The progress of the node's pods.
 #[derive(Default)]
-struct Known {
+struct PodProgress {
     /// The last completed step of each pod.
     done: BTreeMap<String, Step>,
     busy: BTreeSet<String>,
@@ -48,9 +48,9 @@ struct Known {
 }
 
 /// The result of a step: the pod's key and UID, the step, and whether it succeeded.
-type Ended = (Key, String, Step, bool);
+type StepResult = (Key, String, Step, bool);
 
-impl Hollow {
+impl HollowNode {
     /// Runs until `shutdown`.
     pub async fn run(&self, shutdown: CancellationToken) {
         let bound = ListParams::fields(format!("spec.nodeName={}", self.name));
@@ -70,11 +70,11 @@ impl Hollow {
         loop {
             if let Err(error) = self.alive(turn).await {
                 tracing::warn!(node = self.name, "heartbeat failed: {error:#}");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             turn += 1;
-            tokio::time::sleep(RENEW).await;
+            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
         }
     }
 
@@ -89,7 +89,7 @@ impl Hollow {
             Err(error) => return Err(error.into()),
         };
         // Also report after the node was marked unreachable, as a kubelet corrects any status that differs.
-        if !told || (turn > 0 && turn.is_multiple_of(REPORT)) {
+        if !told || (turn > 0 && turn.is_multiple_of(RENEWALS_PER_STATUS_REPORT)) {
             let patch = json!({"status": {"conditions": whole["status"]["conditions"].take()}});
             self.client.patch_status::<Node>("", &self.name, &Patch::Strategic(patch)).await?;
         }
@@ -123,7 +123,7 @@ impl Hollow {
             let _ =
                 changed.send((key_of(event.object().as_ref()), event.object().metadata.uid.clone(), gone));
         });
-        let mut known = Known::default();
+        let mut known = PodProgress::default();
         loop {
             let key: Key = tokio::select! {
                 biased;
@@ -152,12 +152,12 @@ impl Hollow {
         }
     }
 
-    async fn take(&self, key: Key, pod: Arc<Pod>, step: Step, address: u8) -> Ended {
-        tokio::time::sleep(life::takes(step, &pod)).await;
+    async fn take(&self, key: Key, pod: Arc<Pod>, step: Step, address: u8) -> StepResult {
+        tokio::time::sleep(lifecycle::duration_of(step, &pod)).await;
         let taken = self.act(&key, &pod, step, address).await;
         if let Err(error) = &taken {
             tracing::warn!(node = self.name, pod = %key, ?step, "pod step failed: {error:#}");
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         (key, pod.metadata.uid.clone().unwrap_or_default(), step, taken.is_ok())
     }
@@ -165,9 +165,9 @@ impl Hollow {
     /// Performs a step. A pod that was deleted or replaced needs nothing more.
     async fn act(&self, key: &Key, pod: &Pod, step: Step, address: u8) -> Result<()> {
         let (host, own) = (own_address(self.number), format!("10.244.{}.{address}", self.number));
-        if life::tells(step, pod) {
+        if lifecycle::is_reported(step, pod) {
             let own = pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or(own);
-            let patch = Patch::Strategic(life::status(pod, step, self.clock.now(), &host, &own));
+            let patch = Patch::Strategic(lifecycle::status(pod, step, self.clock.now(), &host, &own));
             match self.client.patch_status::<Pod>(&key.namespace, &key.name, &patch).await {
                 Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error.into()),
                 _ => {}
@@ -185,14 +185,14 @@ impl Hollow {
     }
 }
 
-impl Known {
+impl PodProgress {
     /// The next step and a pod address, if a step is due and none is running.
     fn begin(&mut self, pod: &Pod) -> Option<(Step, u8)> {
         let uid = pod.metadata.uid.clone()?;
-        let step = life::next(pod)?;
+        let step = lifecycle::next(pod)?;
         // The informer may lag behind the last status write. Start is repeated only for a pod that it shows
         // as Running.
-        let again = step == Step::Start && life::phase(pod) == "Running";
+        let again = step == Step::Start && lifecycle::phase(pod) == "Running";
         let told = !again && self.done.get(&uid).is_some_and(|done| *done >= step);
         if told || !self.busy.insert(uid) {
             return None;
@@ -230,8 +230,7 @@ pub(crate) fn node(name: &str, number: u8, now: Timestamp) -> Value {
     let labels =
         [("kubernetes.io/hostname", name), ("kubernetes.io/os", "linux"), ("kubernetes.io/arch", "amd64")];
     // There is one unit of the last resource, so a pod can claim a node exclusively.
-    let resources =
-        json!({"cpu": "32", "memory": "256Gi", "ephemeral-storage": "100Gi", "pods": "110", TOKEN: "1"});
+    let resources = json!({"cpu": "32", "memory": "256Gi", "ephemeral-storage": "100Gi", "pods": "110", EXCLUSIVE_RESOURCE: "1"});
     json!({
         "metadata": {"name": name, "labels": BTreeMap::from(labels)},
         "spec": {},
@@ -269,7 +268,7 @@ mod tests {
             "spec": {"restartPolicy": "Always", "containers": []},
         }))
         .unwrap();
-        let mut known = Known::default();
+        let mut known = PodProgress::default();
         assert_eq!(known.begin(&pod), Some((Step::Start, 1)));
         assert_eq!(known.begin(&pod), None, "it is under way");
         known.end("u".into(), Step::Start, false);

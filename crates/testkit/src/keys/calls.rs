@@ -15,16 +15,16 @@ use tree::{Value, json};
 
 use super::connection::{Connection, Method, framed};
 use super::{key, put};
-use crate::usage::{micros, processor, quantile};
+use crate::usage::{cpu_time, micros, quantile};
 
 /// The timeout of a run.
-const LIMIT: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 /// More clients than this share connections, as a program's goroutines do.
 const CONNECTIONS: usize = 100;
 /// Unmeasured calls that warm up client and server.
 const WARM_UP: usize = 1000;
 /// Keys that one transaction of [`fill`] sets.
-const AT_ONCE: usize = 100;
+const KEYS_PER_TRANSACTION: usize = 100;
 
 /// The number of clients, operations and keys.
 #[derive(Clone, clap::Args)]
@@ -68,11 +68,11 @@ pub fn transaction(keys: Range<usize>, round: usize) -> TxnRequest {
 
 /// Puts `count` keys in batched transactions.
 pub async fn fill(servers: &[SocketAddr], count: usize) -> Result<Value> {
-    let keys = move |n: usize| n * AT_ONCE..((n + 1) * AT_ONCE).min(count);
+    let keys = move |n: usize| n * KEYS_PER_TRANSACTION..((n + 1) * KEYS_PER_TRANSACTION).min(count);
     let operation: Operation = Arc::new(move |n| framed(&transaction(keys(n), 0)));
     let connections = connect(servers, 8).await?;
     let begin = Instant::now();
-    round(connections, Method::Txn, &operation, 0..count.div_ceil(AT_ONCE)).await?;
+    round(connections, Method::Txn, &operation, 0..count.div_ceil(KEYS_PER_TRANSACTION)).await?;
     Ok(json!({"keys": count, "seconds": begin.elapsed().as_secs_f64()}))
 }
 
@@ -83,7 +83,7 @@ async fn measured(
     load: &Load,
 ) -> Result<Value> {
     let Load { pid, clients, operations, .. } = load;
-    let used = || pid.iter().map(|pid| processor(*pid)).sum::<Result<Duration>>();
+    let used = || pid.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration>>();
     let connections = connect(servers, *clients).await?;
     let connections = round(connections, method, &operation, 0..WARM_UP).await?.0;
     let (before, begin) = (used()?, Instant::now());
@@ -148,5 +148,5 @@ async fn round(
         }
         Ok((connections, taken))
     };
-    tokio::time::timeout(LIMIT, all).await.context("the load did not end in time")?
+    tokio::time::timeout(TIMEOUT, all).await.context("the load did not end in time")?
 }

@@ -21,7 +21,7 @@ const WINDOW: u32 = 8 << 20;
 /// The gRPC message prefix: a compression flag and the length.
 const PREFIX: usize = 5;
 
-type Sent = Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>;
+type RequestBody = Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>;
 
 /// A unary gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Method {
 /// A gRPC connection. Clones share it.
 #[derive(Clone)]
 pub struct Connection {
-    sender: http_plumbing::client::Http2<Sent>,
+    sender: http_plumbing::client::Http2<RequestBody>,
     server: Authority,
 }
 
@@ -83,7 +83,7 @@ impl Connection {
         Ok(Connection { sender, server: server.to_string().parse()? })
     }
 
-    async fn send(&mut self, path: &'static str, body: Sent) -> Result<Incoming> {
+    async fn send(&mut self, path: &'static str, body: RequestBody) -> Result<Incoming> {
         let uri = Uri::builder()
             .scheme(Scheme::HTTP)
             .authority(self.server.clone())
@@ -124,12 +124,12 @@ impl Connection {
     }
 
     /// Opens a watch stream, and sends these requests on it.
-    pub async fn watch(&mut self, requests: Vec<Bytes>) -> Result<Answers> {
+    pub async fn watch(&mut self, requests: Vec<Bytes>) -> Result<ResponseStream> {
         let requests = futures::stream::iter(requests.into_iter().map(|bytes| Ok(Frame::data(bytes))));
         // Keep the request stream open, because closing it ends the watches.
         let body = StreamBody::new(requests.chain(futures::stream::pending()));
         let body = self.send("/etcdserverpb.Watch/Watch", Either::Right(body.boxed_unsync())).await?;
-        Ok(Answers { body, there: BytesMut::new(), _open: self.clone() })
+        Ok(ResponseStream { body, there: BytesMut::new(), _open: self.clone() })
     }
 }
 
@@ -143,14 +143,14 @@ fn check(headers: &HeaderMap) -> Result<()> {
 }
 
 /// The messages of a stream.
-pub struct Answers {
+pub struct ResponseStream {
     body: Incoming,
     there: BytesMut,
     /// The connection's task ends with the last handle.
     _open: Connection,
 }
 
-impl Answers {
+impl ResponseStream {
     pub async fn next<T: Message + Default>(&mut self) -> Result<T> {
         loop {
             if let Some(length) = self.there.get(1..PREFIX).and_then(|length| length.first_chunk()) {

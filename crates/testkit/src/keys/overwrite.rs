@@ -21,9 +21,9 @@ use super::key;
 use crate::usage::{micros, quantile};
 
 /// The sampling interval for disk use.
-const LOOK: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the server's background cleanup.
-const REST: Duration = Duration::from_secs(5);
+const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub struct Plan {
@@ -69,7 +69,7 @@ pub async fn run(server: SocketAddr, plan: Plan) -> Result<Value> {
     waited.sort_unstable();
     let mut connection = Connection::open(server).await?;
     compact(&mut connection).await?;
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(CLEANUP_WAIT).await;
     watching.await.context("watching the disk")??;
     Ok(json!({
         "overwrites": plan.overwrites,
@@ -126,7 +126,7 @@ async fn wait(mut connection: Connection, done: Arc<AtomicBool>) -> Result<Vec<u
 fn watch_disk(data: &Path, done: &AtomicBool, most: &AtomicU64) -> Result<()> {
     while !done.load(Ordering::Relaxed) {
         most.fetch_max(taken(data)?, Ordering::Relaxed);
-        std::thread::sleep(LOOK);
+        std::thread::sleep(SAMPLE_INTERVAL);
     }
     Ok(())
 }

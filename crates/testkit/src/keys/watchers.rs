@@ -10,12 +10,12 @@ use etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse}
 use tokio::task::JoinSet;
 use tree::{Value, json};
 
-use super::connection::{Answers, Connection, Method, framed};
+use super::connection::{Connection, Method, ResponseStream, framed};
 use super::put;
-use crate::usage::{micros, processor, quantile};
+use crate::usage::{cpu_time, micros, quantile};
 
 /// How long the last event may take to reach the last watcher.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of watchers and events.
 #[derive(clap::Args)]
@@ -53,7 +53,7 @@ pub async fn run(server: SocketAddr, plan: &Plan) -> Result<Value> {
         open += here;
     }
     let mut writer = Connection::open(server).await?;
-    let before = processor(plan.pid)?;
+    let before = cpu_time(plan.pid)?;
     let mut pace = tokio::time::interval(Duration::from_millis(plan.every));
     for number in 0..plan.events {
         pace.tick().await;
@@ -69,8 +69,9 @@ pub async fn run(server: SocketAddr, plan: &Plan) -> Result<Value> {
         }
         Ok::<_, anyhow::Error>(last)
     };
-    let mut last = tokio::time::timeout(LIMIT, all).await.context("not every watcher saw every event")??;
-    let used = processor(plan.pid)?.saturating_sub(before);
+    let mut last =
+        tokio::time::timeout(TIMEOUT, all).await.context("not every watcher saw every event")??;
+    let used = cpu_time(plan.pid)?.saturating_sub(before);
     last.sort_unstable();
     Ok(json!({
         "watchers": plan.watchers,
@@ -106,7 +107,7 @@ struct KeyValue {
 /// # Returns
 /// For each event, the delay of the slowest watch in microseconds.
 async fn follow(
-    mut answers: Answers,
+    mut answers: ResponseStream,
     sent: Arc<Mutex<Vec<Instant>>>,
     events: usize,
     watches: usize,

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::random::Random;
 use super::state::State;
-use super::workloads::{self, Seen, Wish, Workload};
+use super::workloads::{self, CheckContext, UserRequest, Workload};
 use super::world::World;
 
 /// The cluster state, the workloads, and the first violation.
@@ -58,10 +58,10 @@ impl Checker {
             _ => "changed",
         };
         world.trace.line(format_args!("#{} {} {} {what}", event.kv.mod_revision, change.plural, change.key));
-        let mut acts = world.network.acts();
-        let seen = Seen { state, acts: &acts, now: world.now() };
+        let mut request_log = world.network.request_log();
+        let context = CheckContext { state, request_log: &request_log, now: world.now() };
         for workload in workloads {
-            if let Err(wrong) = workload.check(&change, &seen)
+            if let Err(wrong) = workload.check(&change, &context)
                 && violation.is_none()
             {
                 world.trace.line(format_args!("VIOLATION {wrong}"));
@@ -70,7 +70,7 @@ impl Checker {
             }
         }
         if change.new.is_none() {
-            acts.forget(&change);
+            request_log.forget(&change);
         }
     }
 
@@ -80,22 +80,22 @@ impl Checker {
     }
 
     /// A user request from a randomly chosen workload.
-    pub fn wish(&self, random: &Random) -> Option<Wish> {
+    pub fn user_request(&self, random: &Random) -> Option<UserRequest> {
         let Inner { state, workloads, .. } = &mut *self.inner();
         let which = random.of(1..=u32::try_from(workloads.len()).ok()?) as usize;
-        workloads.get_mut(which - 1)?.wish(random, state)
+        workloads.get_mut(which - 1)?.user_request(random, state)
     }
 
     /// The user requests that allow the workloads to converge.
-    pub fn calm(&self) -> Vec<Wish> {
+    pub fn convergence_requests(&self) -> Vec<UserRequest> {
         let inner = self.inner();
-        inner.workloads.iter().filter_map(|workload| workload.calm(&inner.state)).collect()
+        inner.workloads.iter().filter_map(|workload| workload.convergence_request(&inner.state)).collect()
     }
 
     /// The first difference from the desired state; `None` if the cluster has converged.
-    pub fn missing(&self, world: &World) -> Option<String> {
+    pub fn divergence(&self, world: &World) -> Option<String> {
         let inner = self.inner();
-        inner.workloads.iter().find_map(|workload| workload.missing(&inner.state, world.now()))
+        inner.workloads.iter().find_map(|workload| workload.divergence(&inner.state, world.now()))
     }
 
     /// Resets the workloads' bounds, so that only later requests count.

@@ -10,15 +10,15 @@ use tokio::time::Instant;
 const EPOCH: i64 = 1_767_225_600;
 
 /// Follows the runtime's virtual time, and can jump ahead of it.
-pub struct Wall {
+pub struct WallClock {
     started: Instant,
     /// The sum of all jumps, in seconds.
     ahead: AtomicI64,
 }
 
-impl Wall {
-    pub fn start() -> Wall {
-        Wall { started: Instant::now(), ahead: AtomicI64::new(0) }
+impl WallClock {
+    pub fn start() -> WallClock {
+        WallClock { started: Instant::now(), ahead: AtomicI64::new(0) }
     }
 
     pub fn jump(&self, seconds: u32) {
@@ -26,7 +26,7 @@ impl Wall {
     }
 }
 
-impl Clock for Wall {
+impl Clock for WallClock {
     fn now(&self) -> Timestamp {
         let since = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
         let begin = EPOCH + self.ahead.load(Ordering::Relaxed);

@@ -14,7 +14,7 @@
 
 pub mod checker;
 pub mod clock;
-mod disturbance;
+mod faults;
 pub mod network;
 pub mod random;
 pub mod state;
@@ -36,25 +36,25 @@ use http::{Method, Request, header};
 use tokio::time::sleep;
 
 use checker::Checker;
-use network::Weather;
+use network::FaultRates;
 use random::Random;
 use trace::Trace;
-use workloads::Wish;
+use workloads::UserRequest;
 use world::{Process, Role, World};
 
 /// Seconds in which the cluster must converge after the faults stop. The longest waits are the backoffs of
 /// work queues after many failures, and of informers after a lost connection.
-const PATIENCE: u32 = 300;
+const CONVERGENCE_SECONDS: u32 = 300;
 /// After convergence and this pause, no component may write for a while.
 const PAUSE: Duration = Duration::from_secs(15);
-const REST: Duration = Duration::from_secs(30);
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 /// A controller whose pod creates were forbidden this often in a row, as while a namespace has no service
 /// account, may take the maximum backoff longer. As upstream, no event tells it when they are allowed. From
 /// 17 failures of any kind, the backoff exceeds the convergence timeout.
-const OFTEN: u32 = 14;
-const LONGEST_BACK_OFF: u32 = 1000;
+const MANY_FORBIDDEN_CREATES: u32 = 14;
+const MAX_BACKOFF_SECONDS: u32 = 1000;
 /// This many requests and changes in a minute indicate a hot loop.
-const STORM: u64 = 8000;
+const HOT_LOOP_THRESHOLD: u64 = 8000;
 
 /// Unoptimized builds need a large stack, because a whole request is polled on it.
 const STACK: usize = 16 << 20;
@@ -114,11 +114,11 @@ fn play(seed: u64, whole: bool) -> Result<Report> {
         let random = Random::new(seed);
         let world = World::start(&disk, random.fork(), trace.clone()).await?;
         let checker = Checker::start(&world);
-        let play = Play { user: world.user(), checker, processes: staff(&world), world, random };
+        let play = Scenario { user: world.user(), checker, processes: start_processes(&world), world, random };
         let ended = tokio::select! {
             biased;
             () = play.checker.broken.cancelled() => Err(anyhow!("a rule was broken")),
-            () = storm(&trace) => Err(anyhow!("more than {STORM} requests and changes in a minute")),
+            () = detect_hot_loop(&trace) => Err(anyhow!("more than {HOT_LOOP_THRESHOLD} requests and changes in a minute")),
             ended = play.perform() => ended,
         };
         let violation = play.checker.violation().or(ended.err().map(|error| format!("{error:#}")));
@@ -130,32 +130,32 @@ fn play(seed: u64, whole: bool) -> Result<Report> {
 }
 
 /// Returns when it detects a hot loop.
-async fn storm(trace: &Trace) {
+async fn detect_hot_loop(trace: &Trace) {
     loop {
         let before = trace.count();
         for _ in 0..60 {
             sleep(Duration::from_secs(1)).await;
-            if trace.count() - before > STORM {
+            if trace.count() - before > HOT_LOOP_THRESHOLD {
                 return;
             }
         }
     }
 }
 
-fn staff(world: &Arc<World>) -> Vec<Arc<Process>> {
+fn start_processes(world: &Arc<World>) -> Vec<Arc<Process>> {
     let copies = if world.elects { 2 } else { 1 };
-    let mut staff = Vec::new();
+    let mut processes = Vec::new();
     for number in 1..=copies {
-        staff.push(world.keep(&format!("manager-{number}"), Role::Manager));
-        staff.push(world.keep(&format!("scheduler-{number}"), Role::Scheduler));
+        processes.push(world.supervise(&format!("manager-{number}"), Role::Manager));
+        processes.push(world.supervise(&format!("scheduler-{number}"), Role::Scheduler));
     }
     for number in 1..=4 {
-        staff.push(world.keep(&format!("node-{number}"), Role::Node(number)));
+        processes.push(world.supervise(&format!("node-{number}"), Role::Node(number)));
     }
-    staff
+    processes
 }
 
-struct Play {
+struct Scenario {
     world: Arc<World>,
     checker: Arc<Checker>,
     processes: Vec<Arc<Process>>,
@@ -163,18 +163,19 @@ struct Play {
     random: Random,
 }
 
-impl Play {
+impl Scenario {
     async fn perform(&self) -> Result<()> {
-        let home: Namespace = tree::from_value(tree::json!({"metadata": {"name": workloads::HOME}}))?;
+        let home: Namespace =
+            tree::from_value(tree::json!({"metadata": {"name": workloads::MAIN_NAMESPACE}}))?;
         self.user.create(&home).await.context("creating the workloads' namespace")?;
         for _ in 0..self.random.of(1..=3) {
-            self.world.network.set_weather(self.weather());
+            self.world.network.set_fault_rates(self.fault_rates());
             for _ in 0..self.random.of(6..=24) {
                 sleep(self.random.millis(3000)).await;
                 if self.random.chance(250) {
-                    self.disturb().await;
-                } else if let Some(wish) = self.checker.wish(&self.random) {
-                    self.ask(wish).await?;
+                    self.inject_fault().await;
+                } else if let Some(user_request) = self.checker.user_request(&self.random) {
+                    self.ask(user_request).await?;
                 }
             }
             self.settle().await?;
@@ -184,9 +185,9 @@ impl Play {
 
     /// Chooses a subset of faults for a whole round. With all faults at once, nothing gets far enough to fail
     /// in an interesting way.
-    fn weather(&self) -> Weather {
+    fn fault_rates(&self) -> FaultRates {
         let some = |most: u32| if self.random.chance(400) { self.random.of(1..=most) } else { 0 };
-        Weather {
+        FaultRates {
             slow: some(100),
             lost: some(60),
             unanswered: some(60),
@@ -200,9 +201,9 @@ impl Play {
         }
     }
 
-    async fn ask(&self, wish: Wish) -> Result<()> {
-        let mut next = Some(wish);
-        while let Some(Wish { method, path, body, then }) = next {
+    async fn ask(&self, user_request: UserRequest) -> Result<()> {
+        let mut next = Some(user_request);
+        while let Some(UserRequest { method, path, body, then }) = next {
             let kind = match method {
                 Method::PATCH => "application/merge-patch+json",
                 _ => "application/json",
@@ -217,36 +218,40 @@ impl Play {
 
     /// Stops all faults, and checks that the cluster converges and then stays idle.
     async fn settle(&self) -> Result<()> {
-        self.world.network.clear_up().await;
+        self.world.network.stop_faults().await;
         self.processes.iter().for_each(|process| process.restore());
-        for wish in self.checker.calm() {
-            self.ask(wish).await?;
+        for user_request in self.checker.convergence_requests() {
+            self.ask(user_request).await?;
         }
         self.world.trace.line(format_args!("faults stop here"));
-        let forbidden = self.world.network.acts().take_forbidden();
-        let patience = if forbidden < OFTEN { PATIENCE } else { PATIENCE + LONGEST_BACK_OFF };
+        let forbidden = self.world.network.request_log().take_forbidden();
+        let timeout = if forbidden < MANY_FORBIDDEN_CREATES {
+            CONVERGENCE_SECONDS
+        } else {
+            CONVERGENCE_SECONDS + MAX_BACKOFF_SECONDS
+        };
         // The state must hold for a while, so that a transient match does not count.
         let (mut waited, mut held) = (0, 0);
         while held < 5 {
             sleep(Duration::from_secs(1)).await;
             waited += 1;
             held += 1;
-            if let Some(missing) = self.checker.missing(&self.world) {
+            if let Some(missing) = self.checker.divergence(&self.world) {
                 held = 0;
-                if waited > patience {
-                    return Err(anyhow!("after {patience} s without faults: {missing}"));
+                if waited > timeout {
+                    return Err(anyhow!("after {timeout} s without faults: {missing}"));
                 }
             }
         }
         self.world.trace.line(format_args!("the cluster has converged"));
         sleep(PAUSE).await;
         let before = self.world.network.writes();
-        sleep(REST).await;
+        sleep(IDLE_PERIOD).await;
         let written = self.world.network.writes() - before;
         if written > 0 {
             return Err(anyhow!("{written} writes after the cluster had converged"));
         }
-        if let Some(missing) = self.checker.missing(&self.world) {
+        if let Some(missing) = self.checker.divergence(&self.world) {
             return Err(anyhow!("the cluster did not stay converged: {missing}"));
         }
         self.checker.settled();

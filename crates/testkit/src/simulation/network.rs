@@ -27,7 +27,7 @@ use super::trace::Trace;
 
 /// Fault rates, per thousand requests or watch frames.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
+pub struct FaultRates {
     /// The request is delayed by up to three seconds, before or after it is handled.
     pub slow: u32,
     /// The request never arrives.
@@ -51,24 +51,24 @@ pub struct Weather {
 }
 
 /// The prefix of a deleter's name if it requested an eviction.
-pub const EVICTION: &str = "eviction by ";
+pub const EVICTION_PREFIX: &str = "eviction by ";
 
 /// The state that all transports share.
 pub struct Network {
     server: Arc<ApiServer>,
     random: Random,
     trace: Arc<Trace>,
-    weather: Mutex<Weather>,
+    fault_rates: Mutex<FaultRates>,
     /// Cancelled to break every open watch.
     cut: Mutex<CancellationToken>,
-    acts: Mutex<Acts>,
+    request_log: Mutex<RequestLog>,
     /// The number of writes by components, except Leases, Events, and the periodic writes of nodes.
     writes: AtomicU64,
 }
 
 /// Facts about requests that the stored objects do not show.
 #[derive(Default)]
-pub struct Acts {
+pub struct RequestLog {
     /// The clients that requested a deletion, by the path of the object or collection.
     deletions: BTreeMap<String, Vec<Arc<str>>>,
     /// Creates (by UID) and bindings (by path) whose response never reached the client.
@@ -79,7 +79,7 @@ pub struct Acts {
     forbidden: BTreeMap<(Arc<str>, String), u32>,
 }
 
-impl Acts {
+impl RequestLog {
     fn deletes(&mut self, path: &str, who: &str) {
         self.deletions.entry(path.to_owned()).or_default().push(who.into());
     }
@@ -116,17 +116,17 @@ impl Acts {
     }
 
     /// Whether a watch is stalled, or was when a request that arrives now was sent.
-    pub fn is_somebody_far_behind(&self) -> bool {
+    pub fn is_any_watch_stalled(&self) -> bool {
         self.stalled.is_some_and(|until| until.elapsed() <= Duration::from_secs(3))
     }
 
     /// Whether the response to this pod's binding was lost.
-    pub fn is_bound_unheard(&self, pod: &Key) -> bool {
+    pub fn is_binding_response_lost(&self, pod: &Key) -> bool {
         self.unheard.contains(&format!("/api/v1/namespaces/{}/pods/{}/binding", pod.namespace, pod.name))
     }
 
     /// Whether the response to the create of the object with this UID was lost.
-    pub fn is_unheard(&self, uid: &str) -> bool {
+    pub fn is_create_response_lost(&self, uid: &str) -> bool {
         self.unheard.contains(uid)
     }
 }
@@ -137,27 +137,27 @@ impl Network {
             server,
             random,
             trace,
-            weather: Mutex::default(),
+            fault_rates: Mutex::default(),
             cut: Mutex::default(),
-            acts: Mutex::default(),
+            request_log: Mutex::default(),
             writes: AtomicU64::new(0),
         })
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        *lock(&self.weather) = weather;
+    pub fn set_fault_rates(&self, fault_rates: FaultRates) {
+        *lock(&self.fault_rates) = fault_rates;
     }
 
     /// Stops injecting faults, and waits for stalled watches to resume.
-    pub async fn clear_up(&self) {
-        self.set_weather(Weather::default());
-        let until = self.acts().stalled.unwrap_or_else(Instant::now);
+    pub async fn stop_faults(&self) {
+        self.set_fault_rates(FaultRates::default());
+        let until = self.request_log().stalled.unwrap_or_else(Instant::now);
         sleep_until(until).await;
     }
 
     fn stall(&self) -> Instant {
-        let (until, mut acts) = (Instant::now() + self.random.millis(420_000), self.acts());
-        acts.stalled = acts.stalled.max(Some(until));
+        let (until, mut request_log) = (Instant::now() + self.random.millis(420_000), self.request_log());
+        request_log.stalled = request_log.stalled.max(Some(until));
         until
     }
 
@@ -166,8 +166,8 @@ impl Network {
         std::mem::take(&mut *lock(&self.cut)).cancel();
     }
 
-    pub fn acts(&self) -> MutexGuard<'_, Acts> {
-        lock(&self.acts)
+    pub fn request_log(&self) -> MutexGuard<'_, RequestLog> {
+        lock(&self.request_log)
     }
 
     pub fn writes(&self) -> u64 {
@@ -176,49 +176,56 @@ impl Network {
 
     /// A client for one component. It works as long as the process `life` runs. A `steady` client gets no
     /// faults.
-    pub fn client(self: &Arc<Self>, who: &str, user: UserInfo, life: &Arc<Life>, steady: bool) -> Client {
-        let line = Line { network: self.clone(), who: who.into(), user, life: life.clone(), steady };
-        Client::new(Arc::new(Line::clone(&line)), who)
+    pub fn client(
+        self: &Arc<Self>,
+        who: &str,
+        user: UserInfo,
+        life: &Arc<ProcessRun>,
+        steady: bool,
+    ) -> Client {
+        let line =
+            FaultyTransport { network: self.clone(), who: who.into(), user, life: life.clone(), steady };
+        Client::new(Arc::new(FaultyTransport::clone(&line)), who)
     }
 
     /// Draws the faults of a request before it is sent.
-    fn fate(&self, steady: bool, watches: bool, updates: bool) -> Fate {
-        let weather = *lock(&self.weather);
+    fn draw_faults(&self, steady: bool, watches: bool, updates: bool) -> RequestFaults {
+        let fault_rates = *lock(&self.fault_rates);
         // Every request takes some time, or an endless retry loop would stop the virtual clock.
-        let mut fate =
-            Fate { before: Duration::from_millis(1), after: Duration::ZERO, outcome: Outcome::Done };
+        let mut faults =
+            RequestFaults { before: Duration::from_millis(1), after: Duration::ZERO, outcome: Outcome::Done };
         if steady {
-            return fate;
+            return faults;
         }
         let random = &self.random;
-        if weather.slow > 0 {
-            fate.before = random.millis(20);
+        if fault_rates.slow > 0 {
+            faults.before = random.millis(20);
         }
-        if random.chance(weather.slow) {
-            fate.before = random.millis(3000);
+        if random.chance(fault_rates.slow) {
+            faults.before = random.millis(3000);
         }
-        if random.chance(weather.slow) {
-            fate.after = random.millis(3000);
+        if random.chance(fault_rates.slow) {
+            faults.after = random.millis(3000);
         }
         let outcomes = [
-            (weather.lost, Outcome::Lost),
-            (if watches { 0 } else { weather.unanswered }, Outcome::Unanswered),
-            (weather.refused, Outcome::Refused),
-            (weather.throttled, Outcome::Throttled),
-            (if updates { weather.conflict } else { 0 }, Outcome::Conflict),
-            (if watches { weather.gone } else { 0 }, Outcome::Gone),
+            (fault_rates.lost, Outcome::Lost),
+            (if watches { 0 } else { fault_rates.unanswered }, Outcome::Unanswered),
+            (fault_rates.refused, Outcome::Refused),
+            (fault_rates.throttled, Outcome::Throttled),
+            (if updates { fault_rates.conflict } else { 0 }, Outcome::Conflict),
+            (if watches { fault_rates.gone } else { 0 }, Outcome::Gone),
         ];
         for (chance, outcome) in outcomes {
             if random.chance(chance) {
-                fate.outcome = outcome;
+                faults.outcome = outcome;
                 break;
             }
         }
-        fate
+        faults
     }
 }
 
-struct Fate {
+struct RequestFaults {
     before: Duration,
     after: Duration,
     outcome: Outcome,
@@ -236,16 +243,16 @@ enum Outcome {
 }
 
 /// One run of a process, which may be killed between any two of its requests.
-pub struct Life {
+pub struct ProcessRun {
     /// Cancelled when the process ends. Its remaining requests fail.
     pub ended: CancellationToken,
     /// Steps until it is killed; negative if no kill is scheduled.
     left: AtomicI64,
 }
 
-impl Life {
-    pub fn begin() -> Arc<Life> {
-        Arc::new(Life { ended: CancellationToken::new(), left: AtomicI64::new(-1) })
+impl ProcessRun {
+    pub fn begin() -> Arc<ProcessRun> {
+        Arc::new(ProcessRun { ended: CancellationToken::new(), left: AtomicI64::new(-1) })
     }
 
     /// Kills the process at its `nth` step from now. The start and the end of each write are steps.
@@ -254,7 +261,7 @@ impl Life {
     }
 
     /// Cancels a scheduled kill.
-    pub fn spare(&self) {
+    pub fn cancel_kill(&self) {
         self.left.store(-1, Ordering::Relaxed);
     }
 
@@ -273,11 +280,11 @@ impl Life {
 
 /// One component's transport.
 #[derive(Clone)]
-struct Line {
+struct FaultyTransport {
     network: Arc<Network>,
     who: Arc<str>,
     user: UserInfo,
-    life: Arc<Life>,
+    life: Arc<ProcessRun>,
     steady: bool,
 }
 
@@ -285,7 +292,7 @@ fn broken(why: &str) -> TransportError {
     TransportError::Exchange { source: why.into() }
 }
 
-impl Transport for Line {
+impl Transport for FaultyTransport {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
         let line = self.clone();
         Box::pin(async move {
@@ -299,14 +306,14 @@ impl Transport for Line {
     }
 }
 
-impl Line {
+impl FaultyTransport {
     async fn exchange(self, request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
-        let Line { network, who, .. } = &self;
+        let FaultyTransport { network, who, .. } = &self;
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
         let watches = request.uri().query().is_some_and(|query| query.contains("watch=true"));
         let writes = method != Method::GET;
-        let fate = network.fate(self.steady, watches, method == Method::PUT);
+        let faults = network.draw_faults(self.steady, watches, method == Method::PUT);
         let beats = path.contains("/leases")
             || path.contains("/events")
             || self.user.name.starts_with("system:node:");
@@ -316,8 +323,8 @@ impl Line {
         if writes && self.life.step() {
             return Err(broken("killed before a request"));
         }
-        sleep(fate.before).await;
-        let refusal = match fate.outcome {
+        sleep(faults.before).await;
+        let refusal = match faults.outcome {
             Outcome::Lost => {
                 network.trace.line(format_args!("{who} {method} {path} is lost"));
                 return Err(broken("the connection was reset"));
@@ -333,49 +340,49 @@ impl Line {
         if let Some(status) = refusal {
             network
                 .trace
-                .line(format_args!("{who} {method} {path} gets {}: {:?}", status.code, fate.outcome));
+                .line(format_args!("{who} {method} {path} gets {}: {:?}", status.code, faults.outcome));
             return Ok(answer(&status));
         }
-        let evicted = || path.strip_suffix("/eviction").map(|pod| (pod, format!("{EVICTION}{who}")));
+        let evicted = || path.strip_suffix("/eviction").map(|pod| (pod, format!("{EVICTION_PREFIX}{who}")));
         let deletes = if method == Method::DELETE { Some((&*path, who.to_string())) } else { evicted() };
         if let Some((object, who)) = &deletes {
-            network.acts().deletes(object, who);
+            network.request_log().deletes(object, who);
         }
         let response =
             network.server.handle(Peer::Identity(self.user.clone().into()), request.map(body)).await;
         let code = response.status().as_u16();
         if method == Method::POST && path.ends_with("/pods") {
-            network.acts().asked_for_a_pod(&path, who, code);
+            network.request_log().asked_for_a_pod(&path, who, code);
         }
         if let Some((object, who)) = deletes.filter(|_| !response.status().is_success()) {
-            network.acts().keeps(object, &who);
+            network.request_log().keeps(object, &who);
         }
         if writes {
-            let lost = if fate.outcome == Outcome::Unanswered { ", response lost" } else { "" };
+            let lost = if faults.outcome == Outcome::Unanswered { ", response lost" } else { "" };
             network.trace.line(format_args!("{who} {method} {path} -> {code}{lost}"));
         }
         if watches && response.status().is_success() {
             return Ok(response.map(|body| self.lagging(body)));
         }
-        let unheard = fate.outcome == Outcome::Unanswered;
-        if !unheard && !fate.after.is_zero() {
-            sleep(fate.after).await;
+        let unheard = faults.outcome == Outcome::Unanswered;
+        if !unheard && !faults.after.is_zero() {
+            sleep(faults.after).await;
         }
         let killed = writes && self.life.step();
         if !unheard && !killed {
             return Ok(response);
         }
         if path.ends_with("/binding") {
-            network.acts().unheard.insert(path);
+            network.request_log().unheard.insert(path);
         } else if method == Method::POST
             && code == 201
             && let Ok(made) = response.into_body().collect().await
             && let Ok(made) = serde_json::from_slice::<Value>(&made.to_bytes())
             && let Some(uid) = made["metadata"]["uid"].as_str()
         {
-            network.acts().unheard.insert(uid.to_owned());
+            network.request_log().unheard.insert(uid.to_owned());
         }
-        sleep(fate.after).await;
+        sleep(faults.after).await;
         Err(broken("no answer came in time"))
     }
 
@@ -390,14 +397,15 @@ impl Line {
                 () = cut.cancelled() => return Some((Err("the connection was reset".into()), None)),
                 frame = body.frame() => frame?,
             };
-            let weather = if line.steady { Weather::default() } else { *lock(&line.network.weather) };
+            let fault_rates =
+                if line.steady { FaultRates::default() } else { *lock(&line.network.fault_rates) };
             let random = &line.network.random;
-            if random.chance(weather.stall) {
+            if random.chance(fault_rates.stall) {
                 sleep_until(line.network.stall()).await;
-            } else if random.chance(weather.lag) {
+            } else if random.chance(fault_rates.lag) {
                 sleep(random.millis(5000)).await;
             }
-            if random.chance(weather.cut) {
+            if random.chance(fault_rates.cut) {
                 return Some((Err("the connection was reset".into()), None));
             }
             Some((frame, Some((line, body, cut))))

@@ -16,11 +16,11 @@ use apiserver::storage::{ROOT, scan};
 use client::{Key, Kind};
 use etcd::{Event, EventKind};
 
-type Erased = Arc<dyn Any + Send + Sync>;
-type Decode = fn(TypeId, &[u8], i64) -> Option<(Erased, ObjectMeta)>;
+type AnyObject = Arc<dyn Any + Send + Sync>;
+type Decode = fn(TypeId, &[u8], i64) -> Option<(AnyObject, ObjectMeta)>;
 
 /// A tracked kind: its plural, and how its objects are decoded.
-struct Followed {
+struct TrackedKind {
     plural: &'static str,
     /// `/apis/apps/v1`
     root: String,
@@ -30,7 +30,7 @@ struct Followed {
     decode: Decode,
 }
 
-fn followed<K: Kind + serde::de::DeserializeOwned>() -> Option<Followed> {
+fn followed<K: Kind + serde::de::DeserializeOwned>() -> Option<TrackedKind> {
     let resource = api::resource(K::GROUP, K::VERSION, K::URL_PATH_SEGMENT)?;
     let storage = resource.storage.as_ref()?;
     let decode: Decode = |object, bytes, revision| {
@@ -45,13 +45,13 @@ fn followed<K: Kind + serde::de::DeserializeOwned>() -> Option<Followed> {
         "" => format!("/api/{}", K::VERSION),
         group => format!("/apis/{group}/{}", K::VERSION),
     };
-    Some(Followed { plural: K::URL_PATH_SEGMENT, root, prefix, object: storage.object, decode })
+    Some(TrackedKind { plural: K::URL_PATH_SEGMENT, root, prefix, object: storage.object, decode })
 }
 
 /// An object of any tracked kind.
 #[derive(Clone)]
 pub struct Object {
-    object: Erased,
+    object: AnyObject,
     pub meta: ObjectMeta,
 }
 
@@ -82,7 +82,7 @@ impl Change {
 
 /// All tracked objects.
 pub struct State {
-    kinds: Vec<Followed>,
+    kinds: Vec<TrackedKind>,
     objects: BTreeMap<&'static str, BTreeMap<Key, Object>>,
 }
 

@@ -5,11 +5,11 @@ use super::run;
 /// Each test below starts new seeds for this long. Two run at a time, so CI spends up to two minutes.
 const TIME: Duration = Duration::from_secs(50);
 /// Seeds reserved for each test, more than it can run.
-const EACH: u64 = 1000;
+const SEEDS_PER_TEST: u64 = 1000;
 
 fn hold(part: u64) {
     let begun = Instant::now();
-    (part * EACH + 1..).take_while(|_| begun.elapsed() < TIME).for_each(holds);
+    (part * SEEDS_PER_TEST + 1..).take_while(|_| begun.elapsed() < TIME).for_each(holds);
 }
 
 fn holds(seed: u64) {

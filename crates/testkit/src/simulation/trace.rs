@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 /// The number of lines kept, unless the whole trace is requested.
-const KEPT: usize = 4000;
+const MAX_LINES: usize = 4000;
 
 pub struct Trace {
     started: Instant,
@@ -24,7 +24,7 @@ struct Inner {
 impl Trace {
     /// Starts a trace. With `whole`, it keeps every line.
     pub fn start(whole: bool) -> Trace {
-        let most = if whole { usize::MAX } else { KEPT };
+        let most = if whole { usize::MAX } else { MAX_LINES };
         // The FNV-1a offset basis.
         let inner = Inner { lines: VecDeque::new(), most, hash: 0xcbf2_9ce4_8422_2325, count: 0 };
         Trace { started: Instant::now(), inner: Mutex::new(inner) }

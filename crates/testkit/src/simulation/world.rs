@@ -17,19 +17,19 @@ use scheduler::Scheduler;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::clock::Wall;
-use super::network::{Life, Network};
+use super::clock::WallClock;
+use super::network::{Network, ProcessRun};
 use super::random::Random;
 use super::trace::Trace;
-use crate::hollow::node::Hollow;
+use crate::hollow::node::HollowNode;
 
 /// Admission plugins that are disabled, because no controller here would remove their finalizers.
-const WITHOUT: [&str; 1] = ["StorageObjectInUseProtection"];
+const DISABLED_PLUGINS: [&str; 1] = ["StorageObjectInUseProtection"];
 
 pub struct World {
     pub network: Arc<Network>,
     pub store: Store,
-    pub clock: Arc<Wall>,
+    pub clock: Arc<WallClock>,
     pub random: Random,
     pub trace: Arc<Trace>,
     /// Whether there are two controller managers and two schedulers, with leader election.
@@ -40,7 +40,7 @@ pub struct World {
 pub struct Process {
     pub name: String,
     role: Role,
-    life: Mutex<Arc<Life>>,
+    life: Mutex<Arc<ProcessRun>>,
     /// It stays down as long as this is set.
     down: tokio::sync::watch::Sender<bool>,
 }
@@ -60,20 +60,20 @@ fn open(disk: SimDisk) -> Result<Store> {
     Ok(store)
 }
 
-fn server(store: &Store, clock: &Arc<Wall>, random: &Random) -> Result<Arc<ApiServer>> {
+fn server(store: &Store, clock: &Arc<WallClock>, random: &Random) -> Result<Arc<ApiServer>> {
     let mut config = Config::new(authentication::Config::default());
-    config.admission = Chain::new(&[], &WITHOUT, Configuration::default());
+    config.admission = Chain::new(&[], &DISABLED_PLUGINS, Configuration::default());
     config.service_cidrs = vec!["10.96.0.0/16".parse().map_err(|_| anyhow!("parsing the Service CIDR"))?];
     Ok(ApiServer::build(config, store.clone(), clock.clone(), Arc::new(random.fork())))
 }
 
 /// A disk with the bootstrap objects, created once for all runs. Must not be called within a runtime.
 pub fn disk() -> Result<SimDisk> {
-    static MADE: OnceLock<Option<SimDisk>> = OnceLock::new();
-    let made = MADE.get_or_init(|| {
+    static DISK: OnceLock<Option<SimDisk>> = OnceLock::new();
+    let made = DISK.get_or_init(|| {
         let disk = SimDisk::new();
         let laid = super::runtime().ok()?.block_on(async {
-            let (store, clock, random) = (open(disk.clone())?, Arc::new(Wall::start()), Random::new(0));
+            let (store, clock, random) = (open(disk.clone())?, Arc::new(WallClock::start()), Random::new(0));
             let server = server(&store, &clock, &random)?;
             let laid = apiserver::bootstrap::run(&server).await;
             server.stop();
@@ -88,7 +88,7 @@ impl World {
     /// Starts the store and the API server; must be called within the runtime.
     pub async fn start(disk: &SimDisk, random: Random, trace: Arc<Trace>) -> Result<Arc<World>> {
         let store = open(disk.fork(random.next()))?;
-        let clock = Arc::new(Wall::start());
+        let clock = Arc::new(WallClock::start());
         let server = server(&store, &clock, &random)?;
         apiserver::bootstrap::run(&server)
             .await
@@ -102,22 +102,22 @@ impl World {
     /// An administrator's client that gets no faults.
     pub fn user(self: &Arc<Self>) -> Client {
         let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
-        self.network.client("user", admin, &Life::begin(), true)
+        self.network.client("user", admin, &ProcessRun::begin(), true)
     }
 
     /// Starts a process, and restarts it until the runtime ends.
-    pub fn keep(self: &Arc<Self>, name: &str, role: Role) -> Arc<Process> {
+    pub fn supervise(self: &Arc<Self>, name: &str, role: Role) -> Arc<Process> {
         let process = Arc::new(Process {
             name: name.to_owned(),
             role,
-            life: Mutex::new(Life::begin()),
+            life: Mutex::new(ProcessRun::begin()),
             down: tokio::sync::watch::Sender::new(false),
         });
         let (world, kept) = (self.clone(), process.clone());
         tokio::spawn(async move {
             let mut down = kept.down.subscribe();
             loop {
-                let life = Life::begin();
+                let life = ProcessRun::begin();
                 *kept.life() = life.clone();
                 world.trace.line(format_args!("{} starts", kept.name));
                 tokio::select! {
@@ -136,13 +136,13 @@ impl World {
         process
     }
 
-    async fn run(self: &Arc<Self>, process: &Process, life: &Arc<Life>) {
+    async fn run(self: &Arc<Self>, process: &Process, life: &Arc<ProcessRun>) {
         let shutdown = life.ended.clone();
         match process.role {
             Role::Node(number) => {
                 let user = format!("system:node:{}", process.name);
                 let user = UserInfo::new(user, &["system:nodes", "system:authenticated"]);
-                let hollow = Hollow {
+                let hollow = HollowNode {
                     client: self.network.client(&process.name, user, life, false),
                     name: process.name.clone(),
                     number,
@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    fn component(&self, who: &str, user: &str, life: &Arc<Life>) -> Client {
+    fn component(&self, who: &str, user: &str, life: &Arc<ProcessRun>) -> Client {
         self.network.client(who, UserInfo::new(user, &["system:authenticated"]), life, false)
     }
 
@@ -186,7 +186,13 @@ impl World {
         elector.run(shutdown, work).await;
     }
 
-    async fn control(&self, process: &Process, life: &Arc<Life>, client: Client, leading: CancellationToken) {
+    async fn control(
+        &self,
+        process: &Process,
+        life: &Arc<ProcessRun>,
+        client: Client,
+        leading: CancellationToken,
+    ) {
         let config = controllers::Config {
             root_ca: controllers::RootCa::new("a certificate"),
             cluster_cidr: "10.244.0.0/16".into(),
@@ -240,11 +246,11 @@ impl Process {
 
     /// Lets the process restart, and cancels a scheduled kill.
     pub fn restore(&self) {
-        self.life().spare();
+        self.life().cancel_kill();
         self.down.send_replace(false);
     }
 
-    fn life(&self) -> MutexGuard<'_, Arc<Life>> {
+    fn life(&self) -> MutexGuard<'_, Arc<ProcessRun>> {
         self.life.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

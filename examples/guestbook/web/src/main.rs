@@ -8,8 +8,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of entries that are stored and shown.
-const KEPT: usize = 50;
-const LONGEST_ENTRY: usize = 500;
+const MAX_ENTRIES: usize = 50;
+const MAX_ENTRY_LENGTH: usize = 500;
 
 fn main() {
     let redis = std::env::var("REDIS").unwrap_or_else(|_| "redis:6379".to_owned());
@@ -47,7 +47,7 @@ fn serve(stream: TcpStream, redis: &str, pod: &str) -> std::io::Result<()> {
             length = value.trim().parse().unwrap_or(0);
         }
     }
-    let mut body = vec![0; length.min(4 * LONGEST_ENTRY)];
+    let mut body = vec![0; length.min(4 * MAX_ENTRY_LENGTH)];
     reader.read_exact(&mut body)?;
 
     let answer = match (method.as_str(), path.as_str()) {
@@ -59,7 +59,7 @@ fn serve(stream: TcpStream, redis: &str, pod: &str) -> std::io::Result<()> {
             let entry = form_value(&String::from_utf8_lossy(&body), "entry");
             if !entry.is_empty() {
                 redis.call(&["LPUSH", "entries", &entry])?;
-                redis.call(&["LTRIM", "entries", "0", &(KEPT - 1).to_string()])?;
+                redis.call(&["LTRIM", "entries", "0", &(MAX_ENTRIES - 1).to_string()])?;
             }
             page(&redis.address, pod)
         }),
@@ -74,11 +74,11 @@ fn serve(stream: TcpStream, redis: &str, pod: &str) -> std::io::Result<()> {
 fn page(redis: &str, pod: &str) -> std::io::Result<String> {
     let mut redis = Redis::connect(redis)?;
     let visits = redis.call(&["INCR", "visits"])?.concat();
-    let entries = redis.call(&["LRANGE", "entries", "0", &(KEPT - 1).to_string()])?;
+    let entries = redis.call(&["LRANGE", "entries", "0", &(MAX_ENTRIES - 1).to_string()])?;
     let list: String = entries.iter().map(|entry| format!("<li>{}</li>\n", escape(entry))).collect();
     Ok(format!(
         "<!doctype html><title>Guestbook</title>\n<h1>Guestbook</h1>\n<p>Visit {visits}, answered by {}.</p>\n\
-         <form method=post><input name=entry maxlength={LONGEST_ENTRY}><button>Sign</button></form>\n<ul>\n{list}</ul>\n",
+         <form method=post><input name=entry maxlength={MAX_ENTRY_LENGTH}><button>Sign</button></form>\n<ul>\n{list}</ul>\n",
         escape(pod)
     ))
 }
@@ -112,7 +112,7 @@ fn form_value(body: &str, name: &str) -> String {
             other => out.push(other),
         }
     }
-    String::from_utf8_lossy(&out).chars().take(LONGEST_ENTRY).collect()
+    String::from_utf8_lossy(&out).chars().take(MAX_ENTRY_LENGTH).collect()
 }
 
 /// A connection with a minimal implementation of the Redis protocol.
@@ -140,7 +140,7 @@ impl Redis {
         match line.split_at_checked(1) {
             Some(("*", count)) => {
                 let mut all = Vec::new();
-                for _ in 0..count.parse().unwrap_or(0usize).min(KEPT) {
+                for _ in 0..count.parse().unwrap_or(0usize).min(MAX_ENTRIES) {
                     let header = self.line()?;
                     all.push(self.bulk(&header)?);
                 }

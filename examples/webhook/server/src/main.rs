@@ -27,7 +27,7 @@ use tree::{Value, json};
 const GROUP: &str = "admissionregistration.k8s.io";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// An object is at most 3 MiB, and a review may hold it twice.
-const LARGEST: usize = 8 << 20;
+const MAX_REVIEW_BYTES: usize = 8 << 20;
 const HANDSHAKE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -73,7 +73,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
         (&Method::POST, "/validate") => rules::validate,
         _ => return text(404, "not found\n"),
     };
-    let Ok(body) = Limited::new(request.into_body(), LARGEST).collect().await else {
+    let Ok(body) = Limited::new(request.into_body(), MAX_REVIEW_BYTES).collect().await else {
         return text(413, "too large\n");
     };
     let Ok(review) = serde_json::from_slice::<Value>(&body.to_bytes()) else {

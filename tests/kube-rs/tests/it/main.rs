@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::core::Status;
-use kube_rs::{PATIENCE, Server};
+use kube_rs::{Server, TIMEOUT};
 
 mod discovery;
 mod informers;
@@ -28,7 +28,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what}: not so in all that time"))
+    tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(|_| panic!("{what}: not so in all that time"))
 }
 
 /// The API error of a request that must fail.

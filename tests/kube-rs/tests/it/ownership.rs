@@ -15,7 +15,7 @@ use crate::{config_map, make, until, world};
 
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Failed(#[from] kube::Error);
+struct ReconcileError(#[from] kube::Error);
 
 #[tokio::test]
 async fn finalizers() {
@@ -28,7 +28,7 @@ async fn finalizers() {
                 Event::Apply(_) => "apply",
                 Event::Cleanup(_) => "cleanup",
             };
-            async { Ok::<_, Failed>(Action::await_change()) }
+            async { Ok::<_, ReconcileError>(Action::await_change()) }
         })
         .await
         .unwrap();
@@ -51,7 +51,7 @@ struct Context {
     secrets: Api<Secret>,
 }
 
-async fn reconcile(map: Arc<ConfigMap>, context: Arc<Context>) -> Result<Action, Failed> {
+async fn reconcile(map: Arc<ConfigMap>, context: Arc<Context>) -> Result<Action, ReconcileError> {
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret",
         "metadata": {"name": map.name_any(), "ownerReferences": [map.controller_owner_ref(&())]},

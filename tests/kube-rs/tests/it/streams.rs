@@ -130,7 +130,7 @@ async fn exec_attach_forward_and_logs() {
     .unwrap();
     pods.create(&PostParams::default(), &pod).await.unwrap();
     let running = await_condition(pods.clone(), "p", conditions::is_pod_running());
-    tokio::time::timeout(kube_rs::PATIENCE, running).await.expect("the pod runs").unwrap();
+    tokio::time::timeout(kube_rs::TIMEOUT, running).await.expect("the pod runs").unwrap();
 
     // Standard output, standard error and the exit code.
     let piped = || AttachParams::default().stdin(false).stdout(true).stderr(true).tty(false);

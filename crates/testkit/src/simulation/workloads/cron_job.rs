@@ -7,7 +7,7 @@ use client::Key;
 use tree::json;
 
 use super::job::{ended, spec};
-use super::{HOME, Seen, Wish, Workload, create, delete, patch};
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete, patch};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, uid};
 
@@ -23,25 +23,28 @@ impl Workload for CronJobs {
         "cronjob-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
-        if state.get::<CronJob>(&Key::new(HOME, NAME)).is_none() {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
+        if state.get::<CronJob>(&Key::new(MAIN_NAMESPACE, NAME)).is_none() {
             let policy = random.pick(&["Allow", "Forbid", "Replace"]);
             let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": policy,
                 "jobTemplate": {"spec": spec(NAME, random)}});
-            return Some(create::<CronJob>(HOME, json!({"metadata": {"name": NAME}, "spec": spec})));
+            return Some(create::<CronJob>(
+                MAIN_NAMESPACE,
+                json!({"metadata": {"name": NAME}, "spec": spec}),
+            ));
         }
         if random.chance(200) {
-            return Some(delete::<CronJob>(HOME, NAME, random));
+            return Some(delete::<CronJob>(MAIN_NAMESPACE, NAME, random));
         }
-        Some(patch::<CronJob>(HOME, NAME, json!({"spec": {"suspend": random.chance(300)}})))
+        Some(patch::<CronJob>(MAIN_NAMESPACE, NAME, json!({"spec": {"suspend": random.chance(300)}})))
     }
 
-    fn calm(&self, state: &State) -> Option<Wish> {
-        state.get::<CronJob>(&Key::new(HOME, NAME))?;
-        Some(patch::<CronJob>(HOME, NAME, json!({"spec": {"suspend": true}})))
+    fn convergence_request(&self, state: &State) -> Option<UserRequest> {
+        state.get::<CronJob>(&Key::new(MAIN_NAMESPACE, NAME))?;
+        Some(patch::<CronJob>(MAIN_NAMESPACE, NAME, json!({"spec": {"suspend": true}})))
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         let Some((None, Some(job))) = change.of::<Job>() else { return Ok(()) };
         let Some(owner) = controller(&job.metadata).filter(|owner| owner.kind == "CronJob") else {
             return Ok(());
@@ -50,9 +53,11 @@ impl Workload for CronJobs {
         if !self.0.insert((owner.uid.clone(), time.cloned().unwrap_or_default())) {
             return Err(format!("{} is a second Job for {time:?}", change.key));
         }
-        let Some(cron) = seen.state.get::<CronJob>(&Key::new(HOME, &owner.name)) else { return Ok(()) };
+        let Some(cron) = context.state.get::<CronJob>(&Key::new(MAIN_NAMESPACE, &owner.name)) else {
+            return Ok(());
+        };
         let policy = cron.spec.concurrency_policy.as_deref();
-        let others = seen.state.all::<Job>().filter(|other| {
+        let others = context.state.all::<Job>().filter(|other| {
             controller(&other.metadata).is_some_and(|o| o.uid == owner.uid) && ended(other).is_none()
         });
         let running = others.filter(|other| uid(&other.metadata) != uid(&job.metadata)).count();

@@ -6,7 +6,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{HOME, Seen, Wish, Workload, create, delete, patch, template, version};
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete, patch, template, version};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, node_of, uid};
 
@@ -35,35 +35,41 @@ impl Workload for DaemonSets {
         "daemonset-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         // The pods request no resources, so that a full node can take them.
         let mut template = template(NAME, random);
         template["spec"]["containers"][0]["resources"] = json!({});
-        if state.get::<DaemonSet>(&Key::new(HOME, NAME)).is_none() {
+        if state.get::<DaemonSet>(&Key::new(MAIN_NAMESPACE, NAME)).is_none() {
             let selector = json!({"matchLabels": {"app": NAME}});
             let spec = json!({"selector": selector, "template": template});
-            return Some(create::<DaemonSet>(HOME, json!({"metadata": {"name": NAME}, "spec": spec})));
+            return Some(create::<DaemonSet>(
+                MAIN_NAMESPACE,
+                json!({"metadata": {"name": NAME}, "spec": spec}),
+            ));
         }
         if random.chance(250) {
-            return Some(delete::<DaemonSet>(HOME, NAME, random));
+            return Some(delete::<DaemonSet>(MAIN_NAMESPACE, NAME, random));
         }
-        Some(patch::<DaemonSet>(HOME, NAME, json!({"spec": {"template": template}})))
+        Some(patch::<DaemonSet>(MAIN_NAMESPACE, NAME, json!({"spec": {"template": template}})))
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         let Some((None, Some(pod))) = change.of::<Pod>() else { return Ok(()) };
         let Some(owner) = controller(&pod.metadata).filter(|owner| owner.kind == "DaemonSet") else {
             return Ok(());
         };
         let node = target(pod);
-        let there = seen.state.pods_of(&owner.uid).filter(|pod| is_active(pod) && target(pod) == node);
+        let there = context.state.pods_of(&owner.uid).filter(|pod| is_active(pod) && target(pod) == node);
         let (unheard, heard): (Vec<&Pod>, Vec<&Pod>) =
-            there.partition(|pod| seen.acts.is_unheard(uid(&pod.metadata)));
+            there.partition(|pod| context.request_log.is_create_response_lost(uid(&pod.metadata)));
         // A create whose response was lost lowers the expectations twice: as failed, and again when it is
         // observed. The controller then stops waiting for another pod, and creates that one again, as
         // upstream does.
-        let untold =
-            seen.state.pods_of(&owner.uid).filter(|pod| seen.acts.is_unheard(uid(&pod.metadata))).count();
+        let untold = context
+            .state
+            .pods_of(&owner.uid)
+            .filter(|pod| context.request_log.is_create_response_lost(uid(&pod.metadata)))
+            .count();
         if heard.len() > 1 + untold {
             return Err(format!(
                 "{} is pod number {} of DaemonSet {} for {node}",
@@ -75,7 +81,7 @@ impl Workload for DaemonSets {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         let mut nodes: Vec<&str> =
             state.all::<Node>().filter_map(|node| node.metadata.name.as_deref()).collect();
         nodes.sort_unstable();

@@ -9,7 +9,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{Seen, Wish, Workload, create, delete, patch, somewhere, template, version};
+use super::{CheckContext, UserRequest, Workload, create, delete, patch, somewhere, template, version};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, is_ready, uid};
 
@@ -70,7 +70,7 @@ impl Workload for Deployments {
         "deployment-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let (namespace, name) = (somewhere(random), *random.pick(&["web", "api"])?);
         let replicas = random.of(0..=4);
         if state.get::<Deployment>(&Key::new(namespace, name)).is_none() {
@@ -99,7 +99,7 @@ impl Workload for Deployments {
         self.0 = state.all::<Deployment>().map(|d| (uid(&d.metadata).to_owned(), bounds(d))).collect();
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         if let Some((old, Some(d))) = change.of::<Deployment>() {
             let new = bounds(d);
             let all = self.0.entry(uid(&d.metadata).to_owned()).or_insert(new);
@@ -107,7 +107,7 @@ impl Workload for Deployments {
             all.floor = all.floor.min(new.floor);
             // As upstream, scaling down during a rollout removes pods from each ReplicaSet proportionally,
             // ready or not.
-            if sets(seen.state, uid(&d.metadata)).filter(|set| size(set) > 0).count() > 1 {
+            if sets(context.state, uid(&d.metadata)).filter(|set| size(set) > 0).count() > 1 {
                 all.lost += (old.map_or(0, wanted) - wanted(d)).max(0);
             }
         }
@@ -118,7 +118,8 @@ impl Workload for Deployments {
         {
             // As upstream, a ReplicaSet whose create response was lost is not counted until the informer
             // shows it.
-            let told = sets(seen.state, &owner.uid).filter(|set| !seen.acts.is_unheard(uid(&set.metadata)));
+            let told = sets(context.state, &owner.uid)
+                .filter(|set| !context.request_log.is_create_response_lost(uid(&set.metadata)));
             let total: i32 = told.map(size).sum();
             if total > bounds.ceiling {
                 return Err(format!(
@@ -131,16 +132,16 @@ impl Workload for Deployments {
         if !is_ready(old) || new.is_some_and(is_ready) {
             return Ok(());
         }
-        let Some(owner) = above(seen.state, old) else { return Ok(()) };
+        let Some(owner) = above(context.state, old) else { return Ok(()) };
         let Some(bounds) = self.0.get_mut(owner) else { return Ok(()) };
         // As upstream, a controller that has not seen a pod become ready deletes that pod first.
-        let is_chosen = seen.acts.deleters(change).any(|who| who.contains("replicaset-controller"));
-        if !is_chosen || seen.acts.is_somebody_far_behind() {
+        let is_chosen = context.request_log.deleters(change).any(|who| who.contains("replicaset-controller"));
+        if !is_chosen || context.request_log.is_any_watch_stalled() {
             bounds.lost += 1;
             return Ok(());
         }
-        let ready: usize = sets(seen.state, owner)
-            .map(|set| seen.state.pods_of(uid(&set.metadata)).filter(|pod| is_ready(pod)).count())
+        let ready: usize = sets(context.state, owner)
+            .map(|set| context.state.pods_of(uid(&set.metadata)).filter(|pod| is_ready(pod)).count())
             .sum();
         let ready = i32::try_from(ready).unwrap_or(i32::MAX);
         if ready < bounds.floor - bounds.lost {
@@ -152,7 +153,7 @@ impl Workload for Deployments {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.all::<Deployment>().find_map(|d| {
             let (name, want) = (d.metadata.name.as_deref().unwrap_or_default(), wanted(d));
             let status = d.status.clone().unwrap_or_default();

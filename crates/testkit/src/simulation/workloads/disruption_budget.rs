@@ -10,8 +10,8 @@ use http::Method;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{HOME, Seen, Wish, Workload, collection, create, delete, patch};
-use crate::simulation::network::EVICTION;
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, collection, create, delete, patch};
+use crate::simulation::network::EVICTION_PREFIX;
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, is_ready, uid};
 
@@ -37,17 +37,17 @@ fn least(budget: &PodDisruptionBudget) -> usize {
 
 fn is_meant(pod: &Pod) -> bool {
     let app = pod.metadata.labels.as_ref().and_then(|labels| labels.get("app"));
-    app.is_some_and(|app| app == APP) && pod.metadata.namespace.as_deref() == Some(HOME)
+    app.is_some_and(|app| app == APP) && pod.metadata.namespace.as_deref() == Some(MAIN_NAMESPACE)
 }
 
 fn ready(state: &State) -> usize {
     state.all::<Pod>().filter(|pod| is_meant(pod) && is_ready(pod)).count()
 }
 
-fn eviction(pod: &str) -> Wish {
+fn eviction(pod: &str) -> UserRequest {
     let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-    let path = format!("{}/{pod}/eviction", collection::<Pod>(HOME));
-    Wish { method: Method::POST, path, body, then: None }
+    let path = format!("{}/{pod}/eviction", collection::<Pod>(MAIN_NAMESPACE));
+    UserRequest { method: Method::POST, path, body, then: None }
 }
 
 impl Workload for Budgets {
@@ -55,18 +55,18 @@ impl Workload for Budgets {
         "disruption-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let least = random.of(1..=3);
-        if state.get::<PodDisruptionBudget>(&Key::new(HOME, NAME)).is_none() {
+        if state.get::<PodDisruptionBudget>(&Key::new(MAIN_NAMESPACE, NAME)).is_none() {
             let spec = json!({"minAvailable": least, "selector": {"matchLabels": {"app": APP}}});
             let object = json!({"metadata": {"name": NAME}, "spec": spec});
-            return Some(create::<PodDisruptionBudget>(HOME, object));
+            return Some(create::<PodDisruptionBudget>(MAIN_NAMESPACE, object));
         }
         match random.of(0..=9) {
-            0 => return Some(delete::<PodDisruptionBudget>(HOME, NAME, random)),
+            0 => return Some(delete::<PodDisruptionBudget>(MAIN_NAMESPACE, NAME, random)),
             1 => {
                 let change = json!({"spec": {"minAvailable": least}});
-                return Some(patch::<PodDisruptionBudget>(HOME, NAME, change));
+                return Some(patch::<PodDisruptionBudget>(MAIN_NAMESPACE, NAME, change));
             }
             _ => {}
         }
@@ -85,7 +85,7 @@ impl Workload for Budgets {
         self.by_uid = budgets.map(|b| (uid(&b.metadata).to_owned(), (least(b), 0))).collect();
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         if let Some((old, Some(budget))) = change.of::<PodDisruptionBudget>() {
             let new = least(budget);
             let kept = self.by_uid.entry(uid(&budget.metadata).to_owned()).or_insert((new, 0));
@@ -96,7 +96,7 @@ impl Workload for Budgets {
             if counted.unwrap_or_default() == 0 {
                 let told = budget.status.as_ref().and_then(|status| status.current_healthy);
                 let told = usize::try_from(told.unwrap_or_default()).unwrap_or_default();
-                kept.1 = kept.1.max(told.saturating_sub(ready(seen.state)).min(self.gone));
+                kept.1 = kept.1.max(told.saturating_sub(ready(context.state)).min(self.gone));
             }
         }
         let Some((Some(old), new)) = change.of::<Pod>() else { return Ok(()) };
@@ -105,24 +105,24 @@ impl Workload for Budgets {
         }
         self.gone += 1;
         let (evictions, others): (Vec<&str>, Vec<&str>) =
-            seen.acts.deleters(change).partition(|who| who.starts_with(EVICTION));
+            context.request_log.deleters(change).partition(|who| who.starts_with(EVICTION_PREFIX));
         if evictions.is_empty() || !others.is_empty() {
             self.by_uid.values_mut().for_each(|(_, lost)| *lost += 1);
             return Ok(());
         }
-        let Some(budget) = seen.state.get::<PodDisruptionBudget>(&Key::new(HOME, NAME)) else {
+        let Some(budget) = context.state.get::<PodDisruptionBudget>(&Key::new(MAIN_NAMESPACE, NAME)) else {
             return Ok(());
         };
         let (least, lost) = self.by_uid.get(uid(&budget.metadata)).copied().unwrap_or_default();
-        let left = ready(seen.state);
+        let left = ready(context.state);
         if left + lost < least {
             return Err(format!("evicting {} leaves {left} of {least} pods, {lost} lost before", change.key));
         }
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
-        let budget = state.get::<PodDisruptionBudget>(&Key::new(HOME, NAME))?;
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
+        let budget = state.get::<PodDisruptionBudget>(&Key::new(MAIN_NAMESPACE, NAME))?;
         let (status, have) = (budget.status.clone().unwrap_or_default(), ready(state));
         let told = usize::try_from(status.current_healthy.unwrap_or_default()).unwrap_or_default();
         (told != have || status.observed_generation != budget.metadata.generation)

@@ -8,7 +8,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::{Value, json};
 
-use super::{HOME, Seen, Wish, Workload, create, delete, template};
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete, template};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, phase, uid};
 
@@ -53,16 +53,16 @@ impl Workload for Jobs {
         "job-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let name = *random.pick(&["import", "export"])?;
-        let Some(job) = state.get::<Job>(&Key::new(HOME, name)) else {
+        let Some(job) = state.get::<Job>(&Key::new(MAIN_NAMESPACE, name)) else {
             let object = json!({"metadata": {"name": name}, "spec": spec(name, random)});
-            return Some(create::<Job>(HOME, object));
+            return Some(create::<Job>(MAIN_NAMESPACE, object));
         };
-        (ended(job).is_some() || random.chance(200)).then(|| delete::<Job>(HOME, name, random))
+        (ended(job).is_some() || random.chance(200)).then(|| delete::<Job>(MAIN_NAMESPACE, name, random))
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         if let Some((old, Some(job))) = change.of::<Job>() {
             let (told, before) = (succeeded(job), old.map_or(0, succeeded));
             let done = self.done.get(uid(&job.metadata)).map_or(0, BTreeSet::len);
@@ -89,20 +89,23 @@ impl Workload for Jobs {
                 self.late.insert(uid(&pod.metadata).to_owned());
             }
         }
-        let Some(job) = seen.state.get::<Job>(&Key::new(&change.key.namespace, &owner.name)) else {
+        let Some(job) = context.state.get::<Job>(&Key::new(&change.key.namespace, &owner.name)) else {
             return Ok(());
         };
         if old.is_some() || uid(&job.metadata) != owner.uid {
             return Ok(());
         }
-        let (unheard, heard): (Vec<&Pod>, Vec<&Pod>) = seen
+        let (unheard, heard): (Vec<&Pod>, Vec<&Pod>) = context
             .state
             .pods_of(&owner.uid)
             .filter(|pod| is_active(pod))
-            .partition(|pod| seen.acts.is_unheard(uid(&pod.metadata)));
+            .partition(|pod| context.request_log.is_create_response_lost(uid(&pod.metadata)));
         let parallelism = job.spec.as_ref().and_then(|spec| spec.parallelism).unwrap_or(1);
         let parallelism = usize::try_from(parallelism).unwrap_or_default();
-        let extra = done.iter().filter(|uid| seen.acts.is_unheard(uid) || self.late.contains(*uid)).count();
+        let extra = done
+            .iter()
+            .filter(|uid| context.request_log.is_create_response_lost(uid) || self.late.contains(*uid))
+            .count();
         if heard.len() > parallelism || heard.len() + done.len() - extra > completions(job) {
             return Err(format!(
                 "{} is one more pod of Job {} beside {} running and {} done",
@@ -115,7 +118,7 @@ impl Workload for Jobs {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.all::<Job>().find_map(|job| {
             let name = job.metadata.name.as_deref().unwrap_or_default();
             if ended(job).is_none() {

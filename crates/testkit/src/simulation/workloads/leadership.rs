@@ -7,7 +7,7 @@ use api::coordination::v1::Lease;
 use client::Key;
 use tokio::time::Instant;
 
-use super::{Seen, Workload};
+use super::{CheckContext, Workload};
 use crate::simulation::state::Change;
 
 /// When each lease was last written.
@@ -23,7 +23,7 @@ fn held(lease: &Lease) -> Option<(&str, Duration)> {
 }
 
 impl Workload for Leadership {
-    fn check(&mut self, change: &Change, _seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, _seen: &CheckContext<'_>) -> Result<(), String> {
         let Some((old, new)) = change.of::<Lease>() else { return Ok(()) };
         let written = self.0.insert(change.key.clone(), Instant::now());
         let (Some(old), Some(new), Some(written)) = (old.and_then(held), new.and_then(held), written) else {

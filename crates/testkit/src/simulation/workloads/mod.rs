@@ -20,36 +20,36 @@ use http::Method;
 use jiff::Timestamp;
 use tree::{Value, json};
 
-use super::network::Acts;
+use super::network::RequestLog;
 use super::random::Random;
 use super::state::{Change, State};
 
 /// The permanent namespace.
-pub const HOME: &str = "load";
+pub const MAIN_NAMESPACE: &str = "load";
 /// A namespace that is repeatedly created and deleted.
-pub const ROOM: &str = "room";
+pub const TRANSIENT_NAMESPACE: &str = "room";
 
 /// A request of a user.
-pub struct Wish {
+pub struct UserRequest {
     pub method: Method,
     pub path: String,
     pub body: Value,
     /// A request that is sent right after this one.
-    pub then: Option<Box<Wish>>,
+    pub then: Option<Box<UserRequest>>,
 }
 
-impl Wish {
+impl UserRequest {
     /// Chains another request after this one.
-    fn then(self, next: Wish) -> Wish {
-        Wish { then: Some(Box::new(next)), ..self }
+    fn then(self, next: UserRequest) -> UserRequest {
+        UserRequest { then: Some(Box::new(next)), ..self }
     }
 }
 
 /// The context in which a change is checked.
-pub struct Seen<'a> {
+pub struct CheckContext<'a> {
     /// The state after the change.
     pub state: &'a State,
-    pub acts: &'a Acts,
+    pub request_log: &'a RequestLog,
     pub now: Timestamp,
 }
 
@@ -61,12 +61,12 @@ pub trait Workload {
     }
 
     /// A random user request.
-    fn wish(&mut self, _random: &Random, _state: &State) -> Option<Wish> {
+    fn user_request(&mut self, _random: &Random, _state: &State) -> Option<UserRequest> {
         None
     }
 
     /// A user request that allows the workload to converge.
-    fn calm(&self, _state: &State) -> Option<Wish> {
+    fn convergence_request(&self, _state: &State) -> Option<UserRequest> {
         None
     }
 
@@ -74,12 +74,12 @@ pub trait Workload {
     fn settled(&mut self, _state: &State) {}
 
     /// Checks the invariants on a change.
-    fn check(&mut self, _change: &Change, _seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, _change: &Change, _seen: &CheckContext<'_>) -> Result<(), String> {
         Ok(())
     }
 
     /// A difference from the desired state, if there is one.
-    fn missing(&self, _state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, _state: &State, _now: Timestamp) -> Option<String> {
         None
     }
 }
@@ -109,26 +109,26 @@ fn collection<K: Kind>(namespace: &str) -> String {
     format!("{root}/{}{within}/{}", K::VERSION, K::URL_PATH_SEGMENT)
 }
 
-pub fn create<K: Kind>(namespace: &str, object: Value) -> Wish {
-    Wish { method: Method::POST, path: collection::<K>(namespace), body: object, then: None }
+pub fn create<K: Kind>(namespace: &str, object: Value) -> UserRequest {
+    UserRequest { method: Method::POST, path: collection::<K>(namespace), body: object, then: None }
 }
 
 /// A merge patch.
-pub fn patch<K: Kind>(namespace: &str, name: &str, change: Value) -> Wish {
+pub fn patch<K: Kind>(namespace: &str, name: &str, change: Value) -> UserRequest {
     let path = format!("{}/{name}", collection::<K>(namespace));
-    Wish { method: Method::PATCH, path, body: change, then: None }
+    UserRequest { method: Method::PATCH, path, body: change, then: None }
 }
 
 /// A delete with one of the three propagation policies.
-pub fn delete<K: Kind>(namespace: &str, name: &str, random: &Random) -> Wish {
+pub fn delete<K: Kind>(namespace: &str, name: &str, random: &Random) -> UserRequest {
     let policy = random.pick(&["Background", "Background", "Foreground", "Orphan"]);
     let path = format!("{}/{name}", collection::<K>(namespace));
-    Wish { method: Method::DELETE, path, body: json!({"propagationPolicy": policy}), then: None }
+    UserRequest { method: Method::DELETE, path, body: json!({"propagationPolicy": policy}), then: None }
 }
 
 /// A random namespace, usually the permanent one.
 fn somewhere(random: &Random) -> &'static str {
-    if random.chance(250) { ROOM } else { HOME }
+    if random.chance(250) { TRANSIENT_NAMESPACE } else { MAIN_NAMESPACE }
 }
 
 /// A pod template; eight such pods fill a node. Its pods take up to a few extra seconds to start, and are

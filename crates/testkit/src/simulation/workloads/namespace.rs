@@ -5,7 +5,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{ROOM, Wish, Workload, create, delete};
+use super::{TRANSIENT_NAMESPACE, UserRequest, Workload, create, delete};
 use crate::simulation::random::Random;
 use crate::simulation::state::State;
 
@@ -16,18 +16,18 @@ impl Workload for Namespaces {
         "namespace-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
-        if state.get::<Namespace>(&Key::new("", ROOM)).is_none() {
-            return Some(create::<Namespace>("", json!({"metadata": {"name": ROOM}})));
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
+        if state.get::<Namespace>(&Key::new("", TRANSIENT_NAMESPACE)).is_none() {
+            return Some(create::<Namespace>("", json!({"metadata": {"name": TRANSIENT_NAMESPACE}})));
         }
         if random.chance(600) {
             let object = json!({"metadata": {"name": format!("left-{}", random.of(1..=9))}});
-            return Some(create::<ConfigMap>(ROOM, object));
+            return Some(create::<ConfigMap>(TRANSIENT_NAMESPACE, object));
         }
-        Some(delete::<Namespace>("", ROOM, random))
+        Some(delete::<Namespace>("", TRANSIENT_NAMESPACE, random))
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.everything().find_map(|(plural, key, _)| {
             let lives =
                 key.namespace.is_empty() || state.get::<Namespace>(&Key::new("", &key.namespace)).is_some();

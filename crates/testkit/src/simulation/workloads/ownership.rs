@@ -8,7 +8,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{HOME, Seen, Wish, Workload, create, delete};
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, uid};
 
@@ -32,28 +32,31 @@ impl Workload for Ownership {
     }
 
     /// A small forest of ConfigMaps, each owned by one or two of those with lower numbers.
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let number = random.of(1..=6);
         let name = format!("tree-{number}");
-        if let Some(there) = state.get::<ConfigMap>(&Key::new(HOME, &name)) {
+        if let Some(there) = state.get::<ConfigMap>(&Key::new(MAIN_NAMESPACE, &name)) {
             if there.metadata.deletion_timestamp.is_some() {
                 return None;
             }
-            let deletion = delete::<ConfigMap>(HOME, &name, random);
+            let deletion = delete::<ConfigMap>(MAIN_NAMESPACE, &name, random);
             // An object that is recreated at once under an owner's name is a different object.
-            let anew = || create::<ConfigMap>(HOME, json!({"metadata": {"name": name}}));
+            let anew = || create::<ConfigMap>(MAIN_NAMESPACE, json!({"metadata": {"name": name}}));
             return Some(if random.chance(300) { deletion.then(anew()) } else { deletion });
         }
         let owners = (1..number).filter(|_| random.chance(500)).filter_map(|number| {
-            let owner = state.get::<ConfigMap>(&Key::new(HOME, &format!("tree-{number}")))?;
+            let owner = state.get::<ConfigMap>(&Key::new(MAIN_NAMESPACE, &format!("tree-{number}")))?;
             Some(json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner.metadata.name,
                 "uid": owner.metadata.uid, "blockOwnerDeletion": random.chance(500)}))
         });
         let owners: Vec<_> = owners.take(2).collect();
-        Some(create::<ConfigMap>(HOME, json!({"metadata": {"name": name, "ownerReferences": owners}})))
+        Some(create::<ConfigMap>(
+            MAIN_NAMESPACE,
+            json!({"metadata": {"name": name, "ownerReferences": owners}}),
+        ))
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         // Marked as deleted, or gone at once.
         let (Some(old), deleted) = (&change.old, change.new.as_ref().map(|new| &new.meta.deletion_timestamp))
         else {
@@ -65,13 +68,13 @@ impl Workload for Ownership {
         if old.meta.deletion_timestamp.is_some() || deleted.is_some_and(Option::is_none) {
             return Ok(());
         }
-        if !seen.acts.deleters(change).any(|who| who.contains(COLLECTOR)) {
+        if !context.request_log.deleters(change).any(|who| who.contains(COLLECTOR)) {
             return Ok(());
         }
         // An owner in foreground deletion does not keep its dependents.
         let keeps = |owner: &str| {
             !self.relented.contains(owner)
-                && seen.state.everything().any(|(_, _, meta)| uid(meta) == owner && !waits(meta))
+                && context.state.everything().any(|(_, _, meta)| uid(meta) == owner && !waits(meta))
         };
         let owners = old.meta.owner_references.as_deref().unwrap_or_default();
         if owners.is_empty() || owners.iter().any(|owner| keeps(&owner.uid)) {
@@ -80,7 +83,7 @@ impl Workload for Ownership {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.everything().find_map(|(plural, key, meta)| {
             let owners = meta.owner_references.as_deref().unwrap_or_default();
             let owned = owners.is_empty() || owners.iter().any(|owner| state.has(&owner.uid));

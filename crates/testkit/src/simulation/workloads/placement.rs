@@ -11,8 +11,8 @@ use client::{Key, key_of};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::{Seen, Workload};
-use crate::hollow::node::TOKEN;
+use super::{CheckContext, Workload};
+use crate::hollow::node::EXCLUSIVE_RESOURCE;
 use crate::simulation::state::{Change, State, has_ended, is_active, node_of};
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct Placement {
 
 /// The pods of a deleted node may still be collected this long after it returns, because each takes several
 /// sequential requests.
-const COLLECTING: Duration = Duration::from_secs(90);
+const COLLECTION_GRACE: Duration = Duration::from_secs(90);
 
 /// Whether a container runs, according to the node. A controller may mark a pod as failed while its
 /// containers run.
@@ -48,21 +48,21 @@ fn asked(pod: &Pod, resource: &str) -> i64 {
 }
 
 impl Workload for Placement {
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         if let Some((None, Some(_))) = change.of::<Node>() {
             self.came.insert(change.key.name.clone(), Instant::now());
         }
         let Some((old, new)) = change.of::<Pod>() else { return Ok(()) };
         if let Some(old) = old {
             let node = node_of(old);
-            let stays = seen.state.get::<Node>(&Key::new("", node)).is_some()
-                && self.came.get(node).is_some_and(|since| since.elapsed() > COLLECTING);
+            let stays = context.state.get::<Node>(&Key::new("", node)).is_some()
+                && self.came.get(node).is_some_and(|since| since.elapsed() > COLLECTION_GRACE);
             if !stays && new.is_some_and(has_ended) {
                 self.given_up.insert(old.metadata.uid.clone());
             }
             let taken = new.is_none() && runs(old) && stays && !self.given_up.contains(&old.metadata.uid);
-            if taken && !seen.acts.deleters(change).any(|who| who == node) {
-                let by: Vec<&str> = seen.acts.deleters(change).collect();
+            if taken && !context.request_log.deleters(change).any(|who| who == node) {
+                let by: Vec<&str> = context.request_log.deleters(change).collect();
                 return Err(format!("pod {} was deleted by {by:?} while it ran on {node}", change.key));
             }
         }
@@ -75,17 +75,17 @@ impl Workload for Placement {
             _ => return Ok(()),
         }
         let name = node_of(pod);
-        let Some(node) = seen.state.get::<Node>(&Key::new("", name)) else { return Ok(()) };
+        let Some(node) = context.state.get::<Node>(&Key::new("", name)) else { return Ok(()) };
         // If a binding's response was lost, the scheduler considers the capacity free until its watch shows
         // the pod.
         let counts = |pod: &&Pod| {
             let key = key_of(*pod);
             node_of(pod) == name
                 && !has_ended(pod)
-                && (key == change.key || !seen.acts.is_bound_unheard(&key))
+                && (key == change.key || !context.request_log.is_binding_response_lost(&key))
         };
-        let there: Vec<&Pod> = seen.state.all::<Pod>().filter(counts).collect();
-        for resource in ["cpu", TOKEN] {
+        let there: Vec<&Pod> = context.state.all::<Pod>().filter(counts).collect();
+        for resource in ["cpu", EXCLUSIVE_RESOURCE] {
             let used: i64 = there.iter().map(|pod| asked(pod, resource)).sum();
             let room = millis(node.status.as_ref().and_then(|status| status.allocatable.as_ref()), resource);
             if used > room && asked(pod, resource) > 0 {
@@ -100,7 +100,7 @@ impl Workload for Placement {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         let waits = |pod: &&Pod| is_active(pod) && node_of(pod).is_empty();
         let pod = state.all::<Pod>().find(waits)?;
         Some(format!("pod {:?} has no node", pod.metadata.name))

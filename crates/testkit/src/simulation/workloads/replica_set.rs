@@ -8,8 +8,8 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{HOME, Seen, Wish, Workload, create, delete, patch, template};
-use crate::hollow::node::TOKEN;
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete, patch, template};
+use crate::hollow::node::EXCLUSIVE_RESOURCE;
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, uid};
 
@@ -27,27 +27,30 @@ impl Workload for ReplicaSets {
         "replicaset-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let (name, replicas) = ("set", random.of(0..=4));
-        if state.get::<ReplicaSet>(&Key::new(HOME, name)).is_none() {
+        if state.get::<ReplicaSet>(&Key::new(MAIN_NAMESPACE, name)).is_none() {
             // Each of the four nodes fits exactly one such pod, so there is no spare capacity.
             let mut template = template(name, random);
-            template["spec"]["containers"][0]["resources"] = json!({"limits": {TOKEN: "1"}});
+            template["spec"]["containers"][0]["resources"] = json!({"limits": {EXCLUSIVE_RESOURCE: "1"}});
             let selector = json!({"matchLabels": {"app": name}});
             let spec = json!({"replicas": replicas, "selector": selector, "template": template});
-            return Some(create::<ReplicaSet>(HOME, json!({"metadata": {"name": name}, "spec": spec})));
+            return Some(create::<ReplicaSet>(
+                MAIN_NAMESPACE,
+                json!({"metadata": {"name": name}, "spec": spec}),
+            ));
         }
         if random.chance(300) {
-            return Some(delete::<ReplicaSet>(HOME, name, random));
+            return Some(delete::<ReplicaSet>(MAIN_NAMESPACE, name, random));
         }
-        Some(patch::<ReplicaSet>(HOME, name, json!({"spec": {"replicas": replicas}})))
+        Some(patch::<ReplicaSet>(MAIN_NAMESPACE, name, json!({"spec": {"replicas": replicas}})))
     }
 
     fn settled(&mut self, state: &State) {
         self.0 = state.all::<ReplicaSet>().map(|set| (uid(&set.metadata).to_owned(), wanted(set))).collect();
     }
 
-    fn check(&mut self, change: &Change, seen: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, context: &CheckContext<'_>) -> Result<(), String> {
         if let Some((_, Some(set))) = change.of::<ReplicaSet>() {
             let most = self.0.entry(uid(&set.metadata).to_owned()).or_default();
             *most = wanted(set).max(*most);
@@ -56,9 +59,12 @@ impl Workload for ReplicaSets {
         let Some(owner) = controller(&pod.metadata).filter(|owner| owner.kind == "ReplicaSet") else {
             return Ok(());
         };
-        let active: Vec<&Pod> = seen.state.pods_of(&owner.uid).filter(|pod| is_active(pod)).collect();
+        let active: Vec<&Pod> = context.state.pods_of(&owner.uid).filter(|pod| is_active(pod)).collect();
         // A pod whose create response was lost is created again.
-        let unheard = active.iter().filter(|pod| seen.acts.is_unheard(uid(&pod.metadata))).count();
+        let unheard = active
+            .iter()
+            .filter(|pod| context.request_log.is_create_response_lost(uid(&pod.metadata)))
+            .count();
         let most = self.0.get(&owner.uid).copied().unwrap_or_default() + unheard;
         if active.len() > most {
             return Err(format!(
@@ -71,7 +77,7 @@ impl Workload for ReplicaSets {
         Ok(())
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.all::<ReplicaSet>().find_map(|set| {
             let status = set.status.clone().unwrap_or_default();
             let have = state.pods_of(uid(&set.metadata)).filter(|pod| is_active(pod)).count();

@@ -8,7 +8,7 @@ use client::Key;
 use jiff::Timestamp;
 use tree::json;
 
-use super::{HOME, Seen, Wish, Workload, create, delete, patch, template, version};
+use super::{CheckContext, MAIN_NAMESPACE, UserRequest, Workload, create, delete, patch, template, version};
 use crate::simulation::random::Random;
 use crate::simulation::state::{Change, State, controller, is_active, is_ready, uid};
 
@@ -38,12 +38,12 @@ impl Workload for StatefulSets {
         "statefulset-controller"
     }
 
-    fn wish(&mut self, random: &Random, state: &State) -> Option<Wish> {
+    fn user_request(&mut self, random: &Random, state: &State) -> Option<UserRequest> {
         let replicas = random.of(0..=3);
-        if state.get::<StatefulSet>(&Key::new(HOME, NAME)).is_none() {
+        if state.get::<StatefulSet>(&Key::new(MAIN_NAMESPACE, NAME)).is_none() {
             let policy = random.pick(&["OrderedReady", "OrderedReady", "Parallel"]);
             return Some(create::<StatefulSet>(
-                HOME,
+                MAIN_NAMESPACE,
                 json!({"metadata": {"name": NAME}, "spec": {
                     "replicas": replicas, "serviceName": NAME, "podManagementPolicy": policy,
                     "selector": {"matchLabels": {"app": NAME}}, "template": template(NAME, random),
@@ -51,9 +51,13 @@ impl Workload for StatefulSets {
             ));
         }
         Some(match random.of(0..=9) {
-            0 => delete::<StatefulSet>(HOME, NAME, random),
-            1..=5 => patch::<StatefulSet>(HOME, NAME, json!({"spec": {"replicas": replicas}})),
-            _ => patch::<StatefulSet>(HOME, NAME, json!({"spec": {"template": template(NAME, random)}})),
+            0 => delete::<StatefulSet>(MAIN_NAMESPACE, NAME, random),
+            1..=5 => patch::<StatefulSet>(MAIN_NAMESPACE, NAME, json!({"spec": {"replicas": replicas}})),
+            _ => patch::<StatefulSet>(
+                MAIN_NAMESPACE,
+                NAME,
+                json!({"spec": {"template": template(NAME, random)}}),
+            ),
         })
     }
 
@@ -62,7 +66,7 @@ impl Workload for StatefulSets {
             state.all::<StatefulSet>().map(|set| (uid(&set.metadata).to_owned(), wanted(set))).collect();
     }
 
-    fn check(&mut self, change: &Change, _: &Seen<'_>) -> Result<(), String> {
+    fn check(&mut self, change: &Change, _: &CheckContext<'_>) -> Result<(), String> {
         if let Some((_, Some(set))) = change.of::<StatefulSet>() {
             let most = self.wanted.entry(uid(&set.metadata).to_owned()).or_default();
             *most = wanted(set).max(*most);
@@ -94,7 +98,7 @@ impl Workload for StatefulSets {
         }
     }
 
-    fn missing(&self, state: &State, _now: Timestamp) -> Option<String> {
+    fn divergence(&self, state: &State, _now: Timestamp) -> Option<String> {
         state.all::<StatefulSet>().find_map(|set| {
             let want = wanted(set);
             let status = set.status.clone().unwrap_or_default();

@@ -22,8 +22,8 @@ pub enum Step {
 }
 
 /// Exit codes of a container that got SIGTERM, and of `false`.
-const TERMINATED: i32 = 143;
-const FAILED: i32 = 1;
+const EXIT_TERMINATED: i32 = 143;
+const EXIT_FAILED: i32 = 1;
 
 /// The next step; none if only an event can change something.
 pub fn next(pod: &Pod) -> Option<Step> {
@@ -41,7 +41,7 @@ pub fn next(pod: &Pod) -> Option<Step> {
 }
 
 /// How long a step takes, with jitter from the pod's UID so that a node's pods do not all change at once.
-pub fn takes(step: Step, pod: &Pod) -> Duration {
+pub fn duration_of(step: Step, pod: &Pod) -> Duration {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let spread = uid.bytes().fold(0u64, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0).max(0).unsigned_abs();
@@ -65,7 +65,7 @@ fn pause(pod: &Pod) -> Duration {
 
 /// Whether a step is reported to the API server. A stop is not, if the containers never started or have
 /// already exited.
-pub fn tells(step: Step, pod: &Pod) -> bool {
+pub fn is_reported(step: Step, pod: &Pod) -> bool {
     step != Step::Stop || phase(pod) == "Running"
 }
 
@@ -125,8 +125,8 @@ fn container_status(pod: &Pod, container: &Container, step: Step, now: &str) -> 
     let image = container.image.as_deref().unwrap_or_default();
     let running = step == Step::Start;
     let code = match step {
-        Step::Stop => TERMINATED,
-        _ if fails(container) => FAILED,
+        Step::Stop => EXIT_TERMINATED,
+        _ if fails(container) => EXIT_FAILED,
         _ => 0,
     };
     let state = if running {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn steps() {
-        for (phase, restart, deleted, expect, tells_of_it) in [
+        for (phase, restart, deleted, expect, expect_reported) in [
             ("Pending", "Always", false, Some(Step::Start), true),
             ("Pending", "Never", false, Some(Step::Start), true),
             ("Running", "Always", false, None, true),
@@ -195,7 +195,7 @@ mod tests {
             let pod = pod(phase, restart, "true", deleted);
             assert_eq!(next(&pod), expect, "{phase} {restart} {deleted}");
             assert!(
-                expect.is_none_or(|step| tells(step, &pod) == tells_of_it),
+                expect.is_none_or(|step| is_reported(step, &pod) == expect_reported),
                 "{phase} {restart} {deleted}"
             );
         }

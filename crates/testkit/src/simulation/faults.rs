@@ -7,12 +7,12 @@ use client::{Key, Patch, background, key_of};
 use tokio::time::sleep;
 use tree::json;
 
-use super::Play;
+use super::Scenario;
 use super::state::is_ready;
 
-impl Play {
+impl Scenario {
     /// Injects one random fault.
-    pub(super) async fn disturb(&self) {
+    pub(super) async fn inject_fault(&self) {
         let (random, trace) = (&self.random, &self.world.trace);
         let of = |nodes: bool| {
             let all: Vec<_> = self.processes.iter().filter(|process| process.is_node() == nodes).collect();

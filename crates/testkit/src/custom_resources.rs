@@ -9,13 +9,13 @@ use bytes::Bytes;
 use http::Method;
 use tree::{Map, Value, json};
 
-use crate::connection::{Ask, Connection, Target};
+use crate::connection::{ApiRequest, Connection, Target};
 use crate::requests::{Load, config_map, measured};
-use crate::usage::{micros, processor, quantile};
+use crate::usage::{cpu_time, micros, quantile};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The approximate size of each CRD's schema, in bytes.
-const BYTES: usize = 20 << 10;
+const SCHEMA_BYTES: usize = 20 << 10;
 /// How often the OpenAPI index is read.
 const READS: u32 = 50;
 
@@ -37,11 +37,11 @@ pub async fn definitions(target: &Target, pid: u32, count: usize) -> Result<Valu
     }
     usable.sort_unstable();
     let after = anonymous(pid)?;
-    let (used, begin) = (processor(pid)?, Instant::now());
+    let (used, begin) = (cpu_time(pid)?, Instant::now());
     for _ in 0..READS {
-        connection.exchange(Ask::get("/openapi/v3")).await?;
+        connection.exchange(ApiRequest::get("/openapi/v3")).await?;
     }
-    let (used, taken) = (processor(pid)?.saturating_sub(used), begin.elapsed());
+    let (used, taken) = (cpu_time(pid)?.saturating_sub(used), begin.elapsed());
     Ok(json!({
         "bytesEach": definition("g.example.com", "kind", wide()).to_string().len(),
         "kibEach": (after - before) / 1024.0 / count.max(1) as f64,
@@ -79,7 +79,7 @@ pub async fn rules(target: &Target, load: Load) -> Result<Value> {
             }
         };
         create_when_served(&mut connection, &path, &object("first")).await?;
-        let operation = move |n| Ask::new(Method::POST, &*path, object(&format!("o-{n}")).to_string());
+        let operation = move |n| ApiRequest::new(Method::POST, &*path, object(&format!("o-{n}")).to_string());
         results.insert(name.into(), measured(target, Arc::new(operation), load).await?);
     }
     Ok(results.into())
@@ -93,7 +93,7 @@ pub async fn policy(target: &Target, load: Load) -> Result<Value> {
     let creates = |tag: &'static str| {
         let operation = move |n| {
             let body = config_map(&format!("{tag}-{n}"));
-            Ask::new(Method::POST, "/api/v1/namespaces/policy/configmaps", body)
+            ApiRequest::new(Method::POST, "/api/v1/namespaces/policy/configmaps", body)
         };
         measured(target, Arc::new(operation), load)
     };
@@ -175,7 +175,7 @@ fn wide() -> Value {
     };
     let mut fields = Map::new();
     let mut length = 0;
-    while length < BYTES {
+    while length < SCHEMA_BYTES {
         let n = fields.len();
         let one = field(n);
         length += one.to_string().len() + 12;

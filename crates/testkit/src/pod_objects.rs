@@ -11,10 +11,10 @@ use http_body_util::BodyExt;
 use tokio::task::JoinSet;
 use tree::{List, Value, json};
 
-use crate::connection::{Ask, Connection, Form, Target};
+use crate::connection::{ApiRequest, Connection, Form, Target};
 use crate::requests::work;
 
-const LIMIT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const CLIENTS: usize = 16;
 
 /// A pod with one container, padded with environment `variables` (22 of them give 3 KiB as stored).
@@ -59,9 +59,12 @@ pub async fn store(target: &Target, count: usize) -> Result<Value> {
     const COLLECTION: &str = "/api/v1/namespaces/stored/pods";
     let mut connection = target.connect().await?;
     namespace(&mut connection, "stored").await?;
-    let create = |n| Ask::new(Method::POST, COLLECTION, pod(&format!("stored-{n}"), 22));
+    let create = |n| ApiRequest::new(Method::POST, COLLECTION, pod(&format!("stored-{n}"), 22));
     work(target, Arc::new(create), CLIENTS, count).await?;
-    let sample = Ask { accept: Form::Protobuf.accept(), ..Ask::get(format!("{COLLECTION}?limit={SAMPLE}")) };
+    let sample = ApiRequest {
+        accept: Form::Protobuf.accept(),
+        ..ApiRequest::get(format!("{COLLECTION}?limit={SAMPLE}"))
+    };
     // The server may have closed the first connection by now.
     let each = target.connect().await?.exchange(sample).await? / SAMPLE.min(count).max(1);
     Ok(json!({"pods": count, "bytesEach": each, "bytes": each * count}))
@@ -99,8 +102,9 @@ pub async fn bind(target: &Target, watchers: usize, count: usize) -> Result<Valu
         }
         Ok::<_, anyhow::Error>((written, cut_off))
     };
-    let (written, cut_off) =
-        tokio::time::timeout(LIMIT, all).await.context("not all clients and watches finished in time")??;
+    let (written, cut_off) = tokio::time::timeout(TIMEOUT, all)
+        .await
+        .context("not all clients and watches finished in time")??;
     Ok(json!({
         "watchers": watchers,
         "pods": count,

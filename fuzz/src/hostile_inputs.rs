@@ -5,7 +5,7 @@ use apimachinery::codec::protobuf::envelope;
 use crate::Target;
 
 /// Upstream's limit of a request's body.
-pub const LARGEST: usize = 3 << 20;
+pub const MAX_BODY_BYTES: usize = 3 << 20;
 
 /// The named inputs for a target.
 pub fn inputs(target: &Target) -> Vec<(&'static str, Vec<u8>)> {
@@ -53,7 +53,7 @@ fn versions() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn repeated(before: &str, part: &str, after: &str) -> Vec<u8> {
-    let count = (LARGEST - before.len() - after.len()) / part.len();
+    let count = (MAX_BODY_BYTES - before.len() - after.len()) / part.len();
     [before.as_bytes(), part.repeat(count).as_bytes(), after.as_bytes()].concat()
 }
 
@@ -151,7 +151,7 @@ fn field(tag: usize, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn protobuf() -> Vec<(&'static str, Vec<u8>)> {
-    let room = LARGEST - 100;
+    let room = MAX_BODY_BYTES - 100;
     let pod = |spec: &[u8]| enveloped("v1", "Pod", &field(2, spec));
     let nested = |tag: usize| {
         let mut message = Vec::new();
@@ -196,12 +196,12 @@ fn protobuf() -> Vec<(&'static str, Vec<u8>)> {
         ("free content that nests", {
             enveloped("apps/v1", "ControllerRevision", &field(2, &field(1, &vec![b'['; room - 100])))
         }),
-        ("no envelope", vec![0; LARGEST]),
+        ("no envelope", vec![0; MAX_BODY_BYTES]),
     ]
 }
 
 /// Selectors are part of the request URI, which has this maximum length.
-const LONGEST_TARGET: usize = (64 << 10) + 1;
+const MAX_URI_BYTES: usize = (64 << 10) + 1;
 
 fn selectors() -> Vec<(&'static str, Vec<u8>)> {
     let mut inputs = vec![
@@ -215,7 +215,7 @@ fn selectors() -> Vec<(&'static str, Vec<u8>)> {
         ("exclamation marks", repeated("", "!", "a")),
         ("equal signs", repeated("a", "=", "")),
     ];
-    inputs.iter_mut().for_each(|(_, input)| input.truncate(LONGEST_TARGET));
+    inputs.iter_mut().for_each(|(_, input)| input.truncate(MAX_URI_BYTES));
     inputs
 }
 
@@ -331,13 +331,13 @@ fn spdy() -> Vec<(&'static str, Vec<u8>)> {
         [&[0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], &head, &block].concat()
     };
     vec![
-        ("pings", control(6, &[0, 0, 0, 1]).repeat(LARGEST / 12)),
-        ("empty data", [0, 0, 0, 1, 0, 0, 0, 0].repeat(LARGEST / 8)),
-        ("settings", control(4, &[]).repeat(LARGEST / 8)),
+        ("pings", control(6, &[0, 0, 0, 1]).repeat(MAX_BODY_BYTES / 12)),
+        ("empty data", [0, 0, 0, 1, 0, 0, 0, 0].repeat(MAX_BODY_BYTES / 8)),
+        ("settings", control(4, &[]).repeat(MAX_BODY_BYTES / 8)),
         ("a false length", [0, 0, 0, 1, 0, 0xff, 0xff, 0xff].to_vec()),
         ("a control frame too long", vec![0x80, 3, 0, 1, 0, 0xff, 0xff, 0xff]),
         ("a false header count", control(1, &stored(60_000))),
-        ("zeros", vec![0; LARGEST]),
+        ("zeros", vec![0; MAX_BODY_BYTES]),
     ]
 }
 
