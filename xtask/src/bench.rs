@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: what starts, requests, watches and pods cost, beside the goals. Prints numbers and
+//! `cargo xtask bench`: measures the cost of startup, requests, watches and pods. It prints numbers and
 //! asserts none. `docs/performance.md` has the current figures.
 
 pub mod bed;
@@ -13,18 +13,16 @@ use serde_json::Value;
 
 use crate::packages;
 use crate::run::{command, run as execute, step};
-use bed::{Bed, memory_mib, processor_seconds};
+use bed::{Bed, cpu_seconds, memory_mib};
 
-/// How long a process is left alone before its memory and processor time count.
+/// How long a process idles before its memory and CPU time are measured.
 const IDLE: Duration = Duration::from_secs(60);
 
 const NODE: &[&str] = &["ready", "pods", "memory", "idle"];
 
-/// One line of the result. The goal is the design's, upstream's figure was measured on a quiet machine of the
-/// same kind.
+/// One line of the report. Upstream's figure is a constant, measured on a quiet machine of the same kind.
 struct Row {
     measure: &'static str,
-    goal: &'static str,
     here: String,
     upstream: &'static str,
 }
@@ -33,27 +31,27 @@ struct Row {
 struct Report(Vec<Row>);
 
 impl Report {
-    fn add(&mut self, measure: &'static str, goal: &'static str, here: String, upstream: &'static str) {
+    fn add(&mut self, measure: &'static str, here: String, upstream: &'static str) {
         println!("    {measure}: {here}");
-        self.0.push(Row { measure, goal, here, upstream });
+        self.0.push(Row { measure, here, upstream });
     }
 
     fn print(&self) {
-        println!("\n| measure | goal | here | upstream |\n| --- | --- | --- | --- |");
-        for Row { measure, goal, here, upstream } in &self.0 {
-            println!("| {measure} | {goal} | {here} | {upstream} |");
+        println!("\n| measure | here | upstream |\n| --- | --- | --- |");
+        for Row { measure, here, upstream } in &self.0 {
+            println!("| {measure} | {here} | {upstream} |");
         }
     }
 }
 
-/// Builds the program and the load generator. Always together: alone, each would have all that it depends on built again,
-/// with other features.
+/// Builds `corten` and the load generator. They are always built together, because separate builds would
+/// recompile the dependencies with other features.
 pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named measures, or all; after `etcd`, those of [`etcd`]. With `--no-build`, of the programs in `target/release`
-/// as they are; with `--dist`, of the program that [`crate::dist`] has made.
+/// Runs the named benchmarks, or all; after `etcd`, those of [`etcd`]. `--no-build` uses the programs in
+/// `target/release` as they are, and `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
     if let [first, rest @ ..] = words
         && first == "etcd"
@@ -62,13 +60,13 @@ pub fn run(words: &[String]) -> Result<()> {
     }
     let (flags, names): (Vec<_>, Vec<_>) = words.iter().partition(|word| word.starts_with("--"));
     if let Some(flag) = flags.iter().find(|flag| !["--no-build", "--dist"].contains(&flag.as_str())) {
-        bail!("no flag is called {flag}; there are --no-build and --dist");
+        bail!("unknown flag {flag}; the flags are --no-build and --dist");
     }
     let has = |name: &str| flags.iter().any(|flag| *flag == name);
     let program = if has("--dist") { crate::dist::program() } else { bed::PROGRAM.into() };
     let known: Vec<&str> = NODE.iter().copied().chain(server::names()).chain(cluster::names()).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
-        bail!("no measure is called {name}; there are {}", known.join(" "));
+        bail!("unknown benchmark {name}; the benchmarks are {}", known.join(" "));
     }
     let wanted = |name: &str| names.is_empty() || names.iter().any(|wanted| *wanted == name);
     step("packages", || packages::install(&[packages::CLUSTER]))?;
@@ -95,7 +93,8 @@ pub fn run(words: &[String]) -> Result<()> {
     measured.and(cleared)
 }
 
-/// The measures of a whole cluster. It is started in any case, since it makes the certificates for the others.
+/// The benchmarks of a whole cluster. The cluster is always started, because it creates the certificates for
+/// the other benchmarks.
 fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     let first = step("a cluster's first start", || bed.up())?;
     if wanted("ready") {
@@ -105,9 +104,9 @@ fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Re
             again.push(step("start again", || bed.up())?);
         }
         again.sort_by(f64::total_cmp);
-        // A later start finds the node's condition in the store, so only the first one proves anything.
-        let here = format!("{first:.2} s (first start; a later one says so after {:.2} s)", again[1]);
-        report.add("start to node Ready, images present", "≤ 2 s", here, "–");
+        // A restart finds the node's Ready condition in the store, so only the first start is meaningful.
+        let here = format!("{first:.2} s (first start; a restart reports Ready after {:.2} s)", again[1]);
+        report.add("start to node Ready, images present", here, "–");
     }
     if !["pods", "memory", "idle"].iter().any(|name| wanted(name)) {
         return Ok(());
@@ -118,7 +117,6 @@ fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Re
         let here = format!("{all:.1} MiB ({anonymous:.1} of it anonymous)");
         report.add(
             "VmRSS after 60 s idle, whole process, no pods (more than the control plane in one process)",
-            "≤ 40 MiB",
             here,
             "504 MiB",
         );
@@ -128,18 +126,13 @@ fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Re
         let endpoint = format!("unix://{}", bed.path("containerd/containerd.sock").display());
         let got = bed.load(&["pods", "--endpoint", &endpoint, "--image", image])?;
         let here = format!(
-            "{:.2} × ({:.0} ms beside {:.0} ms; the slowest {:.0} ms)",
+            "{:.2} × its CRI calls alone ({:.0} ms against {:.0} ms; the slowest {:.0} ms)",
             number(&got, "ratio")?,
             number(&got, "podMillis")?,
             number(&got, "callsMillis")?,
             number(&got, "slowestPodMillis")?
         );
-        report.add(
-            "pod created → Running, image present, 20 in a row",
-            "≤ 1.3 × its CRI calls by themselves",
-            here,
-            "–",
-        );
+        report.add("pod created → Running, image present, 20 in a row", here, "–");
     }
     if wanted("memory") || wanted("idle") {
         bed.load(&["hold", "--image", image])?;
@@ -147,21 +140,16 @@ fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Re
         let pid = bed.cluster_pid()?;
         let (all, anonymous) = memory_mib(pid)?;
         let here = format!("{all:.1} MiB ({anonymous:.1} of it anonymous)");
-        report.add("VmRSS after 60 s idle, whole process, 10 pods", "≤ 80 MiB", here, "–");
-        let (before, begin) = (processor_seconds(pid)?, Instant::now());
+        report.add("VmRSS after 60 s idle, whole process, 10 pods", here, "–");
+        let (before, begin) = (cpu_seconds(pid)?, Instant::now());
         std::thread::sleep(IDLE);
-        let share = (processor_seconds(pid)? - before) / begin.elapsed().as_secs_f64() * 100.0;
-        report.add(
-            "processor, idle with 10 pods, over 60 s",
-            "≤ 1 % of a core",
-            format!("{share:.2} %"),
-            "–",
-        );
+        let share = (cpu_seconds(pid)? - before) / begin.elapsed().as_secs_f64() * 100.0;
+        report.add("CPU, idle with 10 pods, over 60 s", format!("{share:.2} %"), "–");
     }
     Ok(())
 }
 
-/// Leaves everything alone for a while.
+/// Waits for the idle period.
 pub fn idle() -> Result<()> {
     step("60 s idle", || {
         std::thread::sleep(IDLE);
@@ -170,5 +158,5 @@ pub fn idle() -> Result<()> {
 }
 
 fn number(got: &Value, name: &str) -> Result<f64> {
-    got[name].as_f64().with_context(|| format!("the load generator gave no {name}: {got}"))
+    got[name].as_f64().with_context(|| format!("the load generator's result has no {name}: {got}"))
 }

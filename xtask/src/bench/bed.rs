@@ -1,4 +1,4 @@
-//! Where measures run: a data directory of their own, the cluster in it, single components over its
+//! The benchmarks' environment: a data directory, the cluster in it, standalone components that use its
 //! certificates, and the load generator.
 
 use std::net::{SocketAddr, TcpListener};
@@ -11,14 +11,15 @@ use serde_json::Value;
 
 use crate::run::{command, output, remove_directory, run as execute};
 
-/// What `cargo xtask up` builds.
+/// The release build of `corten`.
 pub const PROGRAM: &str = "target/release/corten";
 const LOAD: &str = "target/release/load";
 const BARE: &str = "target/release/bare";
 pub const BINDING: &str = "target/release/binding";
-/// A range with room for the 500 nodes of some measures. Nodes without one are a cluster that nobody runs.
+/// A CIDR that is large enough for the 500 nodes of some benchmarks. Nodes without a pod CIDR would be
+/// unrealistic.
 const PODS: [&str; 2] = ["--cluster-cidr", "10.192.0.0/12"];
-/// Hundredths of a second, on every Linux that Rust runs on.
+/// Clock ticks per second, on every Linux that Rust runs on.
 const TICKS: f64 = 100.0;
 
 pub struct Bed {
@@ -28,7 +29,7 @@ pub struct Bed {
 }
 
 impl Bed {
-    /// For a program that is `corten`.
+    /// `program` is a `corten` binary.
     pub fn new(program: PathBuf) -> Result<Bed> {
         let directory = std::env::temp_dir().join(format!("corten-bench-{}", std::process::id()));
         let port = TcpListener::bind("127.0.0.1:0").context("finding a free port")?.local_addr()?.port();
@@ -64,17 +65,17 @@ impl Bed {
         Ok(taken)
     }
 
-    /// Ends the cluster's process, and leaves its containers.
+    /// Stops the cluster's process, and leaves its containers running.
     pub fn stop(&self) -> Result<()> {
         end(self.cluster_pid()?)
     }
 
-    /// Ends the cluster and its containers; certificates and images stay.
+    /// Stops the cluster and its containers. Certificates and images stay.
     pub fn down(&self) -> Result<()> {
         execute(&mut self.corten(&["down", "--data-dir", &self.data_dir()]))
     }
 
-    /// Starts the cluster anew with nothing stored.
+    /// Restarts the cluster with an empty store.
     pub fn renew(&self) -> Result<()> {
         self.down()?;
         let store = self.path("store");
@@ -82,7 +83,7 @@ impl Bed {
         self.up().map(|_| ())
     }
 
-    /// Ends the cluster if it runs, and forgets everything.
+    /// Stops the cluster if it runs, and deletes all its data.
     pub fn clear(&self) -> Result<()> {
         execute(&mut self.corten(&["down", "--data-dir", &self.data_dir(), "--purge"]))?;
         remove_directory(&self.directory)
@@ -94,7 +95,7 @@ impl Bed {
         text.trim().parse().with_context(|| format!("{} holds no process id", path.display()))
     }
 
-    /// An image that sleeps, made of this machine's `sleep`.
+    /// Imports an image that sleeps, built from this machine's `sleep`.
     pub fn import_image(&self) -> Result<&'static str> {
         const NAME: &str = "bench.local/sleep:1";
         let file = self.path("sleep.tar");
@@ -111,14 +112,14 @@ impl Bed {
         ([127, 0, 0, 1], self.port).into()
     }
 
-    /// Runs the load generator to its end and gives its result.
+    /// Runs the load generator to completion, and returns its result.
     pub fn load(&self, args: &[&str]) -> Result<Value> {
         let mut load = command(LOAD, &["--server", &self.server().to_string(), "--pki"]);
         load.arg(self.path("pki")).args(args);
         result(&mut load)
     }
 
-    /// The API server alone, over the named store, with the cluster's certificates.
+    /// The command for a standalone API server over the named store, with the cluster's certificates.
     pub fn api_server_command(&self, store: &str) -> Vec<String> {
         let pki = |name: &str| self.path("pki").join(name).to_string_lossy().into_owned();
         let port = self.port.to_string();
@@ -146,7 +147,7 @@ impl Bed {
         Ok(process)
     }
 
-    /// Likewise, in its place, a server that only moves bytes.
+    /// Starts a baseline server that only moves bytes, in place of the API server.
     pub fn bare_server(&self) -> Result<Process> {
         let mut bare = command(BARE, &[&self.port.to_string()]);
         bare.arg(self.path("pki")).arg(self.path("bare"));
@@ -220,36 +221,36 @@ impl Process {
 
     pub fn stop(mut self) -> Result<()> {
         if let Some(status) = self.0.try_wait()? {
-            bail!("a component has ended by itself: {status}");
+            bail!("a component exited unexpectedly: {status}");
         }
         execute(&mut command("kill", &[&self.pid()]))?;
-        self.0.wait().context("waiting for a component's end")?;
+        self.0.wait().context("waiting for a component to exit")?;
         Ok(())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Harmless after `stop`: the handle knows that the process was waited for.
+        // Harmless after `stop`: the handle knows that the process was reaped.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Asks a process to end and waits for it.
+/// Sends SIGTERM to a process, and waits for it to exit.
 fn end(pid: u32) -> Result<()> {
     execute(&mut command("kill", &[&pid.to_string()]))?;
     let begin = Instant::now();
     while runs(pid) {
         if begin.elapsed() > Duration::from_secs(30) {
-            bail!("process {pid} has not ended within 30 s");
+            bail!("process {pid} did not exit within 30 s");
         }
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())
 }
 
-/// Whether a process is there and more than an entry that nobody has waited for.
+/// Whether a process exists and is not a zombie.
 fn runs(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|text| text.rsplit_once(')').is_some_and(|(_, rest)| !rest.starts_with(" Z")))
@@ -269,8 +270,8 @@ pub fn memory_mib(pid: u32) -> Result<(f64, f64)> {
     Ok((field("VmRSS:")?, field("RssAnon:")?))
 }
 
-/// utime and stime of a process with all its threads, ended ones too.
-pub fn processor_seconds(pid: u32) -> Result<f64> {
+/// The utime and stime of a process, including threads that have exited.
+pub fn cpu_seconds(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
     // The name in parentheses may hold anything; utime is the 14th field, and the 12th after the name.
@@ -281,7 +282,7 @@ pub fn processor_seconds(pid: u32) -> Result<f64> {
     Ok((user + system) / TICKS)
 }
 
-/// The machine, and how busy it is with other things.
+/// Describes the machine and its load average.
 pub fn machine() -> Result<String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").context("reading /proc/cpuinfo")?;

@@ -1,4 +1,4 @@
-//! The measures of the controllers and the scheduler, with fake nodes. Each has a cluster of its own.
+//! Benchmarks of the controllers and the scheduler, with fake nodes. Each has its own cluster.
 
 use anyhow::{Context, Result};
 
@@ -8,7 +8,7 @@ use crate::run::{command, output, step};
 
 type Measure = fn(&mut Bed, &mut Report) -> Result<()>;
 
-/// The measures by name, in their order.
+/// The benchmarks by name, in run order.
 const ALL: &[(&str, Measure)] = &[
     ("rollout", rollout),
     ("parts", parts),
@@ -17,23 +17,23 @@ const ALL: &[(&str, Measure)] = &[
     ("lost", lost),
     ("namespace", namespace),
 ];
-/// Of each measure so many runs; the median counts.
+/// The runs per benchmark. The median is reported.
 const RUNS: usize = 3;
 
 pub fn names() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|(name, _)| *name).chain(["decision"])
 }
 
-/// Runs what is wanted.
+/// Runs the selected benchmarks.
 pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     ALL.iter().filter(|(name, _)| wanted(name)).try_for_each(|(_, run)| run(bed, report))
 }
 
-/// What a workload took, in all processes: seconds, and of processor.
+/// A workload's wall time, and the CPU time of all processes, in seconds.
 #[derive(Clone, Copy)]
 struct Taken {
     seconds: f64,
-    processor: f64,
+    cpu_seconds: f64,
 }
 
 /// The median run of a workload, each in a fresh cluster that is one process.
@@ -44,7 +44,10 @@ fn in_one_process(bed: &mut Bed, workload: &str) -> Result<Taken> {
         let pid = bed.cluster_pid()?.to_string();
         let got = step(workload, || bed.load(&[workload, "--pid", &pid]))?;
         println!("    {got}");
-        runs.push(Taken { seconds: number(&got, "seconds")?, processor: number(&got, "processorSeconds")? });
+        runs.push(Taken {
+            seconds: number(&got, "seconds")?,
+            cpu_seconds: number(&got, "processorSeconds")?,
+        });
     }
     bed.down()?;
     Ok(median(runs))
@@ -56,18 +59,17 @@ fn median(mut runs: Vec<Taken>) -> Taken {
 }
 
 fn rollout(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, processor } = in_one_process(bed, "rollout")?;
-    let here = format!("{seconds:.2} s; {:.2} ms of processor per pod", processor / 5.0);
+    let Taken { seconds, cpu_seconds } = in_one_process(bed, "rollout")?;
+    let here = format!("{seconds:.2} s; {:.2} ms of CPU time per pod", cpu_seconds / 5.0);
     report.add(
         "Deployment of 5,000 pods on 500 fake nodes, all bound; one process",
-        "≤ 5 s, ≤ 1.2 ms per pod",
         here,
-        "49 s, 18.8 ms without its client limits; 251 s as shipped",
+        "49 s, 18.8 ms without its client rate limits; 251 s as shipped",
     );
     Ok(())
 }
 
-/// The control plane as upstream runs it, and what it holds.
+/// The control plane as separate processes, as upstream runs it, and its memory use.
 fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let (mut runs, mut memory) = (Vec::new(), Vec::new());
     for run in 0..RUNS {
@@ -79,27 +81,30 @@ fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
         let mut args = vec!["rollout", "--stay", "10"];
         args.extend(pids.iter().flat_map(|pid| ["--pid", pid]));
         let got = step("rollout in three processes", || bed.load(&args))?;
-        runs.push(Taken { seconds: number(&got, "seconds")?, processor: number(&got, "processorSeconds")? });
+        runs.push(Taken {
+            seconds: number(&got, "seconds")?,
+            cpu_seconds: number(&got, "processorSeconds")?,
+        });
         let (one, other) = (memory_mib(controllers.id())?, memory_mib(scheduler.id())?);
-        // The program's text is one file, whose pages both share.
+        // Both processes share the pages of the program's text.
         let text = (one.0 - one.1).max(other.0 - other.1);
         memory.push((one.1 + other.1 + text, one, other));
         [scheduler, controllers, server].into_iter().try_for_each(Process::stop)?;
     }
-    let Taken { seconds, processor } = median(runs);
+    let Taken { seconds, cpu_seconds } = median(runs);
     report.add(
         "the same as three processes over TLS",
-        "–",
-        format!("{seconds:.2} s; {:.2} ms of processor per pod", processor / 5.0),
+        format!("{seconds:.2} s; {:.2} ms of CPU time per pod", cpu_seconds / 5.0),
         "–",
     );
     memory.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (all, one, other) = memory[memory.len() / 2];
     let here = format!(
-        "{all:.1} MiB ({:.1} of controllers and {:.1} of scheduler anonymous, the rest the program's text, once)",
+        "{all:.1} MiB (anonymous: controllers {:.1}, scheduler {:.1}; the rest is the program's text, \
+         counted once)",
         one.1, other.1
     );
-    report.add("controllers and scheduler, resident, with 5,000 pods", "≤ 60 MiB", here, "361 MiB");
+    report.add("controllers and scheduler, resident, with 5,000 pods", here, "361 MiB");
     Ok(())
 }
 
@@ -112,12 +117,15 @@ fn waiting(bed: &mut Bed, report: &mut Report) -> Result<()> {
         let mut args = vec!["waiting", "--"];
         args.extend(program.iter().map(String::as_str));
         let got = step("waiting", || bed.load(&args))?;
-        runs.push(Taken { seconds: number(&got, "seconds")?, processor: number(&got, "schedulerSeconds")? });
+        runs.push(Taken {
+            seconds: number(&got, "seconds")?,
+            cpu_seconds: number(&got, "schedulerSeconds")?,
+        });
         [controllers, server].into_iter().try_for_each(Process::stop)?;
     }
-    let Taken { seconds, processor } = median(runs);
-    let here = format!("{seconds:.2} s; the scheduler itself {processor:.2} s of processor");
-    report.add("5,000 pods that wait, scheduler started, all bound", "≤ 2 s", here, "21 s");
+    let Taken { seconds, cpu_seconds } = median(runs);
+    let here = format!("{seconds:.2} s; the scheduler itself {cpu_seconds:.2} s of CPU time");
+    report.add("5,000 pending pods, from the scheduler's start until all are bound", here, "21 s");
     Ok(())
 }
 
@@ -131,33 +139,31 @@ fn binding(bed: &mut Bed, report: &mut Report) -> Result<()> {
     runs.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (rate, micros) = runs[runs.len() / 2];
     report.add(
-        "5,000 nodes, 50,000 pods: more bound, durably, scheduler and API server in one process",
-        "≥ 3,000 a second",
-        format!("{rate:.0} a second; {micros:.0} µs of processor each"),
+        "durable bindings with 5,000 nodes and 50,000 pods, scheduler and API server in one process",
+        format!("{rate:.0} a second; {micros:.0} µs of CPU time each"),
         "threshold 810, on bigger machines",
     );
     Ok(())
 }
 
 fn lost(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, processor } = in_one_process(bed, "lost")?;
+    let Taken { seconds, cpu_seconds } = in_one_process(bed, "lost")?;
     report.add(
         "node lost with 1,000 pods of deployments, from its taint until all have another node",
-        "≤ 1 s of processor",
-        format!("{processor:.2} s of processor, {seconds:.2} s"),
+        format!("{cpu_seconds:.2} s of CPU time, {seconds:.2} s"),
         "–",
     );
     Ok(())
 }
 
 fn namespace(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, processor } = in_one_process(bed, "namespace")?;
-    let here = format!("{seconds:.2} s; {processor:.2} s of processor");
-    report.add("deleting a namespace with 10,000 objects", "≤ 3 s", here, "–");
+    let Taken { seconds, cpu_seconds } = in_one_process(bed, "namespace")?;
+    let here = format!("{seconds:.2} s; {cpu_seconds:.2} s of CPU time");
+    report.add("deleting a namespace with 10,000 objects", here, "–");
     Ok(())
 }
 
-/// Decisions alone, as the scheduler's own bench prints them.
+/// Scheduling decisions alone, as the scheduler's own benchmark prints them.
 pub fn decision() -> Result<()> {
     let said = output(&mut command("cargo", &["bench", "-p", "scheduler", "--bench", "decision"]))
         .context("running the scheduler's bench")?;

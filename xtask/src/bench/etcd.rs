@@ -1,6 +1,8 @@
-//! `cargo xtask bench etcd`: Corten's etcd beside upstream's, in turns on the same disk under the same load.
+//! `cargo xtask bench etcd`: compares Corten's etcd with upstream's, in turns on the same disk under the same
+//! load.
 //!
-//! Each [`Measure`] is run so many times for each of the two, always on an empty directory; the medians are printed.
+//! Each [`Measure`] runs several times for each server, always on an empty directory. The medians are
+//! printed.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -16,14 +18,14 @@ use crate::run::{command, output, remove_directory, run as execute, step};
 
 const USAGE: &str =
     "cargo xtask bench etcd [--etcd FILE] [--corten FILE] [--load FILE] [--runs N] [--no-build] [MEASURE…]";
-/// Until a server that has been filled has put away what it can.
+/// How long a filled server gets to release memory.
 const REST: Duration = Duration::from_secs(20);
 
-/// What is measured of one server.
+/// One benchmark.
 struct Measure {
     name: &'static str,
     about: &'static str,
-    /// As [`Measure::run`] gives them.
+    /// In the order in which [`Measure::run`] returns them.
     figures: &'static [Figure],
     run: fn(&Bench, &Side) -> Result<Vec<f64>>,
 }
@@ -31,11 +33,10 @@ struct Measure {
 struct Figure {
     about: &'static str,
     unit: &'static str,
-    goal: &'static str,
 }
 
-const fn figure(about: &'static str, unit: &'static str, goal: &'static str) -> Figure {
-    Figure { about, unit, goal }
+const fn figure(about: &'static str, unit: &'static str) -> Figure {
+    Figure { about, unit }
 }
 
 const RATE: &str = "/s";
@@ -45,10 +46,10 @@ const ALL: &[Measure] = &[
         name: "puts-1",
         about: "puts, 1 client",
         figures: &[
-            figure("rate", RATE, "≥ 1.5 ×"),
-            figure("p50", "ms", "–"),
-            figure("p99", "ms", "–"),
-            figure("processor per put", "µs", "–"),
+            figure("rate", RATE),
+            figure("p50", "ms"),
+            figure("p99", "ms"),
+            figure("CPU time per put", "µs"),
         ],
         run: |bench, side| bench.puts(side, 1, 5_000),
     },
@@ -56,10 +57,10 @@ const ALL: &[Measure] = &[
         name: "puts-64",
         about: "puts, 64 clients",
         figures: &[
-            figure("rate", RATE, "> 10,000 /s"),
-            figure("p50", "ms", "–"),
-            figure("p99", "ms", "–"),
-            figure("processor per put", "µs", "–"),
+            figure("rate", RATE),
+            figure("p50", "ms"),
+            figure("p99", "ms"),
+            figure("CPU time per put", "µs"),
         ],
         run: |bench, side| bench.puts(side, 64, 40_000),
     },
@@ -79,10 +80,10 @@ const ALL: &[Measure] = &[
         name: "members",
         about: "puts, three members on one machine, 100 clients",
         figures: &[
-            figure("rate", RATE, "≥ 2 ×"),
-            figure("p50", "ms", "–"),
-            figure("p99", "ms", "–"),
-            figure("processor of all members per put", "µs", "–"),
+            figure("rate", RATE),
+            figure("p50", "ms"),
+            figure("p99", "ms"),
+            figure("CPU time of all members per put", "µs"),
         ],
         run: Bench::members,
     },
@@ -90,31 +91,27 @@ const ALL: &[Measure] = &[
         name: "reads",
         about: "linearizable reads, 64 clients",
         figures: &[
-            figure("rate", RATE, "–"),
-            figure("p50", "ms", "–"),
-            figure("p99", "ms", "–"),
-            figure("processor per read", "µs", "≤ 0.33 ×"),
+            figure("rate", RATE),
+            figure("p50", "ms"),
+            figure("p99", "ms"),
+            figure("CPU time per read", "µs"),
         ],
         run: Bench::reads,
     },
     Measure {
         name: "watchers",
         about: "1,000 watchers, event to last watcher",
-        figures: &[
-            figure("p50", "ms", "–"),
-            figure("p99", "ms", "≤ 0.5 ×"),
-            figure("processor per event and watcher", "µs", "–"),
-        ],
+        figures: &[figure("p50", "ms"), figure("p99", "ms"), figure("CPU time per event and watcher", "µs")],
         run: Bench::watchers,
     },
     Measure {
         name: "keys",
         about: "1,000,000 keys of 1 KiB",
         figures: &[
-            figure("resident", "MiB", "≤ 1,331 MiB, < 1 ×"),
-            figure("of it anonymous", "MiB", "–"),
-            figure("start until a linearizable read", "s", "≤ 3 s"),
-            figure("resident after that", "MiB", "–"),
+            figure("resident", "MiB"),
+            figure("of it anonymous", "MiB"),
+            figure("start until a linearizable read", "s"),
+            figure("resident after that", "MiB"),
         ],
         run: Bench::keys,
     },
@@ -122,33 +119,29 @@ const ALL: &[Measure] = &[
         name: "disk",
         about: "10,000,000 overwrites of 10,000 keys of 1 KiB, compacted every 100,000",
         figures: &[
-            figure("disk afterwards", "MiB", "≤ 276 MiB"),
-            figure("disk at most, snapshots included", "MiB", "≤ 286 MiB"),
-            figure("longest wait of another client", "ms", "≤ 50 ms"),
-            figure("p99 of its waits", "ms", "–"),
-            figure("rate", RATE, "–"),
+            figure("disk afterwards", "MiB"),
+            figure("peak disk use, snapshots included", "MiB"),
+            figure("longest wait of another client", "ms"),
+            figure("p99 of its waits", "ms"),
+            figure("rate", RATE),
         ],
         run: Bench::disk,
     },
     Measure {
         name: "log",
         about: "the log alone, 64 writers, no RPC",
-        figures: &[figure("rate", RATE, "≥ 60,000 /s")],
+        figures: &[figure("rate", RATE)],
         run: Bench::log,
     },
 ];
 
-const BY_MANY: &[Figure] = &[
-    figure("rate", RATE, "≥ 2 ×"),
-    figure("p50", "ms", "–"),
-    figure("p99", "ms", "≤ 0.5 ×"),
-    figure("processor per put", "µs", "≤ 0.33 ×"),
-];
+const BY_MANY: &[Figure] =
+    &[figure("rate", RATE), figure("p50", "ms"), figure("p99", "ms"), figure("CPU time per put", "µs")];
 
-/// One of the two.
+/// One of the two servers.
 struct Side {
     program: PathBuf,
-    /// Corten is told which program to be.
+    /// Whether it is Corten, which needs the `etcd` subcommand.
     ours: bool,
 }
 
@@ -176,7 +169,7 @@ pub fn run(words: &[String]) -> Result<()> {
             name if ALL.iter().any(|measure| measure.name == name) => names.push(name),
             name => {
                 let known: Vec<_> = ALL.iter().map(|measure| measure.name).collect();
-                bail!("no measure is called {name}; there are {}\n{USAGE}", known.join(" "));
+                bail!("unknown benchmark {name}; the benchmarks are {}\n{USAGE}", known.join(" "));
             }
         }
     }
@@ -198,13 +191,13 @@ pub fn run(words: &[String]) -> Result<()> {
         rows.extend(measured?);
         cleared?;
     }
-    println!("\n| measure | goal | Corten | etcd | ratio |\n| --- | --- | --- | --- | --- |");
+    println!("\n| measure | Corten | etcd | ratio |\n| --- | --- | --- | --- |");
     rows.iter().for_each(|row| println!("{row}"));
     println!("\n{}", machine()?);
     Ok(())
 }
 
-/// Lets a program that is `corten` do some of everything that clients of etcd ask for.
+/// Runs a sample of every etcd workload against a `corten` binary, for profile-guided optimization.
 pub fn train(program: &Path) -> Result<()> {
     let directory = std::env::temp_dir().join(format!("corten-train-etcd-{}", std::process::id()));
     let bench = Bench { load: "target/release/keys".into(), directory };
@@ -212,7 +205,7 @@ pub fn train(program: &Path) -> Result<()> {
     let work = |bench: &Bench| {
         for (name, run) in [
             ("puts", (|bench, side| bench.puts(side, 100, 20_000)) as fn(&Bench, &Side) -> Result<Vec<f64>>),
-            ("puts of one", |bench, side| bench.puts(side, 1, 10_000)),
+            ("puts of one client", |bench, side| bench.puts(side, 1, 10_000)),
             ("reads", Bench::reads),
             ("members", Bench::members),
             ("watchers", Bench::watchers),
@@ -226,7 +219,7 @@ pub fn train(program: &Path) -> Result<()> {
     bench.clear().and(trained)
 }
 
-/// A figure as people read it.
+/// Formats a figure, with thousands separators.
 fn text(value: f64, unit: &str) -> String {
     let digits = match value {
         value if value < 10.0 => 2,
@@ -258,7 +251,7 @@ const CALLS: &[(&str, f64)] =
     &[("perSecond", 1.0), ("p50Micros", 1e3), ("p99Micros", 1e3), ("serverMicrosPerOperation", 1.0)];
 
 impl Bench {
-    /// The rows of one measure.
+    /// Runs one benchmark, and returns its rows.
     fn measure(&self, measure: &Measure, sides: &[Side], runs: usize) -> Result<Vec<String>> {
         let mut taken = vec![vec![Vec::new(); measure.figures.len()]; sides.len()];
         for _ in 0..runs.max(1) {
@@ -272,7 +265,7 @@ impl Bench {
                 taken.iter_mut().zip(got).for_each(|(taken, got)| taken.push(got));
             }
         }
-        let rows = measure.figures.iter().enumerate().map(|(at, Figure { about, unit, goal })| {
+        let rows = measure.figures.iter().enumerate().map(|(at, Figure { about, unit })| {
             let of = |side: usize| {
                 let values = taken.get(side).and_then(|taken| taken.get(at));
                 values.filter(|values| !values.is_empty()).cloned().map(median)
@@ -280,7 +273,7 @@ impl Bench {
             let show = |value: Option<f64>| value.map_or("–".into(), |value| text(value, unit));
             let ratio = of(0).zip(of(1)).map(|(ours, theirs)| ours / theirs);
             format!(
-                "| {}: {about} | {goal} | {} | {} | {} |",
+                "| {}: {about} | {} | {} | {} |",
                 measure.about,
                 show(of(0)),
                 show(of(1)),
@@ -290,7 +283,7 @@ impl Bench {
         Ok(rows.collect())
     }
 
-    /// An empty directory.
+    /// Creates an empty directory.
     fn begin(&self) -> Result<()> {
         self.clear()?;
         std::fs::create_dir_all(&self.directory)
@@ -310,7 +303,7 @@ impl Bench {
         result(load.args(args))
     }
 
-    /// Clients against members that begin empty.
+    /// Runs clients against members that start empty.
     fn calls(&self, members: Vec<Member>, what: &str, clients: usize, operations: usize) -> Result<Vec<f64>> {
         let (clients, operations) = (clients.to_string(), operations.to_string());
         let pids: Vec<_> = members.iter().map(|member| member.process.pid()).collect();
@@ -389,7 +382,7 @@ impl Bench {
         self.directory.join(format!("data-{member}"))
     }
 
-    /// Starts the members, and waits until each answers.
+    /// Starts the members, and waits until each responds.
     fn start(&self, side: &Side, count: usize) -> Result<Vec<Member>> {
         let ports = free_ports(2 * count)?;
         let (clients, peers) = ports.split_at(count);
@@ -436,7 +429,7 @@ fn log_file(path: &Path) -> Result<std::fs::File> {
 }
 
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
-    // All at once, so that they differ.
+    // Bind all at once, so that the ports differ.
     let bound = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").context("finding a free port"));
     let bound = bound.collect::<Result<Vec<_>>>()?;
     bound.iter().map(|listener| Ok(listener.local_addr()?)).collect()

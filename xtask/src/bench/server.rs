@@ -1,4 +1,4 @@
-//! The measures of the API server with its store alone, and of the control plane.
+//! Benchmarks of the standalone API server with its store, and of the control plane.
 
 use anyhow::Result;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::run::step;
 
 type Measure = fn(&mut Bed, &mut Report) -> Result<()>;
 
-/// The measures by name, in their order.
+/// The benchmarks by name, in run order.
 const ALL: &[(&str, Measure)] = &[
     ("start", start),
     ("list", list),
@@ -27,14 +27,14 @@ const ALL: &[(&str, Measure)] = &[
     ("stored", stored),
     ("control-plane", control_plane),
 ];
-/// Which of them want the 5,000 ConfigMaps of the store `filled`.
+/// The benchmarks that need the 5,000 ConfigMaps of the store `filled`.
 const FILLED: &[&str] = &["start", "list", "get", "create"];
 
 pub fn names() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|(name, _)| *name)
 }
 
-/// Runs what is wanted.
+/// Runs the selected benchmarks.
 pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     if FILLED.iter().any(|name| wanted(name)) {
         with_server(bed, "filled", |bed, _| step("5,000 ConfigMaps", || bed.load(&["fill"])))?;
@@ -42,7 +42,7 @@ pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report
     ALL.iter().filter(|(name, _)| wanted(name)).try_for_each(|(_, run)| run(bed, report))
 }
 
-/// Starts the API server over a store, lets it be measured, and ends it. `work` gets its process id.
+/// Starts the API server over a store, calls `work` with its PID, and stops it.
 fn with_server<T>(bed: &mut Bed, store: &str, work: impl FnOnce(&mut Bed, &str) -> Result<T>) -> Result<T> {
     let server = bed.api_server(store)?;
     let done = work(bed, &server.pid())?;
@@ -57,12 +57,7 @@ fn start(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = bed.load(&args)?;
     let (median, slowest) = (number(&got, "medianMillis")?, number(&got, "slowestMillis")?);
     let here = format!("{:.2} s (median of 5; the slowest {:.2} s)", median / 1e3, slowest / 1e3);
-    report.add(
-        "start to `/readyz`, 5,000 objects stored",
-        "≤ 0.3 s",
-        here,
-        "2.5–3.0 s, after etcd's 0.15–1 s",
-    );
+    report.add("start to `/readyz`, 5,000 objects stored", here, "2.5–3.0 s, after etcd's 0.15–1 s");
     Ok(())
 }
 
@@ -74,24 +69,24 @@ fn list(bed: &mut Bed, report: &mut Report) -> Result<()> {
     }
     cold.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (used, taken) = cold[1];
-    let here = format!("{used:.1} ms of processor, {taken:.1} ms to the last byte");
-    report.add("LIST of 5,000 as JSON, cold", "≤ 25 ms", here, "86–106 ms");
+    let here = format!("{used:.1} ms of CPU time, {taken:.1} ms to the last byte");
+    report.add("LIST of 5,000 as JSON, cold", here, "86–106 ms");
     let forms = [
-        ("json", "LIST of 5,000 as JSON, warm", "≤ 8 ms", "86–106 ms"),
-        ("protobuf", "the same in protobuf", "≤ 5 ms", "79 ms"),
-        ("metadata", "the same as PartialObjectMetadata (JSON)", "≤ 4 ms", "64 ms"),
-        ("table", "the same as Table (JSON)", "≤ 7 ms", "73 ms"),
+        ("json", "LIST of 5,000 as JSON, warm", "86–106 ms"),
+        ("protobuf", "the same in protobuf", "79 ms"),
+        ("metadata", "the same as PartialObjectMetadata (JSON)", "64 ms"),
+        ("table", "the same as Table (JSON)", "73 ms"),
     ];
     with_server(bed, "filled", |bed, pid| {
-        for (form, measure, goal, upstream) in forms {
+        for (form, measure, upstream) in forms {
             let got = bed.load(&["list", "--pid", pid, "--form", form])?;
             let here = format!(
-                "{:.1} ms of processor, {:.1} ms to the last byte ({:.1} MB)",
+                "{:.1} ms of CPU time, {:.1} ms to the last byte ({:.1} MB)",
                 number(&got, "warmServerMillis")?,
                 number(&got, "warmMillis")?,
                 number(&got, "bytes")? / 1e6
             );
-            report.add(measure, goal, here, upstream);
+            report.add(measure, here, upstream);
         }
         Ok(())
     })
@@ -104,7 +99,7 @@ fn get(bed: &mut Bed, report: &mut Report) -> Result<()> {
             ("protobuf", "the same in protobuf", "494 µs"),
         ] {
             let got = bed.load(&["get", "--pid", pid, "--operations", "60000", "--form", form])?;
-            report.add(measure, "≤ 40 µs", closed_loop(&got)?, upstream);
+            report.add(measure, closed_loop(&got)?, upstream);
         }
         Ok(())
     })
@@ -114,7 +109,6 @@ fn create(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "filled", |bed, pid| bed.load(&["create", "--pid", pid]))?;
     report.add(
         "ConfigMap (256 B) create, 64 clients, durable",
-        "≤ 110 µs",
         closed_loop(&got)?,
         "1,107 µs; 1,501/s; p99 85 ms",
     );
@@ -123,13 +117,13 @@ fn create(bed: &mut Bed, report: &mut Report) -> Result<()> {
 
 fn writes(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "written", |bed, pid| bed.load(&["writes", "--pid", pid, "--clients", "16"]))?;
-    for (name, measure, goal, upstream) in [
-        ("create", "ConfigMap (256 B) create, 16 clients, durable", "≤ 160 µs", "1,604 µs"),
-        ("put", "the same, PUT", "≤ 160 µs", "1,619 µs"),
-        ("patch", "the same, merge patch", "≤ 200 µs", "2,084 µs"),
-        ("delete", "the same, DELETE", "≤ 210 µs", "2,126 µs"),
+    for (name, measure, upstream) in [
+        ("create", "ConfigMap (256 B) create, 16 clients, durable", "1,604 µs"),
+        ("put", "the same, PUT", "1,619 µs"),
+        ("patch", "the same, merge patch", "2,084 µs"),
+        ("delete", "the same, DELETE", "2,126 µs"),
     ] {
-        report.add(measure, goal, closed_loop(&got[name])?, upstream);
+        report.add(measure, closed_loop(&got[name])?, upstream);
     }
     Ok(())
 }
@@ -138,36 +132,36 @@ fn apply(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let args = ["--clients", "16", "--operations", "5000"];
     let got =
         with_server(bed, "applied", |bed, pid| bed.load(&[&["apply", "--pid", pid], &args[..]].concat()))?;
-    for (name, measure, goal) in [
-        ("json", "server-side apply of a 10 KiB Deployment, JSON, one value changed, 16 clients", "≤ 150 µs"),
-        ("unchanged", "the same, nothing changed", "–"),
-        ("yaml", "the same in YAML, one value changed", "–"),
-        ("rested", "in JSON, a new image for a Deployment that was not written lately", "–"),
-        ("flat", "a ConfigMap with one value of 10 KiB and a short one, which is changed", "–"),
+    for (name, measure) in [
+        ("json", "server-side apply of a 10 KiB Deployment, JSON, one value changed, 16 clients"),
+        ("unchanged", "the same, nothing changed"),
+        ("yaml", "the same in YAML, one value changed"),
+        ("rested", "in JSON, a new image for a Deployment that was not written recently"),
+        ("flat", "a ConfigMap with one value of 10 KiB and a short one, which is changed"),
     ] {
-        report.add(measure, goal, closed_loop(&got[name])?, "–");
+        report.add(measure, closed_loop(&got[name])?, "–");
     }
     Ok(())
 }
 
-/// What this machine takes for the bytes of [`get`] and [`apply`] alone.
+/// The baseline: the cost of only moving the bytes of [`get`] and [`apply`] on this machine.
 fn bare(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let server = bed.bare_server()?;
     let got = bed.load(&["get", "--pid", &server.pid(), "--operations", "60000"])?;
-    report.add("a server that only moves the bytes: GET", "–", closed_loop(&got)?, "–");
+    report.add("a server that only moves the bytes: GET", closed_loop(&got)?, "–");
     let got = bed.load(&["apply", "--pid", &server.pid(), "--clients", "16", "--operations", "5000"])?;
-    report.add("the same: apply of the Deployment, durable", "–", closed_loop(&got["json"])?, "–");
+    report.add("the same: apply of the Deployment, durable", closed_loop(&got["json"])?, "–");
     server.stop()
 }
 
 fn delete_collection(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "emptied", |bed, pid| bed.load(&["delete-collection", "--pid", pid]))?;
     let here = format!(
-        "{:.2} s to the last byte, {:.2} s of processor",
+        "{:.2} s to the last byte, {:.2} s of CPU time",
         number(&got, "seconds")?,
         number(&got, "serverSeconds")?
     );
-    report.add("deletecollection of 5,000 ConfigMaps", "≤ 0.5 s", here, "11 s");
+    report.add("deletecollection of 5,000 ConfigMaps", here, "11 s");
     Ok(())
 }
 
@@ -175,16 +169,16 @@ fn watch(bed: &mut Bed, report: &mut Report) -> Result<()> {
     with_server(bed, "watched", |bed, pid| {
         let got = bed.load(&["watch", "--pid", pid])?;
         let measure = "watch, per event and watcher: 1,000 watchers, 100 a connection";
-        report.add(measure, "≤ 5 µs", watchers(&got)?, "47 µs; p99 47 ms");
+        report.add(measure, watchers(&got)?, "47 µs; p99 47 ms");
         let here = format!(
             "p99 {:.1} ms, p50 {:.1} ms; {:.2} encodings per event",
             number(&got, "lastP99Micros")? / 1e3,
             number(&got, "lastP50Micros")? / 1e3,
             number(&got, "encodingsPerEvent")?
         );
-        report.add("the same, event to last watcher", "p99 ≤ 10 ms; one encoding per event", here, "47 ms");
+        report.add("the same, event to last watcher", here, "47 ms");
         let got = bed.load(&["watch", "--pid", pid, "--per-connection", "1"])?;
-        report.add("the same with one connection each", "≤ 15 µs", watchers(&got)?, "–");
+        report.add("the same with one connection each", watchers(&got)?, "–");
         Ok(())
     })
 }
@@ -192,17 +186,12 @@ fn watch(bed: &mut Bed, report: &mut Report) -> Result<()> {
 fn bind(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "bound", |bed, _| bed.load(&["bind"]))?;
     let here = format!(
-        "{} cut off; made and bound in {:.1} s, seen by all in {:.1} s",
+        "{} cut off; created and bound in {:.1} s, seen by all in {:.1} s",
         number(&got, "cutOff")?,
         number(&got, "writtenSeconds")?,
         number(&got, "seenSeconds")?
     );
-    report.add(
-        "100 watchers while 5,000 pods are made and bound",
-        "none is cut off",
-        here,
-        "7 to 13 cut off",
-    );
+    report.add("100 watchers while 5,000 pods are created and bound", here, "7 to 13 cut off");
     Ok(())
 }
 
@@ -213,26 +202,21 @@ fn definitions(bed: &mut Bed, report: &mut Report) -> Result<()> {
         Ok((got, memory_mib(pid.parse()?)?))
     })?;
     let here = format!("{:.0} KiB", number(&got, "kibEach")?);
-    report.add(
-        "memory for a definition of 20 KiB and an object of it",
-        "≤ 200 KiB",
-        here,
-        "13 MB (users' reports)",
-    );
+    report.add("memory per CRD of 20 KiB with one object", here, "13 MB (users' reports)");
     let here = format!("{:.0} MiB ({:.0} of it anonymous)", mib.0, mib.1);
-    report.add("VmRSS of the API server with 1,000 definitions, after 60 s idle", "≤ 300 MiB", here, "–");
+    report.add("VmRSS of the API server with 1,000 CRDs, after 60 s idle", here, "–");
     let here = format!(
         "p50 {:.1} ms, p99 {:.1} ms",
         number(&got, "usableP50Millis")?,
         number(&got, "usableP99Millis")?
     );
-    report.add("definition posted → first object created", "≤ 100 ms", here, "–");
+    report.add("CRD posted → first object created", here, "–");
     let here = format!(
-        "{:.1} ms ({:.1} ms of processor)",
+        "{:.1} ms ({:.1} ms of CPU time)",
         number(&got, "indexMillis")?,
         number(&got, "indexServerMillis")?
     );
-    report.add("`/openapi/v3` with 1,000 definitions", "≤ 5 ms", here, "–");
+    report.add("`/openapi/v3` with 1,000 CRDs", here, "–");
     Ok(())
 }
 
@@ -240,12 +224,12 @@ fn rules(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "ruled", |bed, pid| bed.load(&["rules", "--pid", pid, "--clients", "16"]))?;
     let used = |name: &str| number(&got[name], "serverMicrosPerOperation");
     let here = format!(
-        "{:.2} × ({:.0} µs beside {:.0} µs)",
+        "{:.2} × ({:.0} µs against {:.0} µs)",
         used("ruled")? / used("plain")?,
         used("ruled")?,
         used("plain")?
     );
-    report.add("create of a custom object with ten rules", "≤ 1.5 × one without", here, "–");
+    report.add("create of a custom object with ten CEL rules, relative to one without", here, "–");
     Ok(())
 }
 
@@ -253,8 +237,9 @@ fn policy(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "judged", |bed, pid| bed.load(&["policy", "--pid", pid, "--clients", "16"]))?;
     let used = |name: &str| number(&got[name], "serverMicrosPerOperation");
     let (with, without) = (used("with")?, used("without")?);
-    let here = format!("{:.1} µs each ({with:.0} µs beside {without:.0} µs)", (with - without) / 3.0);
-    report.add("a policy with three expressions on every create", "≤ 10 µs each", here, "–");
+    let here =
+        format!("{:.1} µs per expression ({with:.0} µs against {without:.0} µs)", (with - without) / 3.0);
+    report.add("a policy with three expressions on every create", here, "–");
     Ok(())
 }
 
@@ -265,7 +250,7 @@ fn stored(bed: &mut Bed, report: &mut Report) -> Result<()> {
     let mib = number(&got, "bytes")? / f64::from(1 << 20);
     let say = |process: &Process| -> Result<String> {
         let (all, anonymous) = memory_mib(process.id())?;
-        Ok(format!("{all:.0} MiB ({anonymous:.0} of it anonymous), {:.2} × + 100 MiB", (all - 100.0) / mib))
+        Ok(format!("{all:.0} MiB ({anonymous:.0} of it anonymous), {:.2} × the stored bytes", all / mib))
     };
     let written = say(&server)?;
     server.stop()?;
@@ -277,12 +262,12 @@ fn stored(bed: &mut Bed, report: &mut Report) -> Result<()> {
         number(&got, "bytesEach")?
     );
     let measure = "VmRSS with 150,000 pods of 3 KiB, after 60 s idle";
-    report.add(measure, "≤ 1.3 × their stored bytes + 100 MiB", here, "–");
+    report.add(measure, here, "–");
     let got = bed.load(&["pages", "--pid", &server.pid()])?;
     let seconds = |name: &str| number(&got[name], "serverSeconds");
     let (cold, all, selected) = (seconds("cold")?, seconds("all")?, seconds("selected")?);
-    let here = format!("{cold:.2} s of processor; again {all:.2} s; by a label {selected:.2} s");
-    report.add("their Table in pages of 500, with a write after the first", "–", here, "–");
+    let here = format!("{cold:.2} s of CPU time; again {all:.2} s; by a label {selected:.2} s");
+    report.add("their Table in pages of 500, with a write after the first", here, "–");
     server.stop()
 }
 
@@ -305,7 +290,6 @@ fn control_plane(bed: &mut Bed, report: &mut Report) -> Result<()> {
     );
     report.add(
         "VmRSS after 60 s idle, control plane alone",
-        "≤ 40 MiB",
         here,
         "504 MiB (API server 283, etcd 43, controller manager 115, scheduler 64)",
     );
