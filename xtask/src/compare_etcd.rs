@@ -1,8 +1,9 @@
-//! `cargo xtask compare-etcd`: one script of etcdctl's commands, run by upstream's client and by Corten's over an etcd
-//! that begins empty, or by upstream's client over both servers; and what differs, but for times and leases' ids. With
-//! `--api 2` it is the v2 API of etcd 3.4, and its plain requests.
+//! `cargo xtask compare-etcd`: runs one script of etcdctl commands twice, and reports the differences,
+//! ignoring times and lease IDs. It compares either upstream's client with Corten's over an empty etcd, or
+//! both servers under upstream's client. `--api 2` selects the v2 API of etcd 3.4, including plain HTTP
+//! requests.
 //!
-//! A server begins with the same ports and so with the same ids each time, so most answers are equal to the byte.
+//! Each server starts with the same ports, and so with the same IDs, so most responses are byte-identical.
 
 mod bare;
 mod script;
@@ -23,27 +24,27 @@ use script::{Step, read};
 const USAGE: &str = "cargo xtask compare-etcd [--part clients|servers] [--api 2|3] [--etcd FILE] [--etcdctl FILE] \
                      [--corten FILE]";
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What may differ, by how the command ends, and why; `docs/compatibility/etcd.md` has all of it.
+/// Expected differences: the end of the command, and the reason. `docs/compatibility/etcd.md` lists them all.
 type Known = &'static [(&'static str, &'static str)];
 /// Between servers.
 const KNOWN: Known = &[
     ("endpoint status", "version, size, Raft's indexes"),
-    ("snapshot status a.db", "what is kept beside the keys"),
-    ("--user u:p endpoint health", "alarms are root's, as in 3.6"),
+    ("snapshot status a.db", "the data stored besides the keys"),
+    ("--user u:p endpoint health", "only root may list alarms, as in 3.6"),
 ];
 const KNOWN_V2: Known = &[
     ("curl /version", "another version"),
     ("curl /health", "3.5 and later give a reason"),
-    ("curl /v2/keys/%zz", "Go's HTTP server answers before etcd does"),
-    ("curl /v2/keys/a/../b//c", "Go's HTTP server sends to the clean path, which is taken at once here"),
-    ("curl /v2/members -XPOST -H Content-Type: application/json -d x", "the words of the JSON parser"),
+    ("curl /v2/keys/%zz", "Go's HTTP server responds before etcd does"),
+    ("curl /v2/keys/a/../b//c", "Go's HTTP server redirects to the clean path, which Corten serves directly"),
+    ("curl /v2/members -XPOST -H Content-Type: application/json -d x", "the JSON parser's message"),
 ];
 /// Between any two runs of etcd 3.4.
 const CHANCE_V2: Known = &[
-    ("ls", "order by chance"),
-    ("curl /v2/keys", "order by chance"),
+    ("ls", "random order"),
+    ("curl /v2/keys", "random order"),
     ("curl /v2/stats/self", "times"),
-    ("curl /v2/stats/store", "how often something was asked, and counted"),
+    ("curl /v2/stats/store", "request counters"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,7 +71,7 @@ impl Api {
     }
 }
 
-/// What a step has printed, with times and leases' ids taken out.
+/// A step's output, with times and lease IDs masked.
 #[derive(Debug, PartialEq, Default)]
 struct Outcome {
     code: Option<i32>,
@@ -99,7 +100,7 @@ pub fn run(words: &[String]) -> Result<()> {
     }
     for program in [&etcd, &etcdctl, &corten] {
         if !program.exists() {
-            bail!("{} is not there\n{USAGE}", program.display());
+            bail!("{} does not exist\n{USAGE}", program.display());
         }
     }
     let steps = read(api.script())?;
@@ -127,7 +128,7 @@ pub fn run(words: &[String]) -> Result<()> {
             }
         }
     }
-    println!("{} commands, {different} with another outcome, and {meant} that may have one", steps.len());
+    println!("{} commands, {different} unexpected differences, {meant} expected ones", steps.len());
     if different == 0 { Ok(()) } else { bail!("not equal") }
 }
 
@@ -135,8 +136,8 @@ fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// A program, with the command of it that is meant. It can be interrupted even if this one cannot, as when a script
-/// has put it into the background: else `watch` would go on.
+/// The command for a program and its subcommand. SIGINT is reset to its default, because this process may
+/// ignore it (as in a script's background job), and `watch` would then never stop.
 fn program([file, name]: &[PathBuf; 2]) -> Command {
     let mut command = command("env", &["--default-signal=INT"]);
     command.arg(file);
@@ -146,12 +147,12 @@ fn program([file, name]: &[PathBuf; 2]) -> Command {
     command
 }
 
-/// Ends with its server.
+/// Kills the server and removes its directory on drop.
 struct Server(Child, PathBuf);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself; what is left is in the system's folder for such things.
+        // It may have exited already. Any leftovers are in the system's temporary directory.
         let _ = self.0.kill();
         let _ = self.0.wait();
         let _ = std::fs::remove_dir_all(&self.1);
@@ -197,18 +198,19 @@ fn play(
     while output(ctl(&Step::default()).args(healthy).stderr(Stdio::null())).is_err() {
         if begin.elapsed() > PATIENCE {
             let log = std::fs::read_to_string(folder.join("log")).unwrap_or_default();
-            bail!("{} does not serve:\n{log}", etcd[0].display());
+            bail!("{} did not become healthy:\n{log}", etcd[0].display());
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    // Etcd has counted its members and its version before; from here on all indexes are equal.
+    // etcd has used some indexes for its members and version. After this loop, both servers are at the same
+    // index.
     let count = || output(ctl(&Step::default()).args(["-o", "extended", "set", "_begin", "x"]));
     while api == Api::V2 && !count()?.contains("Index: 10\n") {}
     let mut leases = Vec::new();
     steps.iter().map(|step| one(ctl(step), &addressed(step, &client), &mut leases)).collect()
 }
 
-/// `curl /path …` is a request to this server, whose answer is shown whole.
+/// `curl /path …` is a request to this server, whose whole response is printed.
 fn addressed(step: &Step, server: &str) -> Step {
     let mut step = step.clone();
     if let [curl, path, ..] = step.words.as_mut_slice()
@@ -229,9 +231,9 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
     let endless = step.lines.is_some();
     let writer = std::thread::spawn(move || {
         let mut stdin = stdin?;
-        // Who does not read it does not need it.
+        // The command need not read its input.
         let _ = stdin.write_all(input.as_bytes());
-        // The end of the input would end an interactive command.
+        // Closing stdin would end an interactive command.
         endless.then_some(stdin)
     });
     let errors = std::thread::spawn(move || {
@@ -239,12 +241,12 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
         stderr.map(|mut stderr| stderr.read_to_end(&mut all));
         all
     });
-    // Nothing here takes long; what hangs ends with an outcome of its own.
+    // No step takes long. One that hangs is killed, which shows in its outcome.
     let (done, wait) = std::sync::mpsc::channel::<()>();
     let id = child.id().to_string();
     std::thread::spawn(move || {
         if wait.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
-            // It may have ended just now.
+            // It may have exited just now.
             let _ = command("kill", &["-KILL", &id]).status();
         }
     });
@@ -258,9 +260,9 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
             for _ in 0..count {
                 stdout.read_until(b'\n', &mut out)?;
             }
-            // It may have ended by itself, which its output shows.
+            // It may have exited already, which its output shows.
             let _ = command("kill", &["-INT", &child.id().to_string()]).stderr(Stdio::null()).status();
-            // What has come meanwhile is a matter of luck.
+            // Any further output depends on timing.
             stdout.read_to_end(&mut Vec::new())?;
         }
     }
@@ -276,7 +278,7 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
     if let Some(id) = out.strip_prefix("lease ").and_then(|rest| rest.split_once(" granted")) {
         leases.push(id.0.to_owned());
     }
-    // A command that was ended says so by its code or by the signal.
+    // An interrupted command may exit with a code or by the signal.
     let code = if endless { None } else { code };
     Ok(Outcome { code, out: bare(&out, leases), err: bare(&errors_of(&err), leases) })
 }

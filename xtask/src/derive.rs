@@ -43,7 +43,7 @@ fn tables(spec: &Path) -> Result<[(&'static str, String); 3]> {
     Ok([
         ("crates/api/tables/types.txt", source.types(&served, &mut strings)?),
         ("crates/api/tables/resources.txt", resources::table(&read("discovery.json")?, &source)?),
-        // It goes on where the first ends. The vectors of these types put the codec to the test as well.
+        // It continues the first table. The test vectors of these types also exercise the codec.
         ("crates/api/tests/unserved.txt", source.types(&others, &mut strings)?),
     ])
 }
@@ -56,7 +56,7 @@ struct Source {
     /// Go's named string types and their constants.
     strings: BTreeMap<String, Vec<String>>,
     named: BTreeSet<String>,
-    /// Types that OpenAPI does not have, since others take their fields in: the first of those by name.
+    /// Types that OpenAPI lacks because they are inlined into others, each with the first such type by name.
     inlined: BTreeMap<String, String>,
 }
 
@@ -91,12 +91,13 @@ impl Source {
         out
     }
 
-    /// The schema of a type, or of the one that takes its fields in.
+    /// The schema of a type, or of the type that inlines it.
     fn schema(&self, name: &str) -> &Value {
         &self.schemas[self.inlined.get(name).map_or(name, String::as_str)]
     }
 
-    /// The types that the program has, and the others of `k8s.io/api`, such as `apps/v1beta1`; each sorted.
+    /// The types that Corten includes, and the other types of `k8s.io/api`, such as `apps/v1beta1`. Both are
+    /// sorted.
     fn names(&self) -> Result<(Vec<&str>, Vec<&str>)> {
         let schemas = self.schemas.as_object().context("schemas.json is an object")?;
         let mut packages: BTreeSet<&str> = schemas.keys().map(|name| package(name)).collect();

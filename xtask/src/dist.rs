@@ -1,7 +1,7 @@
-//! `cargo xtask dist`: the program as it is given out.
+//! `cargo xtask dist`: builds the distributed binary with profile-guided optimization.
 //!
-//! It is built twice. The first one counts what it does while it is made to work (`training`), and by these counts the second
-//! one is laid out: what runs often is fast and lies together, and what does not lies where no memory is spent on it.
+//! The first build is instrumented, and runs a training workload (`training`). The second uses that profile:
+//! hot code is optimized and placed together, and cold code is placed on pages that are never loaded.
 
 mod counts;
 mod training;
@@ -14,12 +14,12 @@ use self::counts::Counts;
 use crate::packages;
 use crate::run::{command, output, run as execute, step, target};
 
-/// Where the program lies when it is done.
+/// The path of the finished binary.
 pub fn program() -> PathBuf {
     target().join("dist/corten")
 }
 
-/// With `--counted` by the counts of the last time, which fit as long as not too much has changed.
+/// `--counted` reuses the last profile, which stays useful until much of the code has changed.
 pub fn run(args: &[String]) -> Result<()> {
     let again = match args {
         [] => false,
@@ -28,54 +28,55 @@ pub fn run(args: &[String]) -> Result<()> {
     };
     let compiler = output(&mut command("rustc", &["-vV"]))?;
     let says = |name: &str| compiler.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let host = says("host:").context("rustc does not say for what it compiles")?;
+    let host = says("host:").context("`rustc -vV` printed no host")?;
     if !again {
-        count(host, says("LLVM version:").context("rustc does not say which LLVM it has")?)?;
+        count(host, says("LLVM version:").context("`rustc -vV` printed no LLVM version")?)?;
     }
     for file in [counts::profile(), counts::order()] {
-        ensure!(file.exists(), "there is no {}: leave out --counted", file.display());
+        ensure!(file.exists(), "{} does not exist; run without --counted", file.display());
     }
     let profile = format!("-Cprofile-use={}", counts::profile().display());
     let order = format!("-Clink-arg=-Wl,--symbol-ordering-file={}", counts::order().display());
     let mut flags = vec![
         &profile,
-        // The linker keeps what runs often together only if it may have sections of its own.
+        // The linker keeps hot code together only if it keeps the section prefixes.
         "-Clink-arg=-Wl,-z,keep-text-section-prefix",
-        // Else all but the hottest loops is made small instead of fast, and a request has no such loops.
+        // Otherwise everything but the hottest loops is optimized for size, and requests have no such loops.
         "-Cllvm-args=-pgso-cold-code-only",
     ];
-    // To the compiler, what runs once is as cold as what never does, and the kernel maps a page with its neighbours. So the
-    // linker is told what has run. Only `rust-lld` takes such a list; many names in it have been inlined away.
+    // The compiler treats code that runs once as cold, like code that never runs, and the kernel maps each
+    // page with its neighbours. So the linker gets a list of all functions that ran. Only `rust-lld` accepts
+    // that list, and many names in it have been inlined away.
     if host == "x86_64-unknown-linux-gnu" {
         flags.extend([&order, "-Clink-arg=-Wl,--no-warn-symbol-ordering"]);
     }
-    let built = step("the program", || build("laid-out", host, &flags))?;
+    let built = step("the optimized build", || build("laid-out", host, &flags))?;
     let program = program();
     std::fs::copy(&built, &program).with_context(|| format!("writing {}", program.display()))?;
     println!("{}", program.display());
     Ok(())
 }
 
-/// Builds a program that counts, makes it work, and puts together what it has counted.
+/// Builds the instrumented binary, runs the training, and merges the profiles.
 fn count(host: &str, llvm: &str) -> Result<()> {
     let mut counts = Counts::new(host, llvm)?;
     step("packages", || packages::install(&[packages::CLUSTER]))?;
     step("load generator", crate::bench::build)?;
-    // Counters are put in before the program is optimised as a whole, so that long step would change no count. It is
-    // turned off by flags, since another profile would give all functions other names.
+    // Instrumentation happens before LTO, so that slow step would change no count. LTO is disabled with
+    // flags, because another cargo profile would change all symbol names.
     let generate = format!("-Cprofile-generate={}", counts::raw().display());
     let flags = [&generate, "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
-    let program = step("a program that counts", || build("counting", host, &flags))?;
-    step("it works", || training::train(&program, &mut counts))?;
+    let program = step("the instrumented build", || build("counting", host, &flags))?;
+    step("training", || training::train(&program, &mut counts))?;
     counts.keep()
 }
 
-/// Compiles `corten` with flags of its own, for a named target, so that the flags are not for what runs at build time.
+/// Compiles `corten` with extra flags. The explicit target keeps them away from build scripts and macros.
 fn build(name: &str, host: &str, flags: &[&str]) -> Result<PathBuf> {
     let directory = target().join("dist").join(name);
     let mut cargo =
         command("cargo", &["build", "--profile", "dist", "-p", "corten", "--target", host, "--target-dir"]);
-    // These are added to those of `.cargo/config.toml`; a variable would take the place of both.
+    // These are added to the flags of `.cargo/config.toml`; `RUSTFLAGS` would replace both.
     let flags = serde_json::to_string(flags)?;
     cargo.arg(&directory).arg("--config").arg(format!("target.{host}.rustflags={flags}"));
     execute(cargo.env_remove("RUSTFLAGS"))?;

@@ -1,7 +1,7 @@
-//! `cargo xtask fuzz`: builds the targets with coverage counters and lets libFuzzer run them.
+//! `cargo xtask fuzz`: builds the fuzz targets with coverage counters, and runs them under libFuzzer.
 //!
-//! The stable compiler has the counters (it is what `cargo fuzz --sanitizer none` turns on); address sanitizers,
-//! which it lacks, would find nothing in code without `unsafe`.
+//! The stable compiler has the counters (`cargo fuzz --sanitizer none` enables the same ones). It lacks
+//! address sanitizers, which would find nothing in code without `unsafe`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +13,14 @@ const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 const COUNTERS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
                         -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
                         -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares";
-/// The fuzzer makes no longer inputs, unless the corpus has them. That keeps it quick: what is wrong with large ones is
-/// tried by the replay.
+/// The maximum input length, unless the corpus has longer inputs. That keeps fuzzing fast; the replay test
+/// covers large inputs.
 const LONGEST: u64 = 8192;
-/// An input may take so many seconds on a busy machine. In CI, where nothing else runs, less is allowed.
+/// The timeout per input in seconds, for a busy machine. CI, where nothing else runs, allows less.
 const TIMEOUT: &str = "-timeout=25";
 
-/// `[TARGET...] [--seconds N] [--minimise]`: all targets, a minute each, unless told otherwise. What is new goes
-/// to `target/fuzz/found/TARGET`; `--minimise` puts what adds coverage into the committed corpus.
+/// `[TARGET...] [--seconds N] [--minimise]`. By default all targets run for a minute each. New inputs go to
+/// `target/fuzz/found/TARGET`, and `--minimise` adds those that increase coverage to the committed corpus.
 pub fn run(args: &[String]) -> Result<()> {
     let mut names = Vec::new();
     let (mut seconds, mut minimise) = (60, false);
@@ -43,7 +43,7 @@ pub fn run(args: &[String]) -> Result<()> {
     for name in &names {
         let corpus = root().join("fuzz/corpus").join(name);
         if !corpus.is_dir() {
-            bail!("no target is called {name}: there are {}", targets()?.join(", "));
+            bail!("unknown target {name}; the targets are {}", targets()?.join(", "));
         }
         match minimise {
             true => step(&format!("{name}: minimise"), || merge(&program, name, &corpus))?,
@@ -63,7 +63,8 @@ fn targets() -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Its own directory, since its flags would otherwise rebuild everybody else's crates.
+/// A separate target directory, because the fuzzer's flags would otherwise force a rebuild of the other
+/// builds' crates.
 fn directory() -> PathBuf {
     root().join("target/fuzz")
 }
@@ -71,7 +72,7 @@ fn directory() -> PathBuf {
 fn build() -> Result<PathBuf> {
     let manifest = root().join("fuzz/libfuzzer/Cargo.toml");
     let mut cargo = command("cargo", &["build", "--release", "--target", TRIPLE, "--manifest-path"]);
-    // with --target the flags are not for build scripts and macros, which have nobody to count for
+    // With --target, the flags do not apply to build scripts and macros, which are not linked with libFuzzer.
     cargo.arg(manifest).env("CARGO_TARGET_DIR", directory()).env("RUSTFLAGS", COUNTERS);
     execute(&mut cargo)?;
     Ok(directory().join(TRIPLE).join("release/libfuzzer"))
@@ -84,11 +85,12 @@ fn fuzz(program: &Path, name: &str, corpus: &Path, seconds: u64) -> Result<()> {
     fuzzer.arg(format!("-max_len={}", longest(corpus)?));
     fuzzer.arg(format!("-max_total_time={seconds}"));
     fuzzer.arg(format!("-artifact_prefix={}/", root().join("target/fuzz").display()));
-    // the first directory takes what is new
+    // New inputs go to the first directory.
     execute(fuzzer.arg(&found).arg(corpus).env("FUZZ_TARGET", name))
 }
 
-/// In bytes. libFuzzer silently cuts a longer seed, and a database that is cut is refused at once.
+/// The maximum input length in bytes. libFuzzer silently truncates a longer seed, and a truncated database is
+/// rejected at once.
 fn longest(corpus: &Path) -> Result<u64> {
     let mut longest = LONGEST;
     for seed in std::fs::read_dir(corpus).with_context(|| format!("listing {}", corpus.display()))? {

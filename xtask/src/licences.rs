@@ -1,4 +1,4 @@
-//! Licences of what the binary is linked with: which are allowed, and the list that ships with it.
+//! Checks the licences of the binary's dependencies, and writes the list that ships with it.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::run::{command, output, root};
 
-/// Licences that go with Apache-2.0 in one binary.
+/// Licences that are compatible with Apache-2.0 in one binary.
 const ALLOWED: &[&str] = &[
     "Apache-2.0",
     "MIT",

@@ -1,4 +1,5 @@
-//! Developer chores: `cargo xtask up`, `test`, `package`, `dist`, `bench`, `simulate`, `check`, `conformance`, `derive`, `licences`.
+//! Developer tasks: `cargo xtask up`, `test`, `package`, `dist`, `bench`, `simulate`, `check`, `conformance`,
+//! `derive`, `licences`.
 
 mod bench;
 mod compare_etcd;
@@ -26,19 +27,19 @@ cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deplo
 cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: over all stores
 cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
 cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
-cargo xtask dist [--counted]                       the program as it is given out: target/dist/corten
-cargo xtask bench [--no-build] [--dist] [MEASURE...] what starts, requests, watches and pods cost
-cargo xtask bench etcd [--etcd FILE] [MEASURE...]    the same of our etcd, beside upstream's
+cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten
+cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
+cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
-cargo xtask conformance REPORT.xml...            docs/conformance.tsv from upstream's e2e.test
-cargo xtask compare-etcd [--part clients|servers]  etcdctl's commands by upstream's client and ours, or over both servers
-cargo xtask swap --upstream D --etcd FILE ...      one part of upstream's control plane replaced by ours
-cargo xtask simulate [--seeds N] [--seed SEED]     the control plane in one thread, with faults, by seeds
-cargo xtask simulate --bug NN|all                  whether planted bugs are caught
-cargo xtask simulate etcd [--real]                 a cluster of stores, in one thread or as processes
-cargo xtask fuzz [TARGET...] [--seconds N]          every parser of what clients send
+cargo xtask conformance REPORT.xml...              update docs/conformance.tsv from upstream's e2e.test
+cargo xtask compare-etcd [--part clients|servers]  compare Corten's etcdctl or etcd with upstream's
+cargo xtask swap --upstream D --etcd FILE ...      replace one part of upstream's control plane with Corten's
+cargo xtask simulate [--seeds N] [--seed SEED]     simulate the control plane in one thread, with seeded faults
+cargo xtask simulate --bug NN|all                  check that the simulation catches planted bugs
+cargo xtask simulate etcd [--real]                 simulate an etcd cluster, in one thread or as processes
+cargo xtask fuzz [TARGET...] [--seconds N]          fuzz the parsers of client input
 cargo xtask licences                               write THIRD-PARTY.md
-cargo xtask derive                                 make crates/api/tables from the reference data";
+cargo xtask derive                                 generate crates/api/tables from the reference data";
 
 fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
@@ -63,6 +64,6 @@ fn main() -> Result<()> {
             println!("{HELP}");
             Ok(())
         }
-        other => bail!("no chore is called {other}\n\n{HELP}"),
+        other => bail!("unknown task {other}\n\n{HELP}"),
     }
 }

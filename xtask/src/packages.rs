@@ -1,4 +1,4 @@
-//! The system packages that the tasks need: which are missing, and how they are installed without disturbing the machine.
+//! Finds the missing system packages that the tasks need, and installs them without disturbing the machine.
 
 mod service_policy;
 
@@ -28,7 +28,7 @@ const fn package(name: &'static str, programs: &'static [&'static str], why: &'s
     Package { name, programs, why }
 }
 
-/// What a cluster with containers needs.
+/// The packages for a cluster with containers.
 pub const CLUSTER: &[Package] = &[
     package("containerd", &["containerd", "ctr"], "runs the containers"),
     package("runc", &["runc"], "starts each container"),
@@ -37,18 +37,18 @@ pub const CLUSTER: &[Package] = &[
     package("iptables", &["iptables"], "host ports of pods"),
 ];
 
-/// What the sample application is made of.
+/// The packages that the sample application's images are built from.
 pub const SAMPLE: &[Package] =
     &[package("redis-server", &["redis-server", "redis-cli"], "the sample's second tier")];
 
 /// The test images have a shell.
 pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a shell in the tests' images")];
 
-/// What the tests drive and compare with.
+/// The programs that the tests use and compare with.
 pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
-    package("etcd-client", &["etcdctl"], "etcdctl's answers, side by side"),
+    package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
@@ -62,7 +62,7 @@ pub const PACKAGING: &[Package] = &[
 
 pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
 
-/// Plain requests, as a user makes them.
+/// For plain HTTP requests, as a user sends them.
 pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the sample's objects")];
 
 /// Finds programs.
@@ -102,7 +102,7 @@ pub fn find(program: &str) -> Result<PathBuf> {
     SearchPath::of_this_machine().find(program).with_context(|| format!("{program} is not on PATH"))
 }
 
-/// Installs what is missing of the lists, and says so first. No package is removed and no service is started.
+/// Prints and installs the missing packages of these lists. No package is removed and no service is started.
 pub fn install(lists: &[&[Package]]) -> Result<()> {
     let search = SearchPath::of_this_machine();
     let missing = search.missing(lists);

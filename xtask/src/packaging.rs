@@ -57,7 +57,7 @@ pub fn build(profile: &str) -> Result<PathBuf> {
     Ok(target().join(if profile == "dev" { "debug" } else { profile }).join("corten"))
 }
 
-/// Replaces the directory with one that has everything that is given out.
+/// Replaces the directory with one that has all release artifacts.
 fn write_all(program: &Program, compression: Compression, directory: &Path) -> Result<()> {
     remove_directory(directory)?;
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;

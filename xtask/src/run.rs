@@ -1,4 +1,4 @@
-//! Running other programs.
+//! Runs other programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,12 +11,12 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new(".")).to_owned()
 }
 
-/// Where cargo puts what it builds.
+/// Cargo's target directory.
 pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Removes a directory with all that is in it, if it is there.
+/// Removes a directory and its contents, if it exists.
 pub fn remove_directory(directory: &Path) -> Result<()> {
     match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -27,8 +27,8 @@ pub fn remove_directory(directory: &Path) -> Result<()> {
 pub fn command(program: &str, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args);
-    // What `cargo run` says of this package. ring's build script heeds it, so that all would be built again whenever cargo is
-    // called now from here and now by hand.
+    // Drop the variables that `cargo run` sets for this package. ring's build script tracks them, so
+    // alternating between xtask and a direct cargo call would rebuild everything.
     let of_this_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_this_package)) {
         command.env_remove(name);
@@ -36,7 +36,7 @@ pub fn command(program: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Runs to the end; an error says what was run and how it ended.
+/// Runs a command to completion. An error names the command and its exit status.
 pub fn run(command: &mut Command) -> Result<()> {
     let text = describe(command);
     let status = command.status().with_context(|| format!("starting: {text}"))?;
@@ -46,14 +46,14 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs to the end and gives what it printed.
+/// Runs a command to completion, and returns its output.
 pub fn output(command: &mut Command) -> Result<String> {
     let text = describe(command);
     let output = command.output().with_context(|| format!("starting: {text}"))?;
     if !output.status.success() {
         bail!("failed ({}): {text}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
-    String::from_utf8(output.stdout).with_context(|| format!("reading what was printed by: {text}"))
+    String::from_utf8(output.stdout).with_context(|| format!("reading the output of: {text}"))
 }
 
 fn describe(command: &Command) -> String {
@@ -62,7 +62,7 @@ fn describe(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Says a step, does it, says how long it took.
+/// Prints a step's name, runs it, and prints how long it took.
 pub fn step<T>(what: &str, act: impl FnOnce() -> Result<T>) -> Result<T> {
     println!("==> {what}");
     let begin = Instant::now();

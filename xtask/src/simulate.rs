@@ -1,5 +1,5 @@
-//! `cargo xtask simulate`: runs the simulated control plane, or the simulated cluster of stores, and shows that its rules
-//! catch what they are there for.
+//! `cargo xtask simulate`: runs the simulated control plane or etcd cluster, and checks that the simulation's
+//! invariants catch planted bugs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,13 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::{command, output, root, run as execute, step, target};
 
-/// What is simulated.
+/// The system under simulation.
 struct Subject {
-    /// Bugs to plant, a file for each: what is wrong, then the file that has it, the line as it is (`- `) and as it is
-    /// to be (`+ `). All are built into one program: `PLANTED` in such a line is true while this bug is at work.
+    /// The directory of bugs to plant. Each file has a description, the source file, the original line (`- `)
+    /// and its replacement (`+ `). All bugs are built into one program: `PLANTED` in a replacement is true
+    /// while that bug is enabled.
     bugs: &'static str,
-    /// How cargo builds the program, and where it is then.
+    /// Cargo's build arguments, and the path of the resulting program.
     build: [&'static str; 4],
     program: &'static str,
 }
@@ -30,18 +31,18 @@ const ETCD: Subject = Subject {
     program: "debug/examples/simulate",
 };
 
-/// What real members run.
+/// The binary that real etcd members run.
 const CORTEN: Subject =
     Subject { bugs: "", build: ["--package", "corten", "--bin", "corten"], program: "debug/corten" };
 
-/// The variable that says which bug is at work.
+/// The environment variable that selects the enabled bug.
 const CHOICE: &str = "PLANTED";
-/// Within so many seeds a planted bug must be caught.
+/// A planted bug must be caught within this many seeds.
 const SEEDS: &str = "500";
 
-/// `[etcd] [--seeds N] [--from SEED] [--seconds S]`, `--seed SEED`: what the program takes; with `etcd --real` members are
-/// processes, for which the program is built, unless `--corten FILE` names one. `--bug NN` or `--bug all`:
-/// plants bugs in a copy of the tree, and wants them caught.
+/// `[etcd] [--seeds N] [--from SEED] [--seconds S]` and `--seed SEED` are passed to the simulator. With `etcd
+/// --real` the members are processes, and `corten` is built for them unless `--corten FILE` is given. `--bug
+/// NN` or `--bug all` plants bugs in a copy of the tree, and fails unless they are caught.
 pub fn run(args: &[String]) -> Result<()> {
     let (subject, args) = match args {
         [first, rest @ ..] if first == "etcd" => (ETCD, rest),
@@ -61,10 +62,10 @@ pub fn run(args: &[String]) -> Result<()> {
     execute(&mut simulate)
 }
 
-/// One line that becomes another.
+/// A bug that replaces one source line.
 #[derive(Debug)]
 struct Bug {
-    /// As its file is called, with the number first.
+    /// The name of its file, which starts with its number.
     name: String,
     file: String,
     line: String,
@@ -88,7 +89,7 @@ fn bugs(folder: &str) -> Result<Vec<Bug>> {
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
         let part = |start: &str| text.lines().find_map(|line| line.strip_prefix(start));
         let (Some(file), Some(line), Some(planted)) = (part("crates/"), part("- "), part("+ ")) else {
-            bail!("{name} does not say which line becomes which");
+            bail!("{name} needs a file path, a `- ` line and a `+ ` line");
         };
         let (file, line, planted) = (format!("crates/{file}"), line.to_owned(), planted.to_owned());
         bugs.push(Bug { name, file, line, planted });
@@ -97,7 +98,7 @@ fn bugs(folder: &str) -> Result<Vec<Bug>> {
     Ok(bugs)
 }
 
-/// What is other than in the tree once all bugs are planted, by file.
+/// The new contents of each file that changes when all bugs are planted.
 fn plant(bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
     let read =
         |file: &str| std::fs::read_to_string(root().join(file)).with_context(|| format!("reading {file}"));
@@ -122,14 +123,14 @@ fn plant(bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
             files.insert(library, text + &switch);
         }
     }
-    // Under a version of its own, or what is built of it would pass for what is built of the tree.
+    // Change the version, or cargo would mistake the copy's artifacts for the tree's.
     let manifest = read("Cargo.toml")?;
     files.insert("Cargo.toml".to_owned(), manifest.replacen("version = \"", "version = \"0.0.0-", 1));
     Ok(files)
 }
 
-/// Brings the copy to the state of the tree, bugs aside. Files that are the same are left alone, so that little is built
-/// again.
+/// Syncs the copy with the tree, except for the planted bugs. Unchanged files are not touched, so that little
+/// is rebuilt.
 fn copy(tree: &Path, planted: &BTreeMap<String, String>) -> Result<()> {
     let listed = output(&mut command("git", &["ls-files", "-co", "--exclude-standard"]))?;
     for name in listed.lines().filter(|name| *name != "Cargo.lock" || !tree.join(name).exists()) {
@@ -151,8 +152,8 @@ fn copy(tree: &Path, planted: &BTreeMap<String, String>) -> Result<()> {
 }
 
 impl Subject {
-    /// As for development, but optimised a little: it is the seeds that take the time. What the workspace depends on is
-    /// the same and is not built again.
+    /// Builds with the dev profile and light optimization, because running the seeds dominates the time.
+    /// Dependencies are unaffected, and are not rebuilt.
     fn build(&self, tree: &Path) -> Result<PathBuf> {
         let mut cargo = command("cargo", &["build", "--quiet"]);
         cargo.args(self.build).current_dir(tree);
@@ -167,7 +168,7 @@ impl Subject {
         let program = step("planting", || self.build(&tree))?;
         let mut chosen = bugs.iter().filter(|bug| wanted == "all" || bug.name.starts_with(wanted)).peekable();
         if chosen.peek().is_none() {
-            bail!("no bug is called {wanted}: see {}", self.bugs);
+            bail!("unknown bug {wanted}: see {}", self.bugs);
         }
         let mut missed = Vec::new();
         for bug in chosen {
@@ -183,7 +184,7 @@ impl Subject {
     }
 }
 
-/// Runs seeds until one fails, and that one again. What was violated; `None` if nothing was.
+/// Runs seeds until one fails, then repeats that seed. Returns the violated invariant, if any.
 fn catch(program: &Path, bug: &Bug) -> Result<Option<String>> {
     let play = |args: [&str; 2]| -> Result<String> {
         let told = Command::new(program).args(args).env(CHOICE, bug.number()).output()?;
@@ -193,7 +194,7 @@ fn catch(program: &Path, bug: &Bug) -> Result<Option<String>> {
     let Some((seed, what)) = verdict(&told) else { return Ok(None) };
     let again = play(["--seed", seed])?;
     if verdict(&again) != Some((seed, what)) {
-        bail!("seed {seed} does not do the same again: {what}\n{:?}", verdict(&again));
+        bail!("seed {seed} is not reproducible: {what}\n{:?}", verdict(&again));
     }
     Ok(Some(format!("seed {seed}: {what}")))
 }

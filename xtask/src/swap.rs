@@ -1,6 +1,7 @@
-//! `cargo xtask swap`: a control plane of upstream's, unmodified and with its default settings, in which one part is
-//! Corten's, while a script keeps it busy; the same script with upstream's alone; and what differs at the end. The nodes
-//! are the test kit's hollow ones. `--part data` is about what lies in etcd, and has one side only.
+//! `cargo xtask swap`: replaces one part of upstream's control plane (unmodified, with default settings) with
+//! Corten's, and runs a scripted workload. It runs the same script on a purely upstream control plane, and
+//! reports the differences between these two sides. The nodes are the test kit's hollow nodes. `--part data`
+//! tests the data in etcd, and has only one side.
 
 mod compare;
 mod data;
@@ -19,19 +20,19 @@ use anyhow::{Context, Result, bail};
 use crate::run::{command, root, run as execute, step};
 use side::{Make, Side};
 
-/// What is under test.
+/// The part under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     /// The API server with its embedded store.
     Server,
     /// The controller manager and the scheduler.
     Components,
-    /// One of the two, beside upstream's other.
+    /// The controller manager alone, with upstream's scheduler. `Scheduler` is the reverse.
     Manager,
     Scheduler,
     /// `corten etcd`, under upstream's API server.
     Store,
-    /// What one make's API server and etcd have written, in the hands of the other's.
+    /// Data written by one implementation's API server and etcd, and read by the other's.
     Data,
 }
 
@@ -47,7 +48,7 @@ impl Part {
         }
     }
 
-    /// Whether this component is Corten's on a side at the beginning.
+    /// Whether a side starts with Corten's version of this component.
     fn is_ours(self, make: Make, component: &str) -> bool {
         let controls = ["kube-controller-manager", "kube-scheduler"].contains(&component);
         match self {
@@ -66,7 +67,7 @@ impl Part {
         self == Part::Server && make == Make::Corten
     }
 
-    /// Flags of the API server that are not kubeadm's: so that what takes long by default happens within the script.
+    /// API server flags beyond kubeadm's, so that slow periodic work happens during the script.
     fn flags(self) -> &'static [&'static str] {
         match self {
             Part::Store => &["--event-ttl=30s", "--etcd-compaction-interval=1m"],
@@ -75,20 +76,21 @@ impl Part {
     }
 }
 
-/// What a run was asked for.
+/// The command-line options.
 #[derive(Clone)]
 pub struct Options {
-    /// Where kube-apiserver of upstream lies, and but for the last two parts kube-controller-manager and kube-scheduler.
+    /// The directory with upstream's kube-apiserver and, except for `store` and `data`, its
+    /// kube-controller-manager and kube-scheduler.
     upstream: PathBuf,
     etcd: PathBuf,
     corten: PathBuf,
     kubectl: PathBuf,
     hollow: PathBuf,
-    /// As kubeadm has them; a build with more of them may need some left out.
+    /// Defaults to kubeadm's list. A build with more controllers may need some disabled.
     controllers: String,
     out: PathBuf,
     part: Part,
-    /// Of each etcd.
+    /// The number of members of each etcd cluster.
     members: usize,
     length: Duration,
     sides: Vec<Make>,
@@ -154,8 +156,8 @@ fn options(words: &[String]) -> Result<Options> {
     Ok(options)
 }
 
-/// Runs the sides at the same time, so that what else the machine does weighs on both, and compares them. Each
-/// leaves its logs, its last state and its figures in a directory of its own.
+/// Runs the sides concurrently, so that other load on the machine affects both, and compares them. Each
+/// writes its logs, final state and figures to its own directory.
 pub fn run(words: &[String]) -> Result<()> {
     let options = options(words)?;
     if !options.sides.is_empty() && !options.hollow.exists() {
@@ -187,7 +189,7 @@ pub fn run(words: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// One side from its first certificate to its last state.
+/// Runs one side, from creating its certificates to saving its final state.
 fn whole(make: Make, options: &Options) -> Result<()> {
     let mut side = Side::start(make, options)?;
     let done = match options.part {

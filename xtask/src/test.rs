@@ -9,7 +9,8 @@ use crate::run::{command, output, run as execute, step};
 use crate::{house, licences, packages};
 use stores::Stores;
 
-/// Format, clippy, licences, house rules: what needs no running. `--no-clippy` is for CI, which builds with it.
+/// The static checks: format, clippy, licences and house rules. `--no-clippy` is for CI, which builds with
+/// clippy.
 pub fn check(args: &[String]) -> Result<()> {
     if let Some(other) = args.iter().find(|arg| *arg != "--no-clippy") {
         bail!("check takes --no-clippy and nothing else, not {other}");
@@ -36,8 +37,8 @@ fn shellcheck() -> Result<()> {
     execute(command("shellcheck", &["--"]).args(scripts))
 }
 
-/// Everything that runs, end-to-end tests included. `--full` runs those with each kind of store that the API server can
-/// have. Other arguments go to nextest.
+/// Runs all tests, including the end-to-end tests. `--full` repeats those with each kind of store that the
+/// API server supports. Other arguments go to nextest.
 pub fn run(args: &[String]) -> Result<()> {
     if args.iter().any(|arg| arg == "--vm") {
         return vm::run(args);
@@ -77,7 +78,7 @@ pub fn run(args: &[String]) -> Result<()> {
         step(&format!("the API server's and the end-to-end tests over {name}"), || {
             let stores = start()?;
             let mut tests = command("cargo", &nextest);
-            // Of the whole workspace, or what they depend on would be built again with other features.
+            // Select from the whole workspace, or the dependencies would be rebuilt with other features.
             tests
                 .args(["--workspace", "-E", "binary(e2e) or package(apiserver) and kind(test)"])
                 .args(&filters);

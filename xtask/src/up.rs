@@ -1,4 +1,4 @@
-//! `cargo xtask up`: from a bare machine to a cluster that answers.
+//! `cargo xtask up`: installs the prerequisites, builds Corten, starts a cluster and deploys the sample.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -56,7 +56,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
         println!("  curl --noproxy '*' -d entry=hello http://{}/", address.unwrap_or_default());
     }
     println!("  {BINARY} status --data-dir {}", data.display());
-    println!("  {BINARY} down --data-dir {}           # --purge forgets everything", data.display());
+    println!("  {BINARY} down --data-dir {}           # --purge deletes all data", data.display());
     Ok(())
 }
 
@@ -109,7 +109,7 @@ impl Api {
             curl.arg(format!("@{}", body.display()));
         }
         let text = output(&mut curl)?;
-        let (json, code) = text.rsplit_once('\n').context("no answer from the API server")?;
+        let (json, code) = text.rsplit_once('\n').context("no response from the API server")?;
         let code = code.parse().context("no status code from curl")?;
         Ok((code, serde_json::from_str(json).unwrap_or(Value::String(json.to_owned()))))
     }
@@ -134,7 +134,7 @@ impl Api {
         Ok(())
     }
 
-    /// Waits until the guestbook answers on its cluster IP, and gives that.
+    /// Waits until the guestbook responds on its cluster IP, and returns that IP.
     fn answer(&self) -> Result<String> {
         let (_, service) = self.request("GET", "/api/v1/namespaces/guestbook/services/web", None)?;
         let address =
@@ -147,7 +147,7 @@ impl Api {
                 Err(error) => error.to_string(),
             };
             if begin.elapsed() > Duration::from_secs(60) {
-                bail!("http://{address}/ has not answered within 60 s; last: {problem}");
+                bail!("http://{address}/ did not respond within 60 s; last error: {problem}");
             }
             std::thread::sleep(Duration::from_millis(200));
         }

@@ -1,11 +1,11 @@
-//! Growing, jittered delays.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 
-/// Delays that double up to a limit, each lengthened by a random part of itself, as client-go's reflector
-/// does (800 ms to 30 s, jitter up to the whole delay).
+/// Delays that double up to a limit, each with random jitter added, as in client-go's reflector (800 ms to 30
+/// s, jitter up to the whole delay).
 #[derive(Clone, Debug)]
 pub struct Backoff {
     first: Duration,
@@ -14,12 +14,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// From `first`, doubling, up to `limit`.
+    /// Starts at `first` and doubles up to `limit`.
     pub fn new(first: Duration, limit: Duration) -> Backoff {
         Backoff { first, limit, next: first }
     }
 
-    /// What the reflector of client-go uses.
+    /// The backoff of client-go's reflector.
     pub fn reflector() -> Backoff {
         Backoff::new(Duration::from_millis(800), Duration::from_secs(30))
     }

@@ -1,4 +1,4 @@
-//! Typed requests.
+//! The typed REST client, the counterpart of client-go's `rest` package and clientsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::{
     WatchStream,
 };
 
-/// Upstream's REST client tries again this often when the server says when to come back.
+/// How many times upstream's REST client retries a response that has `Retry-After`.
 const MAX_RETRIES: u32 = 10;
 
-/// JSON, the only content that this client asks for.
+/// The only content type that this client requests.
 pub(crate) const JSON: &str = "application/json";
 
-/// Goes with a request (in its extensions) whose answer nobody reads unless it failed. A server in the same process need
-/// not write one then.
+/// A request extension: the caller reads the response only on failure, so an in-process server need not
+/// encode a body.
 #[derive(Clone, Copy, Debug)]
 pub struct Unread;
 
@@ -38,15 +38,15 @@ pub struct Unread;
 pub struct Client {
     transport: Arc<dyn Transport>,
     user_agent: HeaderValue,
-    /// Where requests are counted, and under which server's name.
+    /// The request metrics, and the value of their `host` label.
     metrics: Option<(Metrics, Arc<str>)>,
 }
 
-/// An answered list.
+/// A list response.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(bound = "T: Deserialize<'de>")]
 pub struct List<T> {
-    /// Revision, continue token and how many remain.
+    /// The resourceVersion, continue token and remaining item count.
     #[serde(default)]
     pub metadata: ListMeta,
     /// In the server's order: by key.
@@ -63,35 +63,35 @@ where
 }
 
 impl Client {
-    /// A client over a transport. `user_agent` such as `kube-scheduler/v1.36.2`; text that no header can
-    /// carry is left out.
+    /// Creates a client over a transport. `user_agent` is for example `kube-scheduler/v1.36.2`; it is ignored
+    /// if it is not a valid header value.
     pub fn new(transport: Arc<dyn Transport>, user_agent: &str) -> Client {
         let user_agent =
             HeaderValue::from_str(user_agent).unwrap_or_else(|_| HeaderValue::from_static("corten"));
         Client { transport, user_agent, metrics: None }
     }
 
-    /// The same server under another user agent.
+    /// A client for the same server with another user agent.
     pub fn with_user_agent(&self, user_agent: &str) -> Client {
         Client { metrics: self.metrics.clone(), ..Client::new(self.transport.clone(), user_agent) }
     }
 
-    /// The same, counting its requests; `host` is the server's name in what is counted.
+    /// Enables request metrics, with `host` as the server's label.
     pub fn with_metrics(self, metrics: &Metrics, host: &str) -> Client {
         Client { metrics: Some((metrics.clone(), Arc::from(host))), ..self }
     }
 
-    /// The same, counting its requests where `other` does.
+    /// Records request metrics in the same place as `other`.
     pub fn counting_as(self, other: &Client) -> Client {
         Client { metrics: other.metrics.clone(), ..self }
     }
 
-    /// Where its requests are counted.
+    /// The request metrics, if enabled.
     pub fn metrics(&self) -> Option<&Metrics> {
         self.metrics.as_ref().map(|(metrics, _)| metrics)
     }
 
-    /// Requests over resources whose kind is not known at compile time.
+    /// A client for a resource whose kind is not known at compile time.
     pub fn dynamic(&self, gvr: &Gvr) -> Dynamic {
         Dynamic::new(self.clone(), gvr.clone())
     }
@@ -106,7 +106,7 @@ impl Client {
         read_items(self.list_as(&K::gvr(), namespace, params, JSON).await?)
     }
 
-    /// Watches one namespace, or with an empty `namespace` all of them. Bookmarks are asked for.
+    /// Watches one namespace, or with an empty `namespace` all of them. Requests bookmarks.
     pub async fn watch<K: Kind>(&self, namespace: &str, params: &ListParams) -> Result<WatchStream<K>> {
         self.watch_frames(&K::gvr(), namespace, params, JSON).await.map(WatchStream::new)
     }
@@ -117,27 +117,28 @@ impl Client {
         self.typed(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, json(object)?).await
     }
 
-    /// As [`Client::create`], for who does not look at the answer.
+    /// As [`Client::create`], for callers that ignore the response.
     pub async fn create_unread<K: Kind + Serialize>(&self, object: &K) -> Result<()> {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
         self.unread(&Method::POST, &path(&K::gvr(), namespace, "", "")?, JSON, &json(object)?).await
     }
 
-    /// As [`Client::create`], with a brief answer: the metadata without managed fields. Reading a whole object costs more
-    /// than asking, and as a struct it can take a hundred times the room of its text. The server is asked for all of it
-    /// nevertheless, for its audit log has only what it answers.
+    /// As [`Client::create`], but returns only the metadata, without managed fields. Decoding a whole object
+    /// costs more than the request, and the struct can take a hundred times the memory of its JSON. The
+    /// client still requests the whole object, because the server's audit log records only what the response
+    /// contains.
     pub async fn create_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
         self.brief(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, JSON, json(object)?).await
     }
 
-    /// As [`Client::update`], with a [brief](Client::create_brief) answer.
+    /// As [`Client::update`], but returns [only the metadata](Client::create_brief).
     pub async fn update_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
         self.brief(Method::PUT, path_of(object, "")?, JSON, JSON, json(object)?).await
     }
 
-    /// Replaces an object's status, with a [brief](Client::create_brief) answer. `body` is what the object is to be; it
-    /// may be made of references.
+    /// Replaces an object's status, and returns [only the metadata](Client::create_brief). `body` is the
+    /// desired object; it may borrow its fields.
     pub async fn update_status_brief<K: Kind>(
         &self,
         object: &K,
@@ -161,17 +162,17 @@ impl Client {
         self.typed(Method::PUT, path_of(object, subresource)?, JSON, json(object)?).await
     }
 
-    /// Changes an object.
+    /// Patches an object.
     pub async fn patch<K: Kind>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
         self.patch_subresource(namespace, name, patch, "").await
     }
 
-    /// Changes an object's status.
+    /// Patches an object's status.
     pub async fn patch_status<K: Kind>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
         self.patch_subresource(namespace, name, patch, "status").await
     }
 
-    /// Changes an object, or one of its subresources, for who does not look at the answer.
+    /// Patches an object or one of its subresources, for callers that ignore the response.
     pub async fn patch_unread<K: Kind>(
         &self,
         namespace: &str,
@@ -183,7 +184,7 @@ impl Client {
         self.unread(&Method::PATCH, &uri, patch.content_type(), &body).await
     }
 
-    /// Changes an object through one of its subresources.
+    /// Patches a subresource of an object.
     pub async fn patch_subresource<K: Kind>(
         &self,
         namespace: &str,
@@ -195,7 +196,7 @@ impl Client {
         self.typed(Method::PATCH, uri, patch.content_type(), body).await
     }
 
-    /// Deletes an object. The answer (the object while it terminates, or a `Status`) is not returned.
+    /// Deletes an object. The response (the terminating object, or a `Status`) is not returned.
     pub async fn delete<K: Kind>(&self, namespace: &str, name: &str, options: &DeleteOptions) -> Result<()> {
         self.delete_as(&K::gvr(), namespace, name, options).await
     }
@@ -210,8 +211,8 @@ impl Client {
         self.delete_collection_as(&K::gvr(), namespace, options, params).await
     }
 
-    /// Posts to a subresource: bindings, evictions, tokens. `R` is what the answer reads as
-    /// (`tree::Value` when it does not matter).
+    /// Posts to a subresource: bindings, evictions, tokens. `R` is the response type (`tree::Value` when it
+    /// does not matter).
     pub async fn create_subresource<K: Kind, B: Serialize + ?Sized, R: DeserializeOwned>(
         &self,
         namespace: &str,
@@ -222,8 +223,8 @@ impl Client {
         self.call(Method::POST, one(&K::gvr(), namespace, name, subresource)?, JSON, json(body)?).await
     }
 
-    /// Sends a request as it is, with the user agent added, and hands back the answer whatever its code.
-    /// The URI is path and query only.
+    /// Sends a request unchanged except for the user agent, and returns the response whatever its status
+    /// code. The URI is path and query only.
     pub async fn raw(&self, mut request: Request<Bytes>) -> Result<Response<Body>> {
         request.headers_mut().insert(header::USER_AGENT, self.user_agent.clone());
         let Some((metrics, host)) = &self.metrics else { return Ok(self.transport.send(request).await?) };
@@ -239,7 +240,8 @@ impl Client {
         self.call(Method::GET, path.into(), "", Bytes::new()).await
     }
 
-    /// Reads what lies under the segments of a path, which are escaped here. Parameters without a value are left out.
+    /// Gets the path made of these segments, which are escaped here. Parameters with an empty value are
+    /// omitted.
     pub async fn get_under<T: DeserializeOwned>(
         &self,
         segments: &[&str],
@@ -338,7 +340,7 @@ impl Client {
         self.fetch(method, uri, (content_type, JSON), body, parse).await
     }
 
-    /// What `read` makes of a successful answer. `types` are that of the body and those that are accepted.
+    /// Decodes a successful response with `read`. `types` are the request's `Content-Type` and `Accept`.
     async fn fetch<T>(
         &self,
         method: Method,
@@ -354,7 +356,7 @@ impl Client {
         read(text).map_err(|error| broken(&error))
     }
 
-    /// Only whether it went well.
+    /// Sends a request, and returns only whether it succeeded.
     async fn unread(
         &self,
         method: &Method,
@@ -363,13 +365,13 @@ impl Client {
         body: &Bytes,
     ) -> Result<()> {
         let response = self.answer(method, uri, (content_type, JSON), body, true).await?;
-        // To its end, so that the connection is good for the next request.
+        // Drain the body, so that the connection can be reused.
         collect(response.into_body()).await.map(drop)
     }
 
-    /// A successful answer, after as many tries as the server asked for with `Retry-After`.
+    /// Returns a successful response, retrying while the server sends `Retry-After`.
     ///
-    /// In a box, or each caller would have a copy of it, and its room.
+    /// The future is boxed so that its code and state are not duplicated in every caller.
     #[inline(never)]
     fn answer<'a>(
         &'a self,
@@ -417,7 +419,7 @@ impl Client {
     }
 }
 
-/// How long a server that is busy or failing wants to be left alone, if it says so.
+/// The `Retry-After` delay of a busy or failing server, if the response has one.
 pub fn retry_after<B>(answer: &Response<B>) -> Option<Duration> {
     if answer.status().as_u16() != 429 && !answer.status().is_server_error() {
         return None;
@@ -434,13 +436,13 @@ fn read_brief(text: &str) -> serde_json::Result<PartialObject> {
     <PartialObject as api::Read>::read(&without_managed_fields(text))
 }
 
-/// Each item by [`api::Read::read`], so that no odd one fails the list.
+/// Decodes each item with [`api::Read::read`], so that one unusual item does not fail the list.
 pub(crate) fn read_items<K: api::Read>(list: List<Box<RawValue>>) -> Result<List<K>> {
     let items: serde_json::Result<_> = list.items.iter().map(|item| K::read(item.get())).collect();
     Ok(List { metadata: list.metadata, items: items.map_err(Error::decode)? })
 }
 
-/// Where a patch goes, and its text.
+/// The URI and body of a patch request.
 pub(crate) fn patching(
     gvr: &Gvr,
     namespace: &str,
@@ -460,7 +462,7 @@ fn path_of<K: Kind>(object: &K, subresource: &str) -> Result<String> {
     one(&K::gvr(), namespace, meta.name.as_deref().unwrap_or_default(), subresource)
 }
 
-/// The path of one object; an empty name is a fault of the caller, since it would address the collection.
+/// The path of one object. An empty name is an error, because it would address the collection.
 pub(crate) fn one(gvr: &Gvr, namespace: &str, name: &str, subresource: &str) -> Result<String> {
     if name.is_empty() {
         return Err(Error::request(format!("{} without a name", gvr.resource)));
@@ -468,12 +470,12 @@ pub(crate) fn one(gvr: &Gvr, namespace: &str, name: &str, subresource: &str) -> 
     path(gvr, namespace, name, subresource)
 }
 
-/// A body with the escapes of Go's encoder: what an API server keeps byte for byte, such as a ControllerRevision's
-/// data, is then the same whoever wrote it.
+/// Encodes a body with the same escapes as Go's encoder. Data that an API server stores byte for byte, such
+/// as a ControllerRevision's, is then identical for Go clients and this one.
 pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes> {
     let mut text = Vec::with_capacity(1024);
     serde_json::to_writer(&mut text, value).map_err(Error::request)?;
-    // The last begins U+2028 and U+2029.
+    // 0xe2 is the first byte of U+2028 and U+2029.
     if memchr::memchr3(b'<', b'>', b'&', &text).or_else(|| memchr::memchr(0xe2, &text)).is_none() {
         return Ok(text.into());
     }
@@ -496,7 +498,7 @@ async fn collect(body: Body) -> Result<Bytes> {
     Ok(collected.to_bytes())
 }
 
-/// The error of an answer that is no success.
+/// Converts an unsuccessful response into an error.
 pub(crate) fn failure(code: http::StatusCode, body: &[u8]) -> Error {
     #[derive(Deserialize)]
     struct Head {
@@ -520,7 +522,7 @@ pub(crate) fn failure(code: http::StatusCode, body: &[u8]) -> Error {
         _ => "Unknown",
     };
     let text: String = String::from_utf8_lossy(body).chars().take(2048).collect();
-    let message = if text.trim().is_empty() { format!("the server answered {code}") } else { text };
+    let message = if text.trim().is_empty() { format!("the server responded with {code}") } else { text };
     Error::Status(Box::new(Status::failure(code.as_u16(), reason, message)))
 }
 

@@ -1,4 +1,4 @@
-//! Which resources a server has.
+//! API discovery: lists the resources that a server serves, like client-go's `discovery` package.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,38 +18,39 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 /// One resource as discovery describes it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ApiResource {
-    /// Where it is served.
+    /// Its group, version and plural name.
     pub gvr: Gvr,
     /// Its kind's name.
     pub kind: String,
-    /// Whether it lives in namespaces.
+    /// Whether it is namespaced.
     pub namespaced: bool,
     /// `create`, `delete`, `get`, `list`, `watch`, …
     pub verbs: Vec<String>,
     /// Names of its subresources, such as `status`.
     pub subresources: Vec<String>,
-    /// Whether this is the version to use it in: the one of its group that the server prefers, else the first that has it.
+    /// Whether this is the version to use: the group's preferred version, or else the first one that serves
+    /// the resource.
     pub preferred: bool,
 }
 
 impl ApiResource {
-    /// Whether it has a verb.
+    /// Whether it supports a verb.
     pub fn can(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)
     }
 }
 
-/// What discovery found, and what it could not find out.
+/// The discovered resources, and the group versions for which discovery failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Discovered {
     /// Every resource of every served version, ordered as the server orders groups and versions.
     pub resources: Vec<ApiResource>,
-    /// Versions of groups that an aggregated server cannot describe at the moment, and why.
+    /// Group versions that an aggregated API server cannot describe at the moment, with the error.
     pub failed: BTreeMap<String, String>,
 }
 
 impl Discovered {
-    /// What upstream says where something is missing; `None` if nothing is.
+    /// Upstream's error message for incomplete discovery; `None` if it is complete.
     pub fn failure(&self) -> Option<String> {
         let each: Vec<String> =
             self.failed.iter().map(|(version, why)| format!("{version}: {why}")).collect();
@@ -59,12 +60,12 @@ impl Discovered {
 }
 
 impl Client {
-    /// Every resource that can be found out about.
+    /// Every resource that can be discovered.
     pub async fn discover(&self) -> Result<Vec<ApiResource>> {
         self.discover_all().await.map(|found| found.resources)
     }
 
-    /// The same with what could not be found out.
+    /// As [`Client::discover`], but also returns the group versions that failed.
     pub async fn discover_all(&self) -> Result<Discovered> {
         let mut found = Discovered::default();
         for root in ["/api", "/apis"] {
@@ -100,7 +101,7 @@ impl Client {
             let list: Resources = match self.get_path(&uri).await {
                 Ok(list) => list,
                 Err(Error::Status(status)) => {
-                    tracing::debug!(%group_version, message = %status.message, "discovery left a group out");
+                    tracing::debug!(%group_version, message = %status.message, "discovery of an API group failed");
                     discovered.failed.insert(group_version, status.message.to_string());
                     continue;
                 }
@@ -129,7 +130,7 @@ impl Client {
     }
 }
 
-/// The kinds of one group need not have a version in common: each has one that is preferred all the same.
+/// The kinds of one group need not share a version, so each kind gets a preferred version of its own.
 fn prefer_the_rest(resources: &mut [ApiResource]) {
     let name = |resource: &ApiResource| (resource.gvr.group.clone(), resource.gvr.resource.clone());
     let mut settled: BTreeSet<_> = resources.iter().filter(|r| r.preferred).map(name).collect();
@@ -219,7 +220,7 @@ struct SubresourceDiscovery {
     subresource: String,
 }
 
-/// `APIVersions` (of `/api`) and `APIGroupList` (of `/apis`) at once.
+/// Decodes both `APIVersions` (of `/api`) and `APIGroupList` (of `/apis`).
 #[derive(Deserialize)]
 struct Groups {
     #[serde(default)]

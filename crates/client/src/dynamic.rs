@@ -1,4 +1,4 @@
-//! Requests over resources that are known only at run time.
+//! The dynamic client, for resources that are known only at run time (client-go's `dynamic` and `metadata`).
 
 use api::meta::v1::DeleteOptions;
 use apimachinery::codec;
@@ -12,14 +12,14 @@ use crate::client::{JSON, json, one, patching, read_items};
 use crate::request::path;
 use crate::{Client, Error, Gvr, List, ListParams, PartialObject, Patch, Result, WatchStream};
 
-/// What asks for `PartialObjectMetadata` in place of one object.
+/// The `Accept` header that requests `PartialObjectMetadata` instead of the whole object.
 pub(crate) const METADATA: &str =
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 /// The same for lists.
 pub(crate) const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-/// A resource by group, version and plural, with objects as JSON values or as their metadata alone.
+/// A client for one resource, given by group, version and plural. Objects are JSON values, or metadata only.
 #[derive(Clone)]
 pub struct Dynamic {
     client: Client,
@@ -57,17 +57,18 @@ impl Dynamic {
         self.client.call(Method::GET, one(&self.gvr, namespace, name, subresource)?, "", Bytes::new()).await
     }
 
-    /// Lists one namespace, or with an empty `namespace` all of them. The items are not for writing back: see [`api::Read::read`].
+    /// Lists one namespace, or with an empty `namespace` all of them. Do not write the items back: see
+    /// [`api::Read::read`].
     pub async fn list(&self, namespace: &str, params: &ListParams) -> Result<List<Value>> {
         read_items(self.client.list_as(&self.gvr, namespace, params, JSON).await?)
     }
 
-    /// Lists metadata alone.
+    /// Lists metadata only.
     pub async fn list_metadata(&self, namespace: &str, params: &ListParams) -> Result<List<PartialObject>> {
         read_items(self.client.list_as(&self.gvr, namespace, params, METADATA_LIST).await?)
     }
 
-    /// Watches metadata alone.
+    /// Watches metadata only.
     pub async fn watch_metadata(
         &self,
         namespace: &str,
@@ -93,7 +94,7 @@ impl Dynamic {
         whole(self.client.call(Method::PUT, uri, JSON, json(object)?)).await
     }
 
-    /// Changes an object, or a subresource of it.
+    /// Patches an object, or a subresource of it.
     pub async fn patch(
         &self,
         namespace: &str,
@@ -105,7 +106,7 @@ impl Dynamic {
         whole(self.client.call(Method::PATCH, uri, patch.content_type(), body)).await
     }
 
-    /// Changes an object and reads its metadata back, without managed fields.
+    /// Patches an object and returns its metadata, without managed fields.
     pub async fn patch_metadata(&self, namespace: &str, name: &str, patch: &Patch) -> Result<PartialObject> {
         let (uri, body) = patching(&self.gvr, namespace, name, patch, "")?;
         self.client.brief(Method::PATCH, uri, patch.content_type(), METADATA, body).await
@@ -127,7 +128,7 @@ impl Dynamic {
     }
 }
 
-/// With as many levels as the server takes, and nothing left out: it may be written back.
+/// Decodes the whole object, to any depth that the server accepts, because the caller may write it back.
 async fn whole(answer: impl Future<Output = Result<Box<RawValue>>>) -> Result<Value> {
     codec::json::parse(answer.await?.get().as_bytes()).map(|(object, _)| object).map_err(Error::decode)
 }

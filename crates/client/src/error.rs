@@ -1,4 +1,4 @@
-//! Why a request did not give what it was asked for.
+//! The client's error type.
 
 use apimachinery::status::{Status, reason};
 
@@ -7,23 +7,23 @@ use crate::TransportError;
 /// A request that failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The server answered with a `Status` (or with something else that is not a success; then the status is
-    /// made from the HTTP code and `message` holds the start of the body).
+    /// The server responded with a `Status`. For any other unsuccessful response, the status is built from
+    /// the HTTP code, and `message` holds the start of the body.
     #[error("{0}")]
     Status(Box<Status>),
-    /// No answer: connection, TLS, timeouts.
+    /// There was no response: a connection error, TLS error or timeout.
     #[error("sending the request")]
     Transport(#[from] TransportError),
-    /// An answer, but not one that reads as the kind asked for.
-    #[error("decoding the answer: {what}")]
+    /// The response could not be decoded as the expected type.
+    #[error("decoding the response: {what}")]
     Decode {
-        /// What was wrong with it.
+        /// The cause.
         what: String,
     },
-    /// The request itself could not be made (an object without a name, a value that has no JSON form).
-    #[error("making the request: {what}")]
+    /// The request could not be built (an object without a name, a value that has no JSON form).
+    #[error("building the request: {what}")]
     Request {
-        /// What was wrong with it.
+        /// The cause.
         what: String,
     },
 }
@@ -38,7 +38,7 @@ impl Error {
         Error::Request { what: error.to_string() }
     }
 
-    /// The `Status` that the server answered with, if it did.
+    /// The `Status` that the server responded with, if any.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Error::Status(status) => Some(status),
@@ -56,7 +56,7 @@ impl Error {
         self.status().map(|s| s.code).unwrap_or_default()
     }
 
-    /// 404: the object, or the kind, is not there.
+    /// 404: the object or the resource does not exist.
     pub fn is_not_found(&self) -> bool {
         self.reason() == reason::NOT_FOUND || (self.reason().is_empty() && self.code() == 404)
     }
@@ -66,7 +66,7 @@ impl Error {
         self.reason() == reason::CONFLICT
     }
 
-    /// 409 because an object of that name is there.
+    /// 409 because an object of that name exists.
     pub fn is_already_exists(&self) -> bool {
         self.reason() == reason::ALREADY_EXISTS
     }
@@ -98,7 +98,7 @@ impl Error {
             .is_some_and(|details| details.causes.iter().any(|cause| cause.kind == reason))
     }
 
-    /// The error with the causes beneath it, for a log line.
+    /// The error and its chain of causes, for a log line.
     pub fn chain(&self) -> String {
         let mut text = self.to_string();
         let mut source = std::error::Error::source(self);

@@ -1,4 +1,5 @@
-//! A kind, kept up to date: what a [`Reflector`] brings, as objects in a [`Store`], and handlers that hear of changes.
+//! Informers, as in client-go: a [`Reflector`] keeps a [`Store`] of one kind up to date, and handlers are
+//! notified of each change.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,15 +17,15 @@ use crate::{Client, Error, Gvr, Kind, ListParams, Object, Result, Store, key_of}
 pub enum Event<K> {
     /// It is new to the store.
     Added(Arc<K>),
-    /// It changed. After a relist also when nothing changed but the list was read again. It is the same object, by its uid:
-    /// one that took another's place is `Deleted` and `Added`.
+    /// It changed, or a relist returned it again, even unchanged. The UID is the same: an object that
+    /// replaces another of the same name gives `Deleted` and `Added`.
     Updated {
-        /// What the store had.
+        /// The previous state.
         old: Arc<K>,
-        /// What it has now.
+        /// The new state.
         new: Arc<K>,
     },
-    /// It is gone; the last state seen, which need not be its very last.
+    /// It was deleted. This is the last state seen, which may not be its final state.
     Deleted(Arc<K>),
 }
 
@@ -38,11 +39,11 @@ impl<K> Event<K> {
     }
 }
 
-/// What takes from an object, before it is kept, what nobody here reads.
+/// Removes unused fields from an object before it is cached.
 pub(crate) type Trim<K> = Arc<dyn Fn(&mut K) + Send + Sync>;
 type Handler<K> = Box<dyn FnMut(&Event<K>) + Send>;
 
-/// Keeps a [`Store`] of one kind current and tells handlers what changed. Cheap to clone.
+/// Keeps a [`Store`] of one kind up to date, and notifies handlers of changes. Cheap to clone.
 pub struct Informer<K> {
     inner: Arc<Inner<K>>,
 }
@@ -59,23 +60,23 @@ struct Inner<K> {
     running: AtomicBool,
 }
 
-/// The objects, and who hears of them.
+/// The cached objects and their event handlers.
 struct Kept<K> {
     store: Store<K>,
-    /// What has come of the list that is on its way.
+    /// The items received so far of a list in progress.
     listed: Store<K>,
-    /// Held while the store changes and handlers run: so handlers see changes in order, and one that is added
-    /// later neither misses a change nor sees one twice.
+    /// Locked while the store changes and handlers run. Handlers therefore see changes in order, and a
+    /// handler that is added later neither misses a change nor sees one twice.
     handlers: Mutex<Vec<Handler<K>>>,
     trim: Trim<K>,
-    /// Cancelled once the first list is in the store. A `watch` would wake those who wait in an order of its own, another
-    /// each time.
+    /// Cancelled once the first list is in the store. A `watch` channel would wake its waiters in a
+    /// nondeterministic order.
     synced: CancellationToken,
 }
 
 impl<K: Kind> Informer<K> {
-    /// Of a typed kind, in one namespace or (empty) in all of them. Of `params` only the selectors count.
-    /// Objects are kept without their managed fields.
+    /// An informer for a typed kind, in one namespace or (if empty) in all. Only the selectors of `params`
+    /// are used. Objects are cached without their managed fields.
     pub fn new(
         client: Client,
         namespace: &str,
@@ -87,9 +88,9 @@ impl<K: Kind> Informer<K> {
 }
 
 impl<K: Object> Informer<K> {
-    /// Of a resource in all namespaces, read into a type of the caller's own: one that leaves out what the caller has
-    /// no use for. `trim` changes every object before it is kept, for instance so that equal parts are shared. Of
-    /// `params` only the selectors count.
+    /// An informer for a resource in all namespaces, decoded into the caller's own type, which omits unused
+    /// fields. `trim` modifies every object before it is cached, for example to share equal parts. Only the
+    /// selectors of `params` are used.
     pub fn compact(
         client: Client,
         gvr: Gvr,
@@ -100,7 +101,7 @@ impl<K: Object> Informer<K> {
         Informer::build(client, gvr, "", params, [JSON; 2], Arc::new(trim), entropy)
     }
 
-    /// Of the metadata of any resource.
+    /// A metadata-only informer for any resource.
     pub fn metadata(
         client: Client,
         gvr: Gvr,
@@ -135,18 +136,18 @@ impl<K: Object> Informer<K> {
         Informer { inner: Arc::new(Inner { reflector, kept, running }) }
     }
 
-    /// Which resource this follows.
+    /// The resource that this informer watches.
     pub fn gvr(&self) -> &Gvr {
         &self.inner.reflector.gvr
     }
 
-    /// The objects.
+    /// The cached objects.
     pub fn store(&self) -> &Store<K> {
         &self.inner.kept.store
     }
 
-    /// Calls `handler` for every change from now on, in order, and first with `Added` for what is there
-    /// already. It runs inside the informer: it must be quick, and must not add a handler to this informer.
+    /// Calls `handler` with `Added` for each cached object, then for every change, in order. It runs inside
+    /// the informer: it must be quick, and must not add a handler to this informer.
     pub fn add_handler(&self, mut handler: impl FnMut(&Event<K>) + Send + 'static) {
         let kept = &self.inner.kept;
         let mut handlers = kept.handlers();
@@ -156,7 +157,8 @@ impl<K: Object> Informer<K> {
         handlers.push(Box::new(handler));
     }
 
-    /// Runs `read` while handlers have heard all of a list or none of it. It must be as quick as they, and not be within one.
+    /// Runs `read` under the handlers' lock, so the handlers have seen either all of a list or none of it.
+    /// `read` must be as quick as a handler, and this must not be called from a handler.
     pub fn between_changes<T>(&self, read: impl FnOnce() -> T) -> T {
         let _quiet = self.inner.kept.handlers();
         read()
@@ -176,7 +178,7 @@ impl<K: Object> Informer<K> {
         }
     }
 
-    /// Runs until `shutdown`, and lets go of its handlers then. A second run of the same informer returns at once.
+    /// Runs until `shutdown`, then drops the handlers. A second run of the same informer returns at once.
     pub async fn run(&self, shutdown: CancellationToken) {
         if self.inner.running.swap(true, Ordering::SeqCst) {
             return;
@@ -190,8 +192,8 @@ impl<K: Object> Informer<K> {
     }
 }
 
-/// Drops the handlers with the run, however that ends. Most of them hold a controller that holds the informer, so neither
-/// would ever go.
+/// Drops the handlers when the run ends, however it ends. Most handlers hold a controller that holds the
+/// informer, and that reference cycle would leak both.
 struct Running<'a, K>(&'a Mutex<Vec<Handler<K>>>);
 
 impl<K> Drop for Running<'_, K> {
@@ -215,8 +217,8 @@ impl<K: Object> Kept<K> {
     }
 
     fn put(&self, new: Arc<K>, handlers: &mut [Handler<K>]) {
-        // One went and another came while nobody looked. Whoever keeps something about the old one must hear that, and before
-        // anybody can act on the new one.
+        // The object was deleted and recreated while the watch was down. Handlers that keep state about the
+        // old one must see the deletion before any worker can act on the new one.
         if let Some(old) = self.store.get(new.namespace(), new.name()).filter(|old| !old.is_same(&new)) {
             self.store.remove(&key_of(&*old));
             tell(handlers, &Event::Deleted(old));
@@ -263,7 +265,8 @@ impl<K: Object> Keeper for Kept<K> {
                 None => events.push(Event::Added(new)),
             }
         }
-        // At once: half of a list is a state that never was, and the first handler wakes those who would act on it.
+        // Apply the list atomically: half a list is a state that never existed, and the first handler wakes
+        // workers that would act on it.
         self.store.change(&gone, events.iter().map(Event::object));
         for old in gone {
             tell(&mut handlers, &Event::Deleted(old));

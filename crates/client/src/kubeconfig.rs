@@ -1,4 +1,5 @@
-//! Where a server is and how to prove oneself to it: from a kubeconfig file or from inside a pod.
+//! Loads a server's address and credentials from a kubeconfig file or a pod's service account (client-go's
+//! `clientcmd` and `rest.InClusterConfig`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,12 @@ use crate::TransportError;
 use crate::plugin::{Exec, Plugin};
 use crate::transport::proxy;
 
-/// Everything that a connection needs.
+/// The address, TLS settings and credentials for a server, like client-go's `rest.Config`.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// `https://host:port`, perhaps with a path before the API's own.
+    /// `https://host:port`, optionally with a path prefix.
     pub server: String,
-    /// PEM certificates of those who may sign the server's; none: those whom the machine believes.
+    /// The CA certificates, in PEM, that verify the server. `None` means the system's CAs.
     pub certificate_authority: Option<Secret>,
     /// PEM chain of the client.
     pub client_certificate: Option<Secret>,
@@ -29,21 +30,21 @@ pub struct Access {
     pub token: Option<Secret>,
     /// Basic authentication, as old kubeconfig files have it.
     pub basic: Option<(String, String)>,
-    /// A program that gives a token or a certificate, where there is none of the above.
+    /// An exec credential plugin, used if none of the credentials above is set.
     pub plugin: Option<Plugin>,
-    /// The headers that say as whom to act.
+    /// The `Impersonate-*` headers.
     pub impersonation: Vec<(HeaderName, HeaderValue)>,
     /// The name that the server's certificate must have, if it is not the host's.
     pub tls_server_name: String,
-    /// Believe any server.
+    /// Do not verify the server's certificate.
     pub insecure_skip_tls_verify: bool,
-    /// The proxy on the way to the server; empty for none.
+    /// The proxy's URL; empty for none.
     pub proxy_url: String,
     /// The context's namespace, `default` if it names none.
     pub namespace: String,
 }
 
-/// Bytes that are at hand, or a file that holds them and may change.
+/// Inline bytes, or a file that holds them and may change.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Secret {
     /// The bytes.
@@ -62,7 +63,7 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Secret {
-    /// The bytes as they are now. `what` they are is told in errors.
+    /// Reads the current bytes. `what` names them in errors.
     pub fn read(&self, what: &str) -> Result<Vec<u8>, TransportError> {
         match self {
             Secret::Inline(bytes) => Ok(bytes.clone()),
@@ -73,7 +74,7 @@ impl Secret {
     }
 }
 
-/// What changes when a file changes.
+/// A file's modification time and size, to detect changes.
 pub(crate) type Stamp = Option<(SystemTime, u64)>;
 
 impl Access {
@@ -84,7 +85,7 @@ impl Access {
         Access::from_kubeconfig_text(&text, path.parent().unwrap_or(Path::new("")), context)
     }
 
-    /// The same from the file's text; `directory` is what its paths are relative to.
+    /// As [`Access::from_kubeconfig`], from the file's text. Paths are relative to `directory`.
     pub fn from_kubeconfig_text(
         text: &str,
         directory: &Path,
@@ -94,7 +95,7 @@ impl Access {
         let missing =
             |kind: &'static str, name: &str| KubeconfigError::Missing { kind, name: name.to_owned() };
         let name = context.unwrap_or(&config.current_context);
-        // What has no name is found without a context.
+        // An unnamed cluster or user needs no context.
         let unnamed = Context::default();
         let context = match config.contexts.iter().find(|c| c.name == name) {
             Some(named) => &named.context,
@@ -105,7 +106,7 @@ impl Access {
         let cluster = &cluster.ok_or_else(|| missing("cluster", &context.cluster))?.cluster;
         let user = match config.users.iter().find(|u| u.name == context.user) {
             Some(user) => user.user.access(directory)?,
-            // Files of webhooks that want no credentials name a user all the same.
+            // Webhook kubeconfigs often name a user even though they have no credentials.
             None => Access::default(),
         };
         let mut access = Access {
@@ -132,8 +133,9 @@ impl Access {
         Ok(access.by_url())
     }
 
-    /// What the server's URL means for the credentials. A user's token or password does not travel without TLS. A name and a
-    /// password in the URL itself come before them, and leave it, for it is shown in errors.
+    /// Adjusts the credentials to the server's URL. A user's token or password is never sent without TLS. A
+    /// user name and password in the URL take precedence, and are removed from the URL because it appears in
+    /// errors.
     fn by_url(mut self) -> Access {
         let Some((scheme, rest)) = self.server.split_once("://") else { return self };
         if !scheme.eq_ignore_ascii_case("https") {
@@ -149,8 +151,8 @@ impl Access {
         self
     }
 
-    /// The credentials of all users in a kubeconfig's text, by name, and the current context's user, if there is one:
-    /// for those who choose by another rule than the context. Nothing but credentials is set.
+    /// The credentials of all users in a kubeconfig's text, by name, and the current context's user, if any.
+    /// This is for callers that choose a user by another rule than the context. Only the credentials are set.
     pub fn users(
         text: &str,
         directory: &Path,
@@ -161,7 +163,7 @@ impl Access {
         Ok((users.collect::<Result<_, _>>()?, current.map(|current| current.context.user.clone())))
     }
 
-    /// What a pod finds about its own cluster, from the directory where the service account is mounted
+    /// The in-cluster configuration of a pod, from the directory where the service account is mounted
     /// (`/var/run/secrets/kubernetes.io/serviceaccount`) and the values of `KUBERNETES_SERVICE_HOST` and
     /// `KUBERNETES_SERVICE_PORT`.
     pub fn in_cluster(directory: &Path, host: &str, port: &str) -> Access {
@@ -176,8 +178,9 @@ impl Access {
         }
     }
 
-    /// With the proxy that `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` name, unless it has one. A step of its own: on a
-    /// machine of `corten join` they are set for the registries, and the control plane is on the same network.
+    /// Uses the proxy from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, unless one is already set. This is
+    /// opt-in: on a `corten join` node the variables are meant for registries, and the control plane is on
+    /// the same network.
     pub fn or_proxy_of_environment(mut self) -> Access {
         if self.proxy_url.is_empty() {
             let named = proxy::of_environment(&self.server, |name| std::env::var(name).ok());
@@ -186,7 +189,7 @@ impl Access {
         self
     }
 
-    /// The same server, for nobody.
+    /// The same server, without credentials.
     pub fn anonymous(self) -> Access {
         Access {
             client_certificate: None,
@@ -199,14 +202,14 @@ impl Access {
         }
     }
 
-    /// Says in a request's headers as whom it is made, if that is somebody else.
+    /// Adds the impersonation headers, if any, to a request.
     pub fn impersonate(&self, headers: &mut HeaderMap) {
         for (name, value) in &self.impersonation {
             headers.append(name.clone(), value.clone());
         }
     }
 
-    /// The Authorization header, from the token as it is now.
+    /// The `Authorization` header, from the current token.
     pub fn bearer(&self) -> Result<Option<HeaderValue>, TransportError> {
         let value = if let Some(token) = &self.token {
             let bytes = token.read("the token")?;
@@ -223,7 +226,7 @@ impl Access {
         Ok(Some(value))
     }
 
-    /// When the files were last written, for comparison.
+    /// The stamps of the credential files, to detect changes.
     pub(crate) fn stamps(&self) -> Vec<Stamp> {
         [&self.certificate_authority, &self.client_certificate, &self.client_key, &self.token]
             .into_iter()
@@ -241,21 +244,21 @@ impl Access {
 /// Why a kubeconfig file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
-    /// The file does not read.
+    /// The file cannot be read.
     #[error("reading kubeconfig {}", path.display())]
     Read {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
-    /// It is no kubeconfig.
+    /// The file is not a kubeconfig.
     #[error("parsing the kubeconfig: {what}")]
     Syntax {
         /// What is wrong with it.
         what: String,
     },
-    /// It refers to something that it does not hold.
+    /// It refers to an entry that it does not define.
     #[error("the kubeconfig has no {kind} {name:?}")]
     Missing {
         /// `context` or `cluster`.
@@ -271,16 +274,16 @@ pub enum KubeconfigError {
         /// What is wrong with it.
         what: String,
     },
-    /// What it says cannot be followed.
+    /// A setting is invalid.
     #[error("the kubeconfig is invalid: {what}")]
     Invalid {
-        /// Why.
+        /// The cause.
         what: String,
     },
-    /// It asks for something that is not built.
-    #[error("the kubeconfig asks for {what}, which this client does not have")]
+    /// It uses a feature that is not supported.
+    #[error("the kubeconfig uses {what}, which is not supported")]
     Unsupported {
-        /// What.
+        /// The feature.
         what: &'static str,
     },
 }
@@ -329,7 +332,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// As a credential plugin is told of it.
+    /// The cluster as a credential plugin receives it in `spec.cluster`.
     fn described(&self, authority: Option<&Secret>) -> Result<tree::Value, KubeconfigError> {
         let authority =
             authority.map(|pem| pem.read("the certificate authority")).transpose().map_err(invalid)?;
@@ -391,7 +394,7 @@ struct User {
 }
 
 impl User {
-    /// The user's part of what a connection needs.
+    /// The settings that come from the user entry.
     fn access(&self, directory: &Path) -> Result<Access, KubeconfigError> {
         if self.auth_provider.is_some() {
             return Err(KubeconfigError::Unsupported { what: "an auth-provider" });
@@ -412,7 +415,7 @@ impl User {
         };
         let plugin =
             self.exec.as_ref().map(|exec| Plugin::new(exec, directory)).transpose().map_err(invalid)?;
-        // As upstream, what stands in the file comes first.
+        // As upstream, static credentials take precedence over a plugin.
         let has_own = access.token.is_some() || access.basic.is_some() || access.client_certificate.is_some();
         Ok(Access { plugin: plugin.filter(|_| !has_own), ..access })
     }
@@ -426,12 +429,12 @@ impl User {
             .collect();
         said.extend(self.as_groups.iter().map(|group| ("group".to_owned(), group)));
         for (key, values) in &self.as_user_extra {
-            // What a header's name can hold stays, but for `%`.
+            // Escape `%` and every character that is invalid in a header name.
             let key = percent::encode(key.as_bytes(), const { &percent::all_except(b"!#$&'*+-.^_`|~") });
             said.extend(values.iter().map(|value| (format!("extra-{key}"), value)));
         }
         if self.as_user.is_empty() && !said.is_empty() {
-            return Err(invalid("as-uid, as-groups and as-user-extra need as"));
+            return Err(invalid("as-uid, as-groups and as-user-extra require the field \"as\""));
         }
         let mut headers = Vec::new();
         for (name, value) in said {

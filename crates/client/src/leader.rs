@@ -1,4 +1,4 @@
-//! Which of several processes does the work: a Lease that one of them holds and renews.
+//! Leader election over a Lease, like client-go's `leaderelection` package.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use crate::{Client, Error, EventType, Recorder, Result};
 /// client-go's jitter factor of the retry period.
 const JITTER: f64 = 1.2;
 
-/// Which lease, under which name, and how long things take.
+/// The lease, this candidate's identity, and the timing.
 #[derive(Clone, Debug)]
 pub struct LeaderConfig {
     /// The lease's namespace: `kube-system` for upstream's components.
     pub namespace: String,
     /// The lease's name: `kube-scheduler`.
     pub name: String,
-    /// Who this process is: unique among all, such as `host_uuid`.
+    /// This candidate's unique identity, such as `host_uuid`.
     pub identity: String,
-    /// Others wait this long after the last renewal that they saw (15 s).
+    /// Other candidates wait this long after the last renewal that they saw (15 s).
     pub lease_duration: Duration,
     /// The leader gives up when it could not renew for this long (10 s).
     pub renew_deadline: Duration,
-    /// Between tries (2 s).
+    /// The interval between attempts (2 s).
     pub retry_period: Duration,
 }
 
 impl LeaderConfig {
-    /// With upstream's times.
+    /// Uses upstream's default durations.
     pub fn new(namespace: &str, name: &str, identity: &str) -> LeaderConfig {
         LeaderConfig {
             namespace: namespace.into(),
@@ -46,7 +46,8 @@ impl LeaderConfig {
         }
     }
 
-    /// What is wrong with the times: a leader must have given up before others take over.
+    /// Validates the durations, and returns the error if any. A leader must give up before another candidate
+    /// takes over.
     pub fn fault(&self) -> Option<&'static str> {
         if self.lease_duration <= self.renew_deadline {
             return Some("leaseDuration must be greater than renewDeadline");
@@ -63,15 +64,17 @@ impl LeaderConfig {
 
 /// Competes for a lease.
 ///
-/// **Invariant:** no two hold it at a time, as long as their clocks run at about the same speed; what time they show does
-/// not matter. The leader counts from before its last good renewal was sent, others from when they saw it.
+/// **Invariant:** at most one candidate leads at a time, as long as their clocks run at about the same rate;
+/// clock offsets do not matter. The leader measures from before it sent its last successful renewal, the
+/// others from when they saw it.
 pub struct LeaderElector {
     config: LeaderConfig,
     client: Client,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     recorder: Option<Recorder>,
-    /// The lease as last seen, and when it was seen to change: other clocks are not trusted.
+    /// The lease as last seen, and the local time at which it was seen to change. Other clocks are not
+    /// trusted.
     seen: Option<(Lease, Instant)>,
 }
 
@@ -86,21 +89,22 @@ impl LeaderElector {
         LeaderElector { config, client, clock, entropy, recorder: None, seen: None }
     }
 
-    /// Tells of the lease's changes of hands in events about it.
+    /// Records an Event on the lease when leadership changes.
     pub fn with_recorder(self, recorder: Recorder) -> LeaderElector {
         LeaderElector { recorder: Some(recorder), ..self }
     }
 
-    /// Waits for the lease, then runs `lead` and renews meanwhile. Returns when `lead` is done, when the
-    /// lease is lost (the token that `lead` got is cancelled then and `lead` is waited for no longer), or
-    /// after `shutdown`, having given the lease up once `lead` has ended.
+    /// Acquires the lease, then runs `lead` while renewing it. Returns when `lead` is done; when the lease is
+    /// lost (`lead`'s token is cancelled, and `lead` is no longer awaited); or after `shutdown`, once `lead`
+    /// has ended and the lease is released.
     pub async fn run<F>(mut self, shutdown: CancellationToken, lead: impl FnOnce(CancellationToken) -> F)
     where
         F: Future<Output = ()>,
     {
         let begun = loop {
             let begun = Instant::now();
-            // What is asked for when the end comes may have been granted: it is waited for, and given back.
+            // A request in flight at shutdown may acquire the lease, so wait for it and release the lease
+            // afterwards.
             if self.attempt(self.patience()).await {
                 break begun;
             }
@@ -130,12 +134,13 @@ impl LeaderElector {
         }
     }
 
-    /// How long one request is waited for: so short that another one fits in before the deadline.
+    /// The timeout of one request: short enough for a second attempt before the renew deadline.
     fn patience(&self) -> Duration {
         self.config.renew_deadline / 2
     }
 
-    /// Renews until that has failed for the renew deadline, counted from before the last good renewal was sent.
+    /// Renews until the renew deadline has passed without success, measured from before the last successful
+    /// renewal was sent.
     async fn renew(&mut self, mut renewed: Instant) {
         loop {
             let end = renewed + self.config.renew_deadline;
@@ -156,18 +161,18 @@ impl LeaderElector {
         match tokio::time::timeout(patience, self.acquire_or_renew()).await {
             Ok(Ok(held)) => held,
             Ok(Err(error)) => {
-                tracing::warn!(lease = %self.config.name, error = %error.chain(), "lease could not be taken");
+                tracing::warn!(lease = %self.config.name, error = %error.chain(), "failed to acquire or renew the lease");
                 false
             }
             Err(_) => {
-                tracing::warn!(lease = %self.config.name, "no answer about the lease");
+                tracing::warn!(lease = %self.config.name, "timed out acquiring or renewing the lease");
                 false
             }
         }
     }
 
     async fn acquire_or_renew(&mut self) -> Result<bool> {
-        // While it is ours, what was seen last is most likely still true.
+        // Fast path: while we hold the lease, the cached copy is most likely current.
         if let Some((lease, at)) = &self.seen
             && self.is_ours(lease)
             && at.elapsed() < self.config.lease_duration
@@ -219,7 +224,7 @@ impl LeaderElector {
         holder == Some(&self.config.identity)
     }
 
-    /// Writes us into the lease, if it is still as given.
+    /// Makes us the holder, unless the lease has changed since it was read.
     async fn claim(&mut self, lease: Lease) -> Result<(), Error> {
         let taken = Lease { spec: Some(self.spec(lease.spec.as_ref())), ..lease };
         let taken = self.client.update(&taken).await?;
@@ -246,14 +251,14 @@ impl LeaderElector {
         }
     }
 
-    /// Gives the lease up so that another can take it at once.
+    /// Releases the lease, so that another candidate can acquire it at once.
     async fn release(&self) {
         match tokio::time::timeout(self.config.renew_deadline, self.give_up()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(lease = %self.config.name, error = %error.chain(), "lease could not be released");
+                tracing::warn!(lease = %self.config.name, error = %error.chain(), "failed to release the lease");
             }
-            Err(_) => tracing::warn!(lease = %self.config.name, "no answer when releasing the lease"),
+            Err(_) => tracing::warn!(lease = %self.config.name, "timed out releasing the lease"),
         }
     }
 

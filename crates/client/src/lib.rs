@@ -1,12 +1,12 @@
-//! How a component talks to the API server: REST over a [`Transport`], informers, the work queue, events and
-//! leader election.
+//! The Kubernetes API client, the counterpart of client-go: REST over a [`Transport`], informers, the work
+//! queue, events and leader election.
 //!
-//! Start at [`Client`] (one request, one answer) and [`Informer`] (a kind, kept up to date in a [`Store`] with
-//! handlers called in order). [`SharedInformers`] hands out one informer per kind. [`WorkQueue`] is what a
-//! controller puts keys into. The two transports are [`HttpTransport`] here and the in-process one, which the
-//! binary wires over the API server's own `handle`.
+//! Start at [`Client`] (single requests) and [`Informer`] (keeps a [`Store`] of one kind up to date, and
+//! calls handlers in order). [`SharedInformers`] provides one informer per kind. A controller puts keys into
+//! a [`WorkQueue`]. There are two transports: [`HttpTransport`], and the API server's in-process transport
+//! (`ApiServer::client`), which passes a typed identity through the whole request chain, never a header.
 //!
-//! What is not here: any kind's logic, caching of discovery, protobuf content.
+//! This crate has no per-kind logic, no discovery cache and no protobuf support.
 
 mod backoff;
 mod client;
@@ -53,5 +53,5 @@ pub use transport::{
 };
 pub use watch::{WatchEvent, WatchStream};
 
-/// What most calls answer.
+/// The result of most calls.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -1,4 +1,4 @@
-//! What clients and work queues count, under client-go's names.
+//! Metrics of clients and work queues, under client-go's names.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -15,17 +15,17 @@ use tokio::time::Instant;
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
-/// Upstream's buckets of the queues: from 10 ns by tens.
+/// Upstream's work queue buckets: powers of ten from 10 ns.
 fn queue_times() -> Histogram {
     Histogram::new([1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 1e-3, 1e-2, 0.1, 1.0, 10.0, 100.0, 1000.0])
 }
 
-/// Upstream's buckets of requests.
+/// Upstream's request latency buckets.
 fn request_times() -> Histogram {
     Histogram::new([0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0])
 }
 
-/// Counters of one component. Cheap to clone; all clones count together.
+/// The metrics of one component. Cheap to clone; clones share them.
 #[derive(Clone)]
 pub struct Metrics {
     requests: Family<Labels, Counter>,
@@ -38,11 +38,11 @@ pub struct Metrics {
     unfinished: Family<Labels, Gauge<f64, AtomicU64>>,
     longest: Family<Labels, Gauge<f64, AtomicU64>>,
     slow: Family<Labels, Counter>,
-    /// What is being worked on, by queue.
+    /// The work in progress, by queue.
     running: Arc<Mutex<BTreeMap<String, Running>>>,
 }
 
-/// Since when items of a queue are worked on. No more than it has workers.
+/// The start times of the items that a queue's workers are processing, at most one per worker.
 type Running = Arc<Mutex<Vec<Instant>>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -68,49 +68,53 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Makes everything that is counted here part of a registry.
+    /// Adds all these metrics to a registry.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "rest_client_requests",
-            "Requests that this client has sent",
+            "Number of HTTP requests sent to the API server",
             self.requests.clone(),
         );
         registry.register(
             "rest_client_request_duration_seconds",
-            "How long they took",
+            "Request latency in seconds",
             self.request_durations.clone(),
         );
-        registry.register("workqueue_depth", "Items that wait in a queue", self.depth.clone());
-        registry.register("workqueue_adds", "Items that were put into it", self.adds.clone());
+        registry.register("workqueue_depth", "Current depth of the work queue", self.depth.clone());
+        registry.register("workqueue_adds", "Number of items added to the work queue", self.adds.clone());
         registry.register(
             "workqueue_retries",
-            "Items that were put back to be tried again",
+            "Number of retries added to the work queue",
             self.retries.clone(),
         );
-        registry.register("workqueue_queue_duration_seconds", "How long items waited", self.waited.clone());
+        registry.register(
+            "workqueue_queue_duration_seconds",
+            "Seconds that an item stays in the work queue before a worker takes it",
+            self.waited.clone(),
+        );
         registry.register(
             "workqueue_work_duration_seconds",
-            "How long items were worked on",
+            "Seconds that processing an item takes",
             self.worked.clone(),
         );
         registry.register(
             "workqueue_unfinished_work_seconds",
-            "How many seconds all items together have been worked on that are not done",
+            "Total seconds spent so far on the items in progress",
             self.unfinished.clone(),
         );
         registry.register(
             "workqueue_longest_running_processor_seconds",
-            "How many seconds the oldest of them has been worked on",
+            "Seconds spent so far on the oldest item in progress",
             self.longest.clone(),
         );
         registry.register(
             "leader_election_slowpath",
-            "How often a lease was read before it was renewed or taken",
+            "Number of times that a lease was read before it was renewed or acquired",
             self.slow.clone(),
         );
     }
 
-    /// Brings up to date what changes by itself: to be called before the registry is read.
+    /// Updates the time-dependent gauges. Call it before the registry is read.
     pub fn refresh(&self) {
         for (name, running) in &*lock(&self.running) {
             let times: Vec<f64> = lock(running).iter().map(|begun| begun.elapsed().as_secs_f64()).collect();
@@ -120,15 +124,15 @@ impl Metrics {
         }
     }
 
-    /// A lease was not simply renewed.
+    /// Counts a leader election attempt that took the slow path.
     pub(crate) fn slow_path(&self, lease: &str) {
         self.slow.get_or_create(&vec![("name", lease.to_owned())]).inc();
     }
 
-    /// Counts one answered request.
+    /// Records one completed request.
     pub(crate) fn request(&self, method: &str, host: &str, code: Option<u16>, took: Duration) {
         let label = |name: &'static str, value: &str| (name, value.to_owned());
-        // As client-go names a request that got no answer.
+        // client-go's label for a request that got no response.
         let code = code.map_or_else(|| "<error>".to_owned(), |code| code.to_string());
         let labels = vec![label("code", &code), label("host", host), label("method", method)];
         self.requests.get_or_create(&labels).inc();
@@ -136,7 +140,7 @@ impl Metrics {
         self.request_durations.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// What one queue counts with.
+    /// The metrics of the named queue.
     pub(crate) fn queue(&self, name: &str) -> Meter {
         let labels = vec![("name", name.to_owned())];
         Meter {
@@ -161,7 +165,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// An item was added; `depth` items wait now.
+    /// An item was added; `depth` items are now queued.
     pub(crate) fn added(&self, depth: usize) {
         self.adds.inc();
         self.set_depth(depth);

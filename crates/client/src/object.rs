@@ -1,13 +1,13 @@
-//! What clients may ask of an object, and names for objects and kinds.
+//! Traits for API objects, and types that identify objects and resources.
 
 use api::core::v1::ObjectReference;
 use api::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
-/// Group, version and plural of a resource: where it is served.
+/// The group, version and plural name of a resource.
 pub use apimachinery::gvk::GroupVersionResource as Gvr;
 
-/// What a [`crate::Store`] can hold: something that reads from JSON and has a place.
+/// An object that a [`crate::Store`] can hold: it decodes from JSON, and has a namespace and name.
 pub trait Object: api::Read + Send + Sync + 'static {
     /// `metadata.namespace`, empty for cluster-scoped objects.
     fn namespace(&self) -> &str;
@@ -15,7 +15,7 @@ pub trait Object: api::Read + Send + Sync + 'static {
     fn name(&self) -> &str;
     /// `metadata.resourceVersion`.
     fn resource_version(&self) -> &str;
-    /// Whether both are states of one object, by their uid, and not two objects that had one name after the other.
+    /// Whether both have the same UID, as opposed to two successive objects with the same name.
     fn is_same(&self, other: &Self) -> bool;
 }
 
@@ -40,7 +40,7 @@ where
     }
 }
 
-/// A typed kind: the bounds that every typed request has. What is to be written must serialize as well.
+/// A typed kind: the bounds of every typed request. Writes also require `Serialize`.
 pub trait Kind:
     api::Resource + api::Metadata<Ty = ObjectMeta> + api::Read + Clone + Send + Sync + 'static
 {
@@ -65,7 +65,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// From its parts.
+    /// Creates a key.
     pub fn new(namespace: &str, name: &str) -> Key {
         Key { namespace: namespace.into(), name: name.into() }
     }
@@ -86,14 +86,14 @@ pub fn key_of<O: Object>(object: &O) -> Key {
     Key::new(object.namespace(), object.name())
 }
 
-/// An object's metadata alone, of any kind: what `PartialObjectMetadata` carries.
+/// The metadata of an object of any kind: `PartialObjectMetadata`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PartialObject {
-    /// As the server wrote it: `meta.k8s.io/v1` within a list, so not always the object's own.
+    /// As the server sent it. In a list that is `meta.k8s.io/v1`, not the object's own.
     #[serde(default)]
     pub api_version: String,
-    /// As the server wrote it.
+    /// As the server sent it.
     #[serde(default)]
     pub kind: String,
     /// The object's own metadata.

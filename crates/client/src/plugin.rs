@@ -1,5 +1,8 @@
-//! Credential plugins: programs that a kubeconfig names under `exec`, and that print a token or a certificate
-//! (`client.authentication.k8s.io`). Neither what they print nor what they are given gets into an error.
+//! Exec credential plugins (`client.authentication.k8s.io`): programs that a kubeconfig names under `exec`,
+//! and that print a token or a certificate.
+//!
+//! **Invariant:** one run serves all waiting requests, and outlives them up to a timeout. A plugin's output,
+//! arguments and environment never appear in an error.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -26,12 +29,12 @@ use crate::{Access, Secret, TransportError};
 const V1: &str = "client.authentication.k8s.io/v1";
 const V1BETA1: &str = "client.authentication.k8s.io/v1beta1";
 const KIND: &str = "ExecCredential";
-/// A run that takes longer is ended: all requests wait for it, and no other begins.
+/// A run that takes longer is killed, because all requests wait for it and no other run starts.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Bytes that a plugin may print.
+/// The maximum output of a plugin, in bytes.
 const LARGEST: u64 = 1 << 20;
 
-/// A user's `exec`.
+/// The `exec` section of a kubeconfig user.
 #[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Exec {
@@ -58,7 +61,7 @@ impl Exec {
             return Err("exec needs a command".to_owned());
         }
         if self.env.iter().any(|variable| variable.name.is_empty()) {
-            return Err("a variable of exec has no name".to_owned());
+            return Err("an environment variable of exec has no name".to_owned());
         }
         match (version, mode) {
             (V1 | V1BETA1, "Never" | "IfAvailable") | (V1BETA1, "") => Ok(()),
@@ -70,14 +73,14 @@ impl Exec {
     }
 }
 
-/// A plugin, and what it has issued last. Clones share both.
+/// A plugin and its cached credentials. Clones share both.
 #[derive(Clone)]
 pub struct Plugin {
     program: Arc<Program>,
     last: Arc<Mutex<Option<Run>>>,
 }
 
-/// Says nothing until the program has ended.
+/// Holds `None` until the program has exited.
 type Run = watch::Receiver<Option<Result<Arc<Issued>, String>>>;
 
 impl std::fmt::Debug for Plugin {
@@ -102,8 +105,8 @@ impl Plugin {
         })
     }
 
-    /// The plugin for one server, which `cluster` describes as `spec.cluster` does. One that wants to know
-    /// (`provideClusterInfo`) may issue for that server alone, and so shares nothing with this one.
+    /// The plugin for one server; `cluster` is the value for `spec.cluster`. With `provideClusterInfo` the
+    /// credentials may be specific to that server, so the result does not share this plugin's cache.
     pub fn towards(&self, mut cluster: Value) -> Plugin {
         if !self.program.exec.provide_cluster_info {
             return self.clone();
@@ -115,11 +118,12 @@ impl Plugin {
         Plugin { program: Arc::new(program), last: Arc::default() }
     }
 
-    /// Credentials for a request: the last ones while they are good, else those of a run that all who wait share.
+    /// Credentials for a request: the cached ones while they are valid, or else those of a new run, which all
+    /// waiters share.
     pub async fn issued(&self) -> Result<Arc<Issued>, TransportError> {
         let mut run = self.run();
         let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| (*outcome).clone());
-        let outcome = outcome.unwrap_or_else(|| Err("was not waited for".to_owned()));
+        let outcome = outcome.unwrap_or_else(|| Err("was cancelled".to_owned()));
         outcome.map_err(|why| {
             TransportError::config("getting credentials", format!("exec: executable {self:?} {why}"))
         })
@@ -128,7 +132,7 @@ impl Plugin {
     fn run(&self) -> Run {
         let counts = |run: &&Run| match &*run.borrow() {
             None => run.has_changed().is_ok(),
-            // A program outside goes by the machine's clock, whatever ours is.
+            // An external program uses the system clock, not the injected one.
             Some(outcome) => outcome.as_ref().is_ok_and(|issued| issued.is_good(SystemClock.now())),
         };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,11 +141,12 @@ impl Plugin {
         }
         let (tell, run) = watch::channel(None);
         let program = self.program.clone();
-        // It outlasts the request, or a plugin that takes longer than requests wait would never be heard.
+        // The run outlives the request. Otherwise a plugin that is slower than the request timeout would
+        // never succeed.
         tokio::spawn(async move {
             let printed = tokio::time::timeout(PATIENCE, program.output()).await;
             let printed =
-                printed.unwrap_or_else(|_| Err(format!("did not end within {} s", PATIENCE.as_secs())));
+                printed.unwrap_or_else(|_| Err(format!("did not exit within {} s", PATIENCE.as_secs())));
             let issued = printed.and_then(|printed| Issued::read(&printed, &program.exec.api_version));
             tell.send_replace(Some(issued.map(Arc::new)));
         });
@@ -157,7 +162,7 @@ struct Program {
 }
 
 impl Program {
-    /// What it prints. Its complaints go where ours do.
+    /// Runs the plugin and returns its stdout. It inherits our stderr.
     async fn output(&self) -> Result<Vec<u8>, String> {
         let mut info =
             json!({"kind": KIND, "apiVersion": self.exec.api_version, "spec": {"interactive": false}});
@@ -184,24 +189,24 @@ impl Program {
         match running.0.wait().await.map_err(failed)?.code() {
             Some(0) => Ok(printed),
             Some(code) => Err(format!("failed with exit code {code}")),
-            None => Err("was ended by a signal".to_owned()),
+            None => Err("was killed by a signal".to_owned()),
         }
     }
 }
 
-/// A child that is ended when it is given up, with all that it has started: many plugins are scripts.
+/// A child whose whole process group is killed on drop, because many plugins are scripts.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has an id only until it has been waited for, and so long nobody else gets that.
+        // The child has a PID only until it is reaped, and until then the PID cannot be reused.
         if let Some(leader) = self.0.id() {
             linux::process::kill_group(leader);
         }
     }
 }
 
-/// What one run of a plugin has given.
+/// The credentials from one run of a plugin.
 pub struct Issued {
     bearer: Option<HeaderValue>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
@@ -229,14 +234,12 @@ impl Issued {
         };
         let token = said("token").map(|token| Secret::Inline(token.as_bytes().to_vec()));
         let bearer = Access { token, ..Access::default() }.bearer();
-        let bearer = bearer.map_err(|_| "printed a token that no header can hold")?;
+        let bearer = bearer.map_err(|_| "printed a token that is not a valid header value")?;
         let expires = match &status["expirationTimestamp"] {
             Value::Null => None,
-            at => Some(
-                at.as_str()
-                    .and_then(time::timestamp)
-                    .ok_or("printed an expirationTimestamp that is no time")?,
-            ),
+            at => {
+                Some(at.as_str().and_then(time::timestamp).ok_or("printed an invalid expirationTimestamp")?)
+            }
         };
         Ok(Issued { bearer, identity, expires, refused: AtomicBool::new(false) })
     }
@@ -257,7 +260,7 @@ impl Issued {
         self.identity.as_ref()
     }
 
-    /// Notes what a server has said to them: after a 401 they are not used again.
+    /// Records the status of a response to these credentials. After a 401 they are not used again.
     pub fn answered(&self, status: StatusCode) {
         if status == StatusCode::UNAUTHORIZED {
             self.refused.store(true, Ordering::Relaxed);

@@ -1,32 +1,36 @@
-//! How far an informer is, and whether that is past a write (KEP-5647). No time of waiting can tell: a watch may be late by
-//! any amount, and of an object that comes and goes while it is broken it says nothing.
+//! Tracks whether an informer's cache has caught up with a write (KEP-5647).
+//!
+//! A timeout cannot tell: a watch can lag by any amount, and never reports an object that was created and
+//! deleted while the watch was down.
 
 use tokio::time::Instant;
 
 use crate::Object;
 
-/// A write that the server has answered. Later ones are greater.
+/// A write that the server has acknowledged. Later writes compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Receipt {
-    /// The resourceVersion that it gave the object.
+    /// The resourceVersion that the write produced.
     pub version: u64,
     answered: Instant,
 }
 
 impl Receipt {
-    /// Of the object that has just come back.
+    /// The receipt for an object that a write has just returned.
     pub fn of(written: &impl Object) -> Receipt {
         Receipt { version: written.resource_version().parse().unwrap_or_default(), answered: Instant::now() }
     }
 }
 
-/// What a store has been brought up to.
+/// How far a store has synced.
 #[derive(Default)]
 pub(crate) struct Progress {
     version: u64,
-    /// When the last list of the newest state was asked for. After etcd was restored, versions alone would say "behind" for long.
+    /// When the last consistent list was requested. After an etcd restore, comparing versions alone would
+    /// report the cache as stale for a long time.
     listed: Option<Instant>,
-    /// When the watch ended, if nothing has come since. Later writes may be to a restored etcd, whose versions are lower.
+    /// When the watch ended, if nothing has arrived since. Later writes may go to a restored etcd, whose
+    /// versions are lower.
     interrupted: Option<Instant>,
 }
 

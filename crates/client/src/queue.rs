@@ -1,4 +1,4 @@
-//! The work queue of a controller.
+//! A controller's work queue, like client-go's rate-limiting `workqueue`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,15 +10,15 @@ use tokio::time::Instant;
 use crate::Metrics;
 use crate::metrics::Meter;
 
-/// Delays come from objects, and may be longer than a clock can count.
+/// The cap on delays, which come from objects and could overflow an `Instant`.
 const NEVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// client-go's exponential failure limiter: 5 ms, doubled by every failure, up to 1000 s.
 const FIRST_DELAY: Duration = Duration::from_millis(5);
 const LAST_DELAY: Duration = Duration::from_secs(1000);
 
-/// A queue that holds every item at most once and never hands an item to two workers at a time: what is added
-/// while it is being processed comes back after [`WorkQueue::done`]. First in, first out. Cheap to clone.
+/// A FIFO queue that holds each item at most once, and never gives an item to two workers at a time. An item
+/// that is added while it is being processed is queued again after [`WorkQueue::done`]. Cheap to clone.
 pub struct WorkQueue<T> {
     inner: Arc<Inner<T>>,
 }
@@ -46,26 +46,26 @@ impl<T: Ord + Clone> WorkQueue<T> {
         WorkQueue { inner: Arc::new(Inner { core: Mutex::new(Core::default()), changed: Notify::new() }) }
     }
 
-    /// One whose first failed item comes back after `first`; the delay doubles up to `last`.
+    /// A queue whose retry delay starts at `first` and doubles up to `last`.
     pub fn with_delays(first: Duration, last: Duration) -> WorkQueue<T> {
         let queue = WorkQueue::new();
         queue.core().delays = (first, last);
         queue
     }
 
-    /// Counts from now on what goes through, under this name.
+    /// Enables metrics for this queue, under this name.
     pub fn measure(&self, metrics: &Metrics, name: &str) {
         self.core().meter = Some(metrics.queue(name));
     }
 
-    /// Adds an item, unless it waits in the queue already.
+    /// Adds an item, unless it is already queued.
     pub fn add(&self, item: T) {
         if self.core().add(item, Instant::now()) {
             self.inner.changed.notify_one();
         }
     }
 
-    /// Adds an item after a delay; the earlier of two delays holds.
+    /// Adds an item after a delay. If it is already delayed, the earlier time wins.
     pub fn add_after(&self, item: T, delay: Duration) {
         if delay.is_zero() {
             return self.add(item);
@@ -79,8 +79,8 @@ impl<T: Ord + Clone> WorkQueue<T> {
         self.add_rate_limited_within(item, NEVER);
     }
 
-    /// As [`WorkQueue::add_rate_limited`], for a failure that is soon over. From `limit` on the delay does not grow, also
-    /// not for the next failure of another sort.
+    /// As [`WorkQueue::add_rate_limited`], for a transient failure. Once the delay reaches `limit`, this call
+    /// no longer increases the failure count, so a later failure of another kind is not delayed more either.
     pub fn add_rate_limited_within(&self, item: T, limit: Duration) {
         let delay = {
             let mut core = self.core();
@@ -103,7 +103,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 
     /// The next item; `None` once the queue is shut down. The caller must call [`WorkQueue::done`] with it.
-    /// Safe to drop before it is done.
+    /// Cancel-safe.
     pub async fn get(&self) -> Option<T> {
         loop {
             let changed = self.inner.changed.notified();
@@ -114,7 +114,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
                 let now = Instant::now();
                 core.advance(now);
                 if let Some(item) = core.take(now) {
-                    // This may have been the only one who waited for what is delayed.
+                    // This worker may have been the only one with a timer for the delayed items.
                     if !core.queue.is_empty() || !core.delayed.is_empty() {
                         self.inner.changed.notify_one();
                     }
@@ -139,14 +139,14 @@ impl<T: Ord + Clone> WorkQueue<T> {
         }
     }
 
-    /// Says that an item was processed.
+    /// Marks an item as processed.
     pub fn done(&self, item: &T) {
         if self.core().done(item) {
             self.inner.changed.notify_one();
         }
     }
 
-    /// Items that wait for a worker, without those that are delayed.
+    /// The number of queued items, not counting delayed ones.
     pub fn len(&self) -> usize {
         self.core().queue.len()
     }
@@ -156,7 +156,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
         self.len() == 0
     }
 
-    /// Ends the queue: what waits is still handed out, nothing is added any more, then `get` answers `None`.
+    /// Shuts the queue down. New items are ignored; `get` returns the queued items, and then `None`.
     pub fn shutdown(&self) {
         self.core().closed = true;
         self.inner.changed.notify_waiters();
@@ -168,19 +168,19 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 }
 
-/// The synchronous heart: time comes in as an argument.
+/// The queue's synchronous state. The current time is always an argument.
 struct Core<T> {
     queue: VecDeque<T>,
-    /// In the queue, or to be put there when processing ends; and since when.
+    /// Items that are queued, or will be once their processing ends, with the time at which they were added.
     dirty: BTreeMap<T, Instant>,
-    /// With a worker, and since when.
+    /// Items that workers are processing, with their start times.
     processing: BTreeMap<T, Instant>,
     /// Delayed items by the time they are due; the number keeps the order of equal times.
     delayed: BTreeMap<(Instant, u64), T>,
     due: BTreeMap<T, (Instant, u64)>,
     added: u64,
     failures: BTreeMap<T, u32>,
-    /// After the first failure, and the longest.
+    /// The first retry delay and the maximum.
     delays: (Duration, Duration),
     closed: bool,
     meter: Option<Meter>,
@@ -204,7 +204,7 @@ impl<T> Default for Core<T> {
 }
 
 impl<T: Ord + Clone> Core<T> {
-    /// Whether there is more to take now.
+    /// Returns whether an item was queued.
     fn add(&mut self, item: T, now: Instant) -> bool {
         if self.closed || self.dirty.contains_key(&item) {
             return false;
@@ -268,7 +268,7 @@ impl<T: Ord + Clone> Core<T> {
         Some(item)
     }
 
-    /// Whether there is more to take now.
+    /// Returns whether an item was queued.
     fn done(&mut self, item: &T) -> bool {
         let Some(begun) = self.processing.remove(item) else { return false };
         let again = self.dirty.contains_key(item);
@@ -384,7 +384,7 @@ mod tests {
         let (begin, (taken, mut times)) = (Instant::now(), tokio::sync::mpsc::unbounded_channel());
         for _ in 0..3 {
             let (queue, taken) = (queue.clone(), taken.clone());
-            // Each takes one item and is never done with it.
+            // Each worker takes one item and never calls `done`.
             tokio::spawn(async move { taken.send((queue.get().await, begin.elapsed().as_secs())) });
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! Events about objects, as `kubectl describe` shows them.
+//! Records Events about objects, like client-go's `record.EventRecorder`.
 
 mod correlate;
 
@@ -15,16 +15,16 @@ use tree::json;
 use crate::{Client, Kind, Patch, reference};
 use correlate::{Correlator, Outcome};
 
-/// Events that wait to be written; what comes when so many wait is dropped, as in client-go.
+/// The maximum number of queued events. Further events are dropped, as in client-go.
 const WAITING: usize = 1000;
-/// How often one event is tried, and how long between tries (client-go: 12 times, 10 s).
+/// The attempts to write one event, and the interval between them (client-go: 12 times, 10 s).
 const TRIES: u32 = 12;
 const BETWEEN: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventType {
-    /// As it should be.
+    /// Normal operation.
     Normal,
     /// Something went wrong.
     Warning,
@@ -39,20 +39,20 @@ impl EventType {
     }
 }
 
-/// Records events without ever waiting. Cheap to clone; a task of its own writes them.
+/// Records events without blocking; a background task writes them. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
-    /// In boxes: a channel holds room for thirty-two, whether something is sent or not.
+    /// Boxed, because a channel allocates 32 slots even if nothing is sent.
     sender: mpsc::Sender<Box<v1::Event>>,
     clock: Arc<dyn Clock>,
     source: Arc<EventSource>,
-    /// The time in the name of the last event: no two have the same, even when they happen at once.
+    /// The timestamp in the last event's name, which keeps the names of simultaneous events unique.
     last: Arc<AtomicI64>,
 }
 
 impl Recorder {
-    /// Starts the writing task, which ends with `shutdown`. `component` such as `deployment-controller`;
-    /// `host` is empty for what does not belong to a node.
+    /// Starts the writer task, which stops on `shutdown`. `component` is for example `deployment-controller`;
+    /// `host` is empty unless the component belongs to a node.
     pub fn start(
         client: Client,
         component: &str,
@@ -67,13 +67,13 @@ impl Recorder {
         Recorder { sender, clock, source: Arc::new(source), last: Arc::default() }
     }
 
-    /// One whose events nobody writes: for what is tried out without a server.
+    /// A recorder that never writes its events, for use without a server.
     pub fn idle(clock: Arc<dyn Clock>) -> Recorder {
         let (sender, _) = mpsc::channel(1);
         Recorder { sender, clock, source: Arc::default(), last: Arc::default() }
     }
 
-    /// Records that something happened to a typed object.
+    /// Records an event about a typed object.
     pub fn event<K: Kind>(
         &self,
         object: &K,
@@ -84,7 +84,7 @@ impl Recorder {
         self.record(reference(object), event_type, reason, message);
     }
 
-    /// The same for a reference, which may carry a field path (`spec.containers{web}`).
+    /// Records an event about a reference, which may have a field path (`spec.containers{web}`).
     pub fn record(
         &self,
         about: ObjectReference,
@@ -119,7 +119,7 @@ impl Recorder {
             ..v1::Event::default()
         };
         if self.sender.try_send(Box::new(event)).is_err() {
-            tracing::debug!(reason, "too many events wait; one is dropped");
+            tracing::debug!(reason, "the event queue is full; dropping an event");
         }
     }
 }
@@ -164,14 +164,14 @@ async fn deliver(client: &Client, outcome: Outcome) {
         };
         match answer {
             Ok(()) => return,
-            // It has expired in the meantime: begin anew.
+            // The earlier event has expired, so create a new one.
             Err(error) if again && error.is_not_found() => {
                 again = false;
                 event.metadata.resource_version = None;
             }
             Err(error) if error.status().is_some() => {
                 if !error.is_already_exists() && !error.is_namespace_terminating() {
-                    tracing::debug!(error = %error.chain(), reason = ?event.reason, "event was refused");
+                    tracing::debug!(error = %error.chain(), reason = ?event.reason, "the server rejected an event");
                 }
                 return;
             }

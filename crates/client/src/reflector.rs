@@ -1,8 +1,9 @@
-//! Following a resource: list, then watch, then the same again when the watch cannot go on. Where the server can, the
-//! watch itself begins with what is there (KEP-3157), so that a list of thousands is never in memory as a whole.
+//! The reflector, as in client-go: lists a resource, watches it, and lists again when the watch cannot
+//! resume. If the server supports streaming lists (KEP-3157), the watch itself delivers the initial state, so
+//! that a large list is never in memory as a whole.
 //!
-//! Objects pass as JSON. What they are read into is the business of whoever keeps them, so that there is one such loop in
-//! the program and not one for each kind.
+//! The reflector passes objects on as JSON, and the informer decodes them into its user's type (see
+//! `api::stands_for!`). The binary thus has one copy of this loop, not one per kind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,43 +17,45 @@ use tokio::time::Instant;
 use crate::watch::Frames;
 use crate::{Backoff, Client, Error, Gvr, List, ListParams, Result, TransportError, WatchEvent};
 
-/// The page size of a list from the store; a list with resourceVersion 0 is not paged, as in client-go.
+/// The page size of a consistent list. A list with resourceVersion 0 is not paged, as in client-go.
 const PAGE: u32 = 500;
-/// A minute more than the longest watch that is asked for. What is open for longer has nobody at its other end, though a
-/// proxy on the way may keep the connection alive.
+/// One minute more than the longest requested watch timeout. A response that stays open longer has lost its
+/// server, although a proxy may keep the connection alive.
 const OVERDUE: Duration = Duration::from_secs(660);
-/// A bookmark that comes sooner is no sign that watching works: a server that has stopped ends every watch at once with one,
-/// and within its process it can be asked again and again.
+/// A bookmark that arrives sooner does not count as progress. A stopped server ends every watch at once with
+/// a bookmark, and an in-process client would retry in a busy loop.
 const BRIEF: Duration = Duration::from_secs(1);
-/// Lists that follow each other sooner come ever more seldom, as in client-go: they are what a server in trouble can least afford.
+/// Relists within this interval back off, as in client-go, because lists are the most expensive requests for
+/// a struggling server.
 const CALM: Duration = Duration::from_secs(120);
 
-/// What was done to an object that a watch tells of.
+/// The change that a watch event reports.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It is there, new or changed.
+    /// The object was added or modified.
     Put,
-    /// It is gone; its last state.
+    /// The object was deleted; the event has its last state.
     Remove,
 }
 
-/// Who keeps the objects. They come as JSON, without their managed fields.
+/// Receives the reflector's objects, as JSON without managed fields.
 pub(crate) trait Keeper: Send + Sync {
-    /// A list begins; what came of one that was not completed is void.
+    /// A list begins. Discards the items of any incomplete earlier list.
     fn begin(&self);
-    /// Something of the list that is on its way, or a change to that.
+    /// An item of the list in progress, or a change to one.
     fn listed(&self, change: Change, object: &str) -> Result<()>;
-    /// The list is complete, and says what there is.
+    /// The list is complete, and replaces the cached state.
     fn complete(&self);
-    /// A change since then. Answers the object's resourceVersion.
+    /// A change after the list. Returns the object's resourceVersion.
     fn changed(&self, change: Change, object: &str) -> Result<String>;
-    /// All up to this version has been passed on. If it is that of a list of the newest state: when that was asked for.
+    /// Everything up to this resourceVersion has been delivered. After a consistent list, `listed` is when
+    /// that list was requested.
     fn reached(&self, resource_version: &str, listed: Option<Instant>);
     /// A watch has ended, or could not be opened.
     fn interrupted(&self);
 }
 
-/// What is followed, and how it is asked for.
+/// The resource to list and watch, and the request parameters.
 pub(crate) struct Reflector {
     pub(crate) client: Client,
     pub(crate) gvr: Gvr,
@@ -65,7 +68,7 @@ pub(crate) struct Reflector {
 }
 
 impl Reflector {
-    /// Goes on for ever; drop it to end it.
+    /// Runs until the future is dropped.
     #[inline(never)]
     pub(crate) fn follow<'a>(&'a self, keeper: &'a dyn Keeper) -> BoxFuture<'a, ()> {
         Box::pin(self.list_and_watch(keeper))
@@ -73,8 +76,8 @@ impl Reflector {
 
     async fn list_and_watch(&self, keeper: &dyn Keeper) {
         let mut backoff = Backoff::reflector();
-        // "0" lets the server answer from what it has at hand. After an error the newest state is asked for,
-        // since a state as old as the one that was just found too old would not help.
+        // "0" lets the server respond from its cache. After an error, request a consistent list instead: a
+        // cached state may be as old as the one that has just expired.
         let mut from = "0";
         let mut streams = true;
         loop {
@@ -99,7 +102,7 @@ impl Reflector {
         }
     }
 
-    /// Gets everything there is, by a watch or else by a list.
+    /// Gets the initial state with a streaming list, or else with a plain list.
     async fn begin(
         &self,
         keeper: &dyn Keeper,
@@ -111,7 +114,8 @@ impl Reflector {
             match self.stream(keeper, from).await {
                 // Servers that do not know the parameters, or have the feature off, refuse them.
                 Err(Error::Status(status)) if matches!(status.code, 400 | 422) => *streams = false,
-                // Others count on a list after any fault: upstream's says 500 if its etcd is too old for this.
+                // Other errors fall back to a plain list this time: upstream returns 500 if its etcd is too
+                // old for streaming lists.
                 Err(Error::Status(status)) if !matches!(status.code, 410 | 429) => {}
                 begun => return begun,
             }
@@ -120,8 +124,8 @@ impl Reflector {
         Ok((self.list(keeper, from).await?, None))
     }
 
-    /// Opens a watch that begins with everything there is. Answers the resourceVersion once that has come, and the watch,
-    /// which goes on from there.
+    /// Opens a watch with `sendInitialEvents`. After the initial events, returns the resourceVersion and the
+    /// watch, which continues from there.
     async fn stream(&self, keeper: &dyn Keeper, from: &str) -> Result<(String, Option<Frames>)> {
         let params = ListParams {
             resource_version: from.into(),
@@ -132,7 +136,7 @@ impl Reflector {
         };
         let mut watch = self.open(&params).await?;
         while let Some(line) = watch.next().await {
-            // Something may change while the rest is still on its way.
+            // An object may change before the initial events end.
             match WatchEvent::read(&line?)? {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) => {
                     keeper.listed(Change::Put, &without_managed_fields(object))?;
@@ -147,10 +151,10 @@ impl Reflector {
                 WatchEvent::Bookmark { .. } => {}
             }
         }
-        Err(TransportError::exchange("the watch ended before everything had come").into())
+        Err(TransportError::exchange("the watch ended before the initial events were complete").into())
     }
 
-    /// Reads everything page by page, and answers the list's resourceVersion.
+    /// Lists page by page, and returns the list's resourceVersion.
     async fn list(&self, keeper: &dyn Keeper, from: &str) -> Result<String> {
         let mut params = self.params.clone();
         params.resource_version = from.into();
@@ -180,7 +184,7 @@ impl Reflector {
         self.client.watch_frames(&self.gvr, &self.namespace, params, self.accept_watch).await
     }
 
-    /// Watches on from a resourceVersion, again and again, until a new list is needed.
+    /// Watches from a resourceVersion, reopening the watch until a relist is needed.
     async fn watch(&self, keeper: &dyn Keeper, mut resource_version: String, mut begun: Option<Frames>) {
         let mut backoff = Backoff::reflector();
         loop {
@@ -221,7 +225,7 @@ impl Reflector {
                 Some(Error::Transport(error)) => {
                     tracing::debug!(resource = %self.gvr.resource, %error, "watch broke; resuming");
                 }
-                // A list would be more work for a server that has too much.
+                // A relist would add load to an overloaded server.
                 Some(error) if error.code() == 429 => {}
                 Some(error) => {
                     if error.is_gone() {
@@ -245,10 +249,10 @@ impl Reflector {
 
 async fn in_time<T>(reading: impl Future<Output = Result<T>>) -> Result<T> {
     let read = tokio::time::timeout(OVERDUE, reading).await;
-    read.map_err(|_| TransportError::exchange("the answer did not end in its time"))?
+    read.map_err(|_| TransportError::exchange("the response did not end before its timeout"))?
 }
 
-/// Passes an event on, and answers the resourceVersion to resume from.
+/// Delivers an event, and returns the resourceVersion to resume from.
 fn apply(keeper: &dyn Keeper, event: WatchEvent<&str>) -> Result<String> {
     match event {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => {

@@ -1,4 +1,4 @@
-//! The parameters of requests and the paths they go to.
+//! Request options (list, patch, delete), paths and query strings.
 
 use api::meta::v1::{DeleteOptions, Preconditions};
 use tree::Value;
@@ -12,27 +12,27 @@ pub struct ListParams {
     pub label_selector: String,
     /// `spec.nodeName=n1`; empty selects all.
     pub field_selector: String,
-    /// At most so many items an answer; 0 for no limit.
+    /// The maximum number of items per response; 0 for no limit.
     pub limit: u32,
-    /// The token of the answer before.
+    /// The continue token of the previous page.
     pub continue_token: String,
-    /// `""` for the newest, `"0"` for whatever the server has at hand, or a revision.
+    /// `""` for the most recent state, `"0"` for any cached state, or a revision.
     pub resource_version: String,
     /// `NotOlderThan` or `Exact`; empty to leave it out.
     pub resource_version_match: String,
-    /// A watch begins with what is there; takes `NotOlderThan`.
+    /// Starts a watch with the existing objects. Requires `NotOlderThan`.
     pub send_initial_events: bool,
     /// How long a watch may last, in seconds; 0 leaves it to the server.
     pub timeout_seconds: u32,
 }
 
 impl ListParams {
-    /// Those that match a label selector.
+    /// Selects by labels.
     pub fn labels(selector: impl Into<String>) -> ListParams {
         ListParams { label_selector: selector.into(), ..ListParams::default() }
     }
 
-    /// Those that match a field selector.
+    /// Selects by fields.
     pub fn fields(selector: impl Into<String>) -> ListParams {
         ListParams { field_selector: selector.into(), ..ListParams::default() }
     }
@@ -55,20 +55,20 @@ impl ListParams {
     }
 }
 
-/// A change to an object.
+/// A patch, by type.
 #[derive(Clone, Debug)]
 pub enum Patch {
     /// RFC 6902: a list of operations.
     Json(Value),
     /// RFC 7386.
     Merge(Value),
-    /// Kubernetes' own merge, with lists merged by their keys.
+    /// A strategic merge patch, which merges lists by their keys.
     Strategic(Value),
     /// Server-side apply.
     Apply {
-        /// The whole intent, with apiVersion and kind.
+        /// The fully specified intent, with apiVersion and kind.
         object: Value,
-        /// Who intends it.
+        /// The field manager's name.
         field_manager: String,
         /// Take fields from other managers.
         force: bool,
@@ -99,22 +99,22 @@ impl Patch {
     }
 }
 
-/// Delete, and let the garbage collector remove what it owned afterwards.
+/// Background propagation: the garbage collector deletes the dependents afterwards.
 pub fn background() -> DeleteOptions {
     DeleteOptions { propagation_policy: Some("Background".into()), ..DeleteOptions::default() }
 }
 
-/// Delete what it owns first.
+/// Foreground propagation: the dependents are deleted first.
 pub fn foreground() -> DeleteOptions {
     DeleteOptions { propagation_policy: Some("Foreground".into()), ..DeleteOptions::default() }
 }
 
-/// Delete, and leave what it owned alone.
+/// Orphans the dependents.
 pub fn orphan() -> DeleteOptions {
     DeleteOptions { propagation_policy: Some("Orphan".into()), ..DeleteOptions::default() }
 }
 
-/// Delete only if it is still the object with this uid.
+/// Adds a UID precondition.
 pub fn with_uid(options: DeleteOptions, uid: &str) -> DeleteOptions {
     let before = options.preconditions.unwrap_or_default();
     DeleteOptions { preconditions: Some(Preconditions { uid: Some(uid.into()), ..before }), ..options }
@@ -125,7 +125,7 @@ pub fn with_grace(options: DeleteOptions, seconds: i64) -> DeleteOptions {
     DeleteOptions { grace_period_seconds: Some(seconds), ..options }
 }
 
-/// The path of a collection, or with a name of one object, or with a subresource of a part of it.
+/// The path of a collection; with a name, of one object; with a subresource too, of that subresource.
 pub(crate) fn path(gvr: &Gvr, namespace: &str, name: &str, subresource: &str) -> Result<String, Error> {
     let mut path = String::with_capacity(64);
     if gvr.group.is_empty() {

@@ -1,6 +1,8 @@
-//! Between selectors and what they select, in both directions, without going through a whole namespace.
+//! Indexes for label selectors in both directions: the objects that a selector matches, and the selectors
+//! that match an object. Neither scans a whole namespace.
 //!
-//! Both rest on the labels whose value a selector fixes. An index only narrows the search: the selector decides.
+//! Both use the labels for which a selector requires one exact value. An index only narrows the search; the
+//! selector decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use crate::{Object, Store};
 
 type Labels = BTreeMap<String, String>;
 
-/// The objects of a store by their labels. All who ask this of one store share an index.
+/// Finds a store's objects by their labels. All users of one store share the index.
 pub struct ByLabels<K> {
     store: Store<K>,
     labels: fn(&K) -> Option<&Labels>,
@@ -20,13 +22,13 @@ pub struct ByLabels<K> {
 impl<K: Object> ByLabels<K> {
     const INDEX: &str = "labels";
 
-    /// `labels` must be the same for all.
+    /// All users of the store must pass the same `labels`.
     pub fn new(store: &Store<K>, labels: fn(&K) -> Option<&Labels>) -> ByLabels<K> {
         store.add_index(Self::INDEX, move |object| places(object.namespace(), labels(object)).collect());
         ByLabels { store: store.clone(), labels }
     }
 
-    /// Those of a namespace that a selector matches, by name.
+    /// The objects in a namespace that match a selector, ordered by name.
     pub fn matching(&self, namespace: &str, selector: &Selector) -> Vec<Arc<K>> {
         let mut found = match rarest(&self.store, Self::INDEX, namespace, selector) {
             Some(rarest) => self.store.by_index(Self::INDEX, &rarest),
@@ -37,7 +39,7 @@ impl<K: Object> ByLabels<K> {
     }
 }
 
-/// The objects of a store by what they select. All who ask this of one store share an index.
+/// Finds a store's objects by the labels that they select. All users of one store share the index.
 pub struct BySelector<K> {
     store: Store<K>,
     selector: fn(&K) -> Selector,
@@ -45,21 +47,22 @@ pub struct BySelector<K> {
 
 impl<K: Object> BySelector<K> {
     const INDEX: &str = "selector";
-    /// Stands for the label of a selector that fixes none.
+    /// The placeholder label for a selector that requires no exact value.
     const ANY: (&str, &str) = ("", "");
 
-    /// `selector` must be the same for all.
+    /// All users of the store must pass the same `selector`.
     pub fn new(store: &Store<K>, selector: fn(&K) -> Selector) -> BySelector<K> {
         store.add_index(Self::INDEX, move |object| {
             let selector = selector(object);
-            // Any one would do. The longest is more likely an application's name than a word like `web`.
+            // Any label would be correct. The longest value is more likely an application's name than a
+            // common word like `web`.
             let label = fixed(&selector).max_by_key(|(_, value)| value.len()).unwrap_or(Self::ANY);
             if selector.is_nothing() { Vec::new() } else { vec![place(object.namespace(), label)] }
         });
         BySelector { store: store.clone(), selector }
     }
 
-    /// Those of a namespace that select what has these labels, by name.
+    /// The objects in a namespace whose selector matches these labels, ordered by name.
     pub fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<Arc<K>> {
         let places = places(namespace, labels).chain([place(namespace, Self::ANY)]);
         let mut found = self.store.by_index_any(Self::INDEX, places);
@@ -68,7 +71,7 @@ impl<K: Object> BySelector<K> {
     }
 }
 
-/// What a Service selects; without a selector, nothing.
+/// A Service's selector. A Service without one selects nothing.
 pub fn service_selector(service: &api::core::v1::Service) -> Selector {
     let set = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     set.map_or(Selector::nothing(), Selector::from_set)
@@ -79,7 +82,8 @@ fn fixed(selector: &Selector) -> impl Iterator<Item = (&str, &str)> {
     selector.requirements().iter().filter_map(|one| Some((one.key(), one.exact_value()?)))
 }
 
-/// Of an index of [`places`], the least crowded one that has all matches of a selector. None if that fixes no label.
+/// In an index built from [`places`], the value with the fewest objects that includes all matches of a
+/// selector. `None` if the selector requires no exact value.
 pub fn rarest<K: Object>(
     store: &Store<K>,
     index: &str,
@@ -90,12 +94,13 @@ pub fn rarest<K: Object>(
     places.min_by_key(|place| store.count_by_index(index, place))
 }
 
-/// Values of an index, one for each label. Each has a space before its first `/`, so that keys can share the index.
+/// Index values, one per label. Each has a space before its first `/`, so that object keys can share the
+/// index.
 pub fn places(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = String> {
     labels.into_iter().flatten().map(|(key, value)| place(namespace, (key, value)))
 }
 
-/// The value first: it differs soonest.
+/// The value comes first, because it is the most likely part to differ.
 fn place(namespace: &str, (key, value): (&str, &str)) -> String {
     [value, key, namespace].join(" ")
 }

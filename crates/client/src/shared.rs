@@ -1,4 +1,4 @@
-//! One informer per kind, shared by everybody in the process.
+//! One informer per kind for the whole process, like client-go's `SharedInformerFactory`.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Client, Gvr, Informer, Kind, ListParams, Object};
 
-/// Resource, the type that its objects are read into, and selectors.
+/// The resource, the type that its objects are decoded into, and the selectors.
 type EntryKey = (Gvr, &'static str, ListParams);
 type Run = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 type Wait = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send>;
@@ -20,7 +20,7 @@ type Wait = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = bool> +
 #[derive(Clone)]
 pub struct SharedInformers {
     inner: Arc<Inner>,
-    /// What was asked for through this handle and its clones.
+    /// The informers requested through this handle and its clones.
     asked: Arc<Mutex<BTreeSet<EntryKey>>>,
 }
 
@@ -34,19 +34,19 @@ struct Entry {
     informer: Box<dyn Any + Send>,
     run: Run,
     wait: Wait,
-    /// Ends it; there once it runs.
+    /// Stops the informer. Set once it runs.
     stop: Option<CancellationToken>,
 }
 
 impl SharedInformers {
-    /// Over a client.
+    /// Creates an empty factory.
     pub fn new(client: Client, entropy: Arc<dyn Entropy>) -> SharedInformers {
         let inner = Inner { client, entropy, entries: Mutex::default() };
         SharedInformers { inner: Arc::new(inner), asked: Arc::default() }
     }
 
-    /// A handle to the same informers that waits only for those that are asked for through it: a kind that is not
-    /// served must not hold up those who have no use for it.
+    /// A handle to the same informers that waits only for those requested through it. A kind that is not
+    /// served must not block controllers that do not use it.
     pub fn scoped(&self) -> SharedInformers {
         SharedInformers { inner: self.inner.clone(), asked: Arc::default() }
     }
@@ -56,12 +56,12 @@ impl SharedInformers {
         &self.inner.client
     }
 
-    /// The informer of a kind; the same one for everybody. It runs once [`SharedInformers::start`] is called.
+    /// The shared informer of a kind. It runs once [`SharedInformers::start`] is called.
     pub fn get<K: Kind>(&self) -> Informer<K> {
         self.select(ListParams::default())
     }
 
-    /// The informer of those objects of a kind that selectors match; the same one for all who give the same.
+    /// The informer for the objects of a kind that match selectors. Callers with equal selectors share it.
     pub fn select<K: Kind>(&self, params: ListParams) -> Informer<K> {
         let (client, entropy) = (self.inner.client.clone(), self.inner.entropy.clone());
         self.shared((K::gvr(), std::any::type_name::<K>(), params.clone()), || {
@@ -69,7 +69,7 @@ impl SharedInformers {
         })
     }
 
-    /// The metadata informer of a resource that reads into this type; the same one for everybody.
+    /// The shared metadata informer of a resource, decoded into `K`.
     pub fn metadata<K: Object>(&self, gvr: &Gvr) -> Informer<K> {
         let (client, entropy) = (self.inner.client.clone(), self.inner.entropy.clone());
         let all = ListParams::default();
@@ -101,8 +101,8 @@ impl SharedInformers {
         informer
     }
 
-    /// Starts those that were asked for and do not run yet, as tasks that end with `shutdown`. May be called
-    /// again after more were asked for.
+    /// Starts the requested informers that are not running yet, as tasks that stop on `shutdown`. May be
+    /// called again after more were requested.
     pub fn start(&self, shutdown: &CancellationToken) {
         for entry in self.entries().values_mut() {
             if entry.stop.is_none() {
@@ -113,7 +113,7 @@ impl SharedInformers {
         }
     }
 
-    /// Ends the informers of a resource that is no longer served. Who asks for it again gets a new one.
+    /// Stops the informers of a resource that is no longer served. A later request gets a new informer.
     pub fn forget(&self, gvr: &Gvr) {
         self.asked().retain(|(other, ..)| other != gvr);
         self.entries().retain(|(other, ..), entry| {
@@ -125,8 +125,8 @@ impl SharedInformers {
         });
     }
 
-    /// Waits until all that have been asked for through this handle so far have synced, whether they are started
-    /// yet or only will be; false if `shutdown` came first.
+    /// Waits until all informers requested through this handle so far have synced, including those that are
+    /// not started yet. Returns false if `shutdown` came first.
     pub async fn wait_for_sync(&self, shutdown: &CancellationToken) -> bool {
         let waits: Vec<_> = {
             let (asked, entries) = (self.asked(), self.entries());

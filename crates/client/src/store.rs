@@ -1,6 +1,7 @@
-//! An informer's cache: objects by namespace and name, with indexes.
+//! An informer's cache: objects by namespace and name, with indexes (client-go's `cache.Indexer`).
 //!
-//! Only [`Store`] knows their type. Its trees are the same code for every kind: `docs/decisions/0009-size.md`.
+//! Only [`Store`] is generic. The trees beneath it are type-erased, so that all kinds share their code:
+//! `docs/decisions/0009-size.md`.
 
 use std::any::Any;
 use std::borrow::Borrow;
@@ -37,7 +38,7 @@ impl<K: Object> Default for Store<K> {
 }
 
 impl<K: Object> Store<K> {
-    /// An empty one. Informers make their own; tests of what reads stores fill one with [`Store::put`].
+    /// An empty store. Informers create their own; tests fill one with [`Store::put`].
     pub fn new() -> Store<K> {
         Store { inner: Arc::default(), kind: PhantomData }
     }
@@ -62,22 +63,22 @@ impl<K: Object> Store<K> {
         self.read().in_namespace(namespace).map(Ordered::object).collect()
     }
 
-    /// Whether a namespace has any.
+    /// Whether a namespace has any objects.
     pub fn has_any_in(&self, namespace: &str) -> bool {
         self.read().in_namespace(namespace).next().is_some()
     }
 
-    /// How many there are.
+    /// The number of objects.
     pub fn len(&self) -> usize {
         self.read().objects.len()
     }
 
-    /// Whether there are none.
+    /// Whether the store is empty.
     pub fn is_empty(&self) -> bool {
         self.read().objects.is_empty()
     }
 
-    /// Whether all that is to be heard of a write to this resource has come, and has been told to the handlers.
+    /// Whether the store and its handlers have caught up with a write to this resource.
     pub fn is_past(&self, write: Receipt) -> bool {
         self.read().progress.is_past(write)
     }
@@ -90,8 +91,8 @@ impl<K: Object> Store<K> {
         self.write().progress.interrupt();
     }
 
-    /// Adds an index: `values` says under which values an object is found. An index of that name stays as it
-    /// is, so that several users may ask for the same one.
+    /// Adds an index; `values` returns an object's index values. An existing index of that name is left
+    /// unchanged, so several users may add the same one.
     pub fn add_index(&self, name: &'static str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
         self.write().add_index(name, Box::new(move |object| values(object.typed())));
     }
@@ -101,12 +102,12 @@ impl<K: Object> Store<K> {
         self.read().under(name, value).map(Ordered::object).collect()
     }
 
-    /// Those under any of several values, at one moment.
+    /// The objects under any of several values, from one consistent snapshot.
     pub fn by_index_any(&self, name: &str, values: impl Iterator<Item = String>) -> Vec<Arc<K>> {
         let core = self.read();
         let mut sets: Vec<_> =
             values.map(|value| core.under(name, &value)).filter(|set| set.len() > 0).collect();
-        // Mostly so, and in order already.
+        // The common case, and already sorted.
         if let [only] = &mut sets[..] {
             return only.map(Ordered::object).collect();
         }
@@ -114,7 +115,7 @@ impl<K: Object> Store<K> {
         found.into_iter().map(Ordered::object).collect()
     }
 
-    /// How many [`Store::by_index`] would give.
+    /// The number of objects that [`Store::by_index`] would return.
     pub(crate) fn count_by_index(&self, name: &str, value: &str) -> usize {
         self.read().under(name, value).len()
     }
@@ -124,17 +125,17 @@ impl<K: Object> Store<K> {
         self.read().indexes.get(name).map(|index| index.found.keys().cloned().collect()).unwrap_or_default()
     }
 
-    /// Sets an object and hands back what was there.
+    /// Inserts an object, and returns the one that it replaces.
     pub fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
         self.write().put(Ordered(object)).map(Ordered::into_object)
     }
 
-    /// Removes an object and hands it back.
+    /// Removes an object and returns it.
     pub fn remove(&self, key: &Key) -> Option<Arc<K>> {
         self.write().remove(key).map(Ordered::into_object)
     }
 
-    /// Removes some objects and sets others, so that no reader sees a part of it.
+    /// Atomically removes some objects and inserts others.
     pub(crate) fn change<'a>(&self, gone: &[Arc<K>], set: impl Iterator<Item = &'a Arc<K>>) {
         let mut core = self.write();
         gone.iter().for_each(|object| drop(core.remove(&key_of(&**object))));
@@ -160,7 +161,7 @@ impl<K: Object> Store<K> {
     }
 }
 
-/// Where an object is: namespace and name.
+/// An object's namespace and name.
 trait Place {
     fn place(&self) -> (&str, &str);
 }
@@ -202,7 +203,7 @@ impl<K: Object> Stored for K {
     }
 }
 
-/// An object that sorts by its place, which so need not be kept a second time.
+/// An object that sorts by namespace and name, so that the key need not be stored separately.
 #[derive(Clone)]
 struct Ordered(Arc<dyn Stored>);
 
@@ -226,7 +227,7 @@ impl Ordered {
 }
 
 fn of_another_type() -> ! {
-    unreachable!("objects come into a store by `put` alone, which takes one type")
+    unreachable!("objects enter a store only through `put`, which takes one type")
 }
 
 impl Place for Ordered {
@@ -261,13 +262,13 @@ impl Ord for Ordered {
     }
 }
 
-/// By namespace, which is mostly the same, and name.
+/// Orders by namespace, which is usually equal, and then by name.
 #[inline]
 fn order(one: (&str, &str), other: (&str, &str)) -> Ordering {
     if tree::same_name(one.0, other.0) { one.1.cmp(other.1) } else { one.0.cmp(other.0) }
 }
 
-/// The synchronous heart of a store.
+/// The type-erased state of a store.
 #[derive(Default)]
 struct Core {
     objects: BTreeSet<Ordered>,
@@ -281,7 +282,7 @@ struct Index {
 }
 
 impl Index {
-    /// In the place of `old`, which is mostly found under the same values.
+    /// Replaces `old`, which usually has the same index values.
     fn put(&mut self, object: &Ordered, old: Option<&Ordered>) {
         let values = (self.values)(object);
         if let Some(old) = old.filter(|old| (self.values)(old) != values) {

@@ -1,4 +1,4 @@
-//! A watch: one JSON frame a line, in order.
+//! Decodes watch responses: one JSON event per line, in order.
 
 use std::marker::PhantomData;
 
@@ -11,26 +11,26 @@ use serde_json::value::RawValue;
 
 use crate::{Body, Error, Object, Result, TransportError};
 
-/// One frame of a watch.
+/// One watch event.
 #[derive(Debug)]
 pub enum WatchEvent<O> {
-    /// An object came to be, or came to match.
+    /// An object was created, or now matches the selectors.
     Added(O),
     /// It changed.
     Modified(O),
-    /// It went, or ceased to match; its last state.
+    /// It was deleted, or no longer matches. This is its last state.
     Deleted(O),
-    /// Nothing before this resourceVersion is still to come. `initial_end` marks the end of the initial
-    /// events of a streamed list.
+    /// All events up to this resourceVersion have been sent. `initial_end` marks the end of the initial
+    /// events of a streaming list.
     Bookmark {
         /// Where to resume.
         resource_version: String,
-        /// The annotation `k8s.io/initial-events-end` is there.
+        /// Whether the annotation `k8s.io/initial-events-end` is set.
         initial_end: bool,
     },
 }
 
-/// The frames of a watch, as they come.
+/// A stream of watch events.
 pub struct WatchStream<O> {
     frames: Frames,
     kind: PhantomData<fn() -> O>,
@@ -41,8 +41,8 @@ impl<O: Object> WatchStream<O> {
         WatchStream { frames, kind: PhantomData }
     }
 
-    /// The next frame; `None` when the server has ended the watch. An ERROR frame becomes
-    /// [`Error::Status`]. Safe to drop before it is done: nothing is lost.
+    /// The next event; `None` when the server has ended the watch. An ERROR event becomes [`Error::Status`].
+    /// Cancel-safe.
     pub async fn next(&mut self) -> Option<Result<WatchEvent<O>>> {
         let line = self.frames.next().await?;
         Some(line.and_then(|line| typed(WatchEvent::read(&line)?)))
@@ -61,7 +61,7 @@ fn typed<O: Object>(event: WatchEvent<&str>) -> Result<WatchEvent<O>> {
     })
 }
 
-/// The frames of a watch as bytes, one a line.
+/// The undecoded events of a watch, one per line.
 pub(crate) struct Frames {
     body: Body,
     lines: Lines,
@@ -73,7 +73,7 @@ impl Frames {
         Frames { body, lines: Lines::default(), ended: false }
     }
 
-    /// The next one, for [`WatchEvent::read`]; `None` when the server has ended the watch. Safe to drop before it is done.
+    /// The next line, for [`WatchEvent::read`]; `None` when the server has ended the watch. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes>> {
         loop {
             if let Some(line) = self.lines.take() {
@@ -101,11 +101,11 @@ impl Frames {
     }
 }
 
-/// Cuts bytes into lines that are not blank.
+/// Splits bytes into lines, skipping blank ones.
 #[derive(Default)]
 struct Lines {
     buffer: BytesMut,
-    /// How far the buffer is known to hold no line end, so that a long line is not searched again and again.
+    /// The length of the buffer's prefix that has no newline, so that a long line is not searched repeatedly.
     searched: usize,
 }
 
@@ -136,7 +136,7 @@ impl Lines {
 }
 
 impl<'a> WatchEvent<&'a str> {
-    /// A frame, its object still as JSON. An ERROR frame is [`Error::Status`].
+    /// Parses an event, leaving its object as JSON. An ERROR event becomes [`Error::Status`].
     pub(crate) fn read(line: &'a [u8]) -> Result<WatchEvent<&'a str>> {
         #[derive(Deserialize)]
         struct Frame<'a> {
@@ -178,7 +178,8 @@ impl<'a> WatchEvent<&'a str> {
     }
 }
 
-/// Type and object of a frame as API servers write it, without reading the object.
+/// Fast path: splits an event in the API servers' usual layout into type and object, without parsing the
+/// object.
 fn usual(frame: &str) -> Option<(&str, &str)> {
     let rest = frame.trim_ascii_end().strip_prefix("{\"type\":\"")?;
     let (kind, rest) = rest.split_once('"')?;

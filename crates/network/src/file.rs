@@ -1,9 +1,10 @@
-//! Files that are read while they are renewed.
+//! Atomic replacement of files that are read concurrently.
 
 use std::path::Path;
 use std::{fs, io};
 
-/// Replaces a file whole, and only if that changes it, which is the answer. Not synced: no pod outlives the machine.
+/// Atomically replaces a file if its content differs, and returns whether it did. There is no fsync, because
+/// no pod survives a reboot.
 pub fn ensure(path: &Path, content: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);

@@ -1,11 +1,11 @@
-//! The node's network: Services ([`proxy`]), the pods' bridge and addresses ([`cni`]), names ([`dns`]).
+//! Node networking: Services ([`proxy`]), the pod bridge and addresses ([`cni`]), and cluster DNS ([`dns`]).
 //!
-//! Start with [`proxy::plan`]: what nftables must hold for a set of Services, as a pure function; around it,
-//! [`proxy::Proxy`] follows the API and hands the difference to the kernel as one transaction. [`dns::answer`]
-//! is the same for names. [`cni::setup`] lays what a pod needs before it starts, [`routes`] the way to pods elsewhere,
-//! [`firewall`] the way through the machine's firewall. Each reports to [`status`] whether it works.
+//! Start with [`proxy::plan`], a pure function from Services to an nftables ruleset. [`proxy::Proxy`] watches
+//! the API, and applies the difference to the kernel in one transaction. [`dns::answer`] is the pure core of
+//! DNS. [`cni::setup`] creates what pods need before they start, [`routes`] maintains the routes to pods on
+//! other nodes, and [`firewall`] opens the machine's firewall. Each reports its health to [`status`].
 //!
-//! What is not here: NetworkPolicy, Ingress, tunnels between nodes.
+//! NetworkPolicy, Ingress and tunnels between nodes are not implemented here.
 
 pub mod cni;
 pub mod dns;

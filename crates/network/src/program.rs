@@ -1,4 +1,4 @@
-//! Running the machine's network tools.
+//! Runs the machine's network tools.
 
 use std::io;
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a program prints, given `input`. If it fails, the error has what it printed about that.
+/// Runs a program with `input` on stdin, and returns its output. If it fails, the error includes its message.
 pub async fn output(program: &str, args: &[&str], input: &str) -> linux::Result<String> {
     let run = async {
         let mut command = linux::program::command(program);

@@ -1,5 +1,5 @@
-//! The way to pods on other nodes: a route to each node's pod ranges by that node's own address. Nodes have to lie
-//! on one network; nothing is wrapped up.
+//! Maintains a route to each other node's pod CIDRs via that node's IP, like flannel's `host-gw`. Nodes must
+//! be on the same link, because there is no encapsulation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::status::{Failure, Part, Status};
 
-/// How long after the kernel has told of a change the routes are looked at: changes come in bursts.
+/// The delay between a route notification from the kernel and the next sync, because changes come in bursts.
 const SETTLE: Duration = Duration::from_secs(1);
-/// How long after a failure.
+/// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// What the routes of a node depend on beside the Nodes.
+/// The configuration of the route controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub node_name: String,
-    /// Ranges of all pods of the cluster. Routes by a gateway to parts of them are ours.
+    /// The cluster's pod CIDRs. We own all routes via a gateway to parts of them.
     pub cluster_cidrs: Vec<IpNet>,
 }
 
-/// What leads from the routes that are there to those that are wanted.
+/// The changes from the current routes to the desired ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Destination and gateway.
@@ -49,8 +49,9 @@ fn ranges(node: &Node) -> impl Iterator<Item = IpNet> {
     texts.filter_map(|range| range.parse().ok())
 }
 
-/// Pod ranges of other nodes, each with the address of its node. A Node may name any range, and its route would take
-/// the place of the machine's own, even of the default one: so none outside the cluster's, and none to our own pods.
+/// The pod CIDRs of other nodes, each with its node IP. A Node may claim any CIDR, and its route would
+/// replace the machine's own, even the default route. So CIDRs outside the cluster CIDRs, or overlapping our
+/// own pod CIDRs, are skipped.
 fn wanted(config: &Config, nodes: &[Arc<Node>]) -> BTreeMap<IpNet, IpAddr> {
     let is_here = |node: &Node| node.metadata.name.as_deref() == Some(config.node_name.as_str());
     let own: Vec<IpNet> = nodes.iter().filter(|node| is_here(node)).flat_map(|node| ranges(node)).collect();
@@ -86,13 +87,13 @@ fn ours(config: &Config, routes: &[Route]) -> impl Iterator<Item = (IpNet, u32)>
     routes.iter().filter(inside).filter_map(|route| Some((route.destination, route.index?)))
 }
 
-/// Keeps the routes until `shutdown`, and leaves them then: pods outlive the process.
+/// Maintains the routes until `shutdown`, and leaves them in place then, because pods outlive the process.
 pub async fn run(config: Config, informers: SharedInformers, status: Status, shutdown: CancellationToken) {
     let nodes: Informer<Node> = informers.get();
     let changed = Arc::new(Notify::new());
     let (tell, of, mut known) = (changed.clone(), config.clone(), BTreeMap::new());
     nodes.add_handler(move |event| {
-        // A Node's status changes all the time; only its place makes a difference.
+        // A Node's status changes all the time; only its pod CIDRs and IPs matter.
         let name = event.object().metadata.name.clone().unwrap_or_default();
         let place = match &event {
             client::Event::Deleted(_) => BTreeMap::new(),
@@ -128,12 +129,12 @@ pub async fn run(config: Config, informers: SharedInformers, status: Status, shu
 /// Routes are watched while there are other nodes: the kernel drops them when their link goes down.
 async fn sync_and_watch(config: &Config, nodes: &[Arc<Node>]) -> linux::Result<Option<RouteWatch>> {
     let ipv6 = config.cluster_cidrs.iter().any(|range| !range.is_ipv4());
-    // First, so that no change falls between the two.
+    // Watch before syncing, so that no change is missed.
     let watch = (nodes.len() > 1).then(|| RouteWatch::open(ipv6)).transpose();
     sync(config, nodes).await.and(watch)
 }
 
-/// Waits until the routes are worth another look, though no Node has changed.
+/// Waits until the routes need another sync although no Node has changed.
 async fn due(watch: linux::Result<Option<RouteWatch>>) {
     match watch {
         Ok(Some(watch)) => {
@@ -151,7 +152,7 @@ async fn sync(config: &Config, nodes: &[Arc<Node>]) -> linux::Result<()> {
     for (range, index) in plan.delete {
         netlink.delete_route(range, index).await?;
     }
-    // One node that cannot be reached does not keep the others from being so.
+    // One unreachable node must not block the routes to the others.
     let mut failed = Ok(());
     for (destination, gateway) in plan.set {
         let route = Route { destination, gateway: Some(gateway), index: None, source: None, metric: 0 };
@@ -222,7 +223,7 @@ mod tests {
         let own = "10.244.0.0/24";
         check(&[own, "0.0.0.0/0 192.0.2.254"], &["10.244.1.0/24 192.0.2.2"], &[]);
         check(&[own, "10.244.1.0/24 192.0.2.2"], &[], &[]);
-        // The node has got another address; another one is gone.
+        // One node has a new address, and another node is gone.
         check(
             &[own, "10.244.1.0/24 192.0.2.9", "10.244.2.0/24 192.0.2.4"],
             &["10.244.1.0/24 192.0.2.2"],

@@ -1,12 +1,12 @@
-//! What works and what does not. The loops of this crate retry after a failure; each reports its latest result here, so that
-//! a failure reaches the user and not only the log.
+//! The health of each part of the node's network. The network loops retry after a failure, and each reports
+//! its latest result here, so that a failure reaches the user and not only the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Something that can fail and recover by itself.
+/// A part of the network that can fail and recover independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     ServiceRules,
@@ -44,7 +44,7 @@ impl Part {
 /// What is wrong with a part, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// False if the network works, with a limit, or if the failure is not certain.
+    /// False if the network works with a limitation, or if the failure is not certain.
     pub is_error: bool,
     pub message: String,
     pub remedy: String,

@@ -1,4 +1,4 @@
-//! Objects for tests, as the API server would hand them out.
+//! Test objects, as the API server would return them.
 
 use api::core::v1::Service;
 use api::discovery::v1::EndpointSlice;

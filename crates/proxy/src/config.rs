@@ -1,59 +1,59 @@
 use linux::netlink::IpNet;
 use std::time::Duration;
 
-/// What a proxy is told; parsing flags into it has no effects.
+/// The proxy's configuration. Parsing flags into it has no side effects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Our Node's name: decides which endpoints are local.
     pub node_name: String,
-    /// Name of our nftables tables. A cluster of its own needs one of its own.
+    /// The name of our nftables tables. Each cluster on a machine needs a different one.
     pub table: String,
-    /// False leaves the Services to another proxy, except the one of [`Handle::stand_in`](super::Handle::stand_in), whose
-    /// endpoint only this node knows.
+    /// If false, another proxy handles all Services except the one of
+    /// [`Handle::stand_in`](super::Handle::stand_in), whose endpoint only this node knows.
     pub all_services: bool,
     pub ipv4: bool,
     pub ipv6: bool,
-    /// Ranges of all pods of the cluster. Traffic to a cluster IP from elsewhere is masqueraded, because it
-    /// may leave this node and must come back through it. Empty: nothing is.
+    /// The cluster's pod CIDRs. Traffic to a cluster IP from other sources is masqueraded, because it may
+    /// leave this node and must return through it. If empty, that is disabled.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Ranges of the cluster IPs: addresses in them that no Service has are dropped here, instead of leaving
-    /// by the default route. Empty: they are not.
+    /// The Service CIDRs. Packets to unallocated addresses in them are dropped instead of leaving by the
+    /// default route. If empty, that is disabled.
     pub service_cidrs: Vec<IpNet>,
-    /// Masquerade what pods of this node send to addresses outside `cluster_cidrs`, which nobody out there
-    /// could answer. The ranges come from our Node's `podCIDRs`.
+    /// Masquerade traffic from this node's pods to addresses outside `cluster_cidrs`, which have no route
+    /// back to pods. The source CIDRs are our Node's `podCIDRs`.
     pub masquerade_pods: bool,
-    /// Masquerade everything that goes to a cluster IP.
+    /// Masquerade all traffic to cluster IPs.
     pub masquerade_all: bool,
-    /// Which bit of the packet mark says "masquerade"; 0 to 31, upstream's default is 14.
+    /// The bit of the packet mark that requests masquerading: 0 to 31. Upstream's default is 14.
     pub masquerade_bit: u8,
     pub node_ports: NodePortAddresses,
-    /// Make node ports answer on 127.0.0.1 too. Needs [`Config::bridge`], and reaches endpoints on this node.
+    /// Serve node ports on 127.0.0.1 too. Needs [`Config::bridge`], and reaches endpoints on this node.
     pub loopback_node_ports: bool,
     /// The bridge of our pods, when there is one.
     pub bridge: Option<String>,
-    /// A pattern such as `crt*` that fits the bridges of all clusters on this machine. What comes in through
-    /// one that is not ours is left to its own proxy. So clusters may share a range of cluster IPs as seen
-    /// from their pods; from the host itself only disjoint ranges can work.
+    /// A pattern such as `crt*` that matches the bridges of all clusters on this machine. Traffic from
+    /// another cluster's bridge is left to that cluster's proxy. Clusters may therefore share a Service CIDR
+    /// for traffic from pods; from the host itself only disjoint CIDRs work.
     pub foreign_interfaces: Option<String>,
-    /// How often to look whether somebody else changed our tables, and to repair them.
+    /// How often to check whether another program has changed our tables, and to repair them.
     pub sync_period: Duration,
-    /// The pause after a transaction, in which changes gather.
+    /// The pause after a transaction, during which changes are batched.
     pub min_sync_period: Duration,
 }
 
-/// On which of this machine's addresses node ports answer.
+/// The addresses of this machine on which node ports are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodePortAddresses {
-    /// On every one; on loopback only with [`Config::loopback_node_ports`].
+    /// All addresses; loopback only with [`Config::loopback_node_ports`].
     All,
-    /// On the Node's own, upstream's default in nftables mode.
+    /// The node IPs, upstream's default in nftables mode.
     Primary,
-    /// On those within the ranges.
+    /// The addresses within these CIDRs.
     Within(Vec<IpNet>),
 }
 
 impl Config {
-    /// Upstream's defaults where there are any, except that node ports answer on all addresses and on
+    /// Upstream's defaults where there are any, except that node ports are served on all addresses and on
     /// loopback, as users of a one-node cluster expect.
     pub fn new(node_name: &str) -> Self {
         Config {

@@ -1,4 +1,5 @@
-//! How many connections the kernel follows, and how long. What is not asked for stays as the machine has it.
+//! Sets the kernel's conntrack limits and timeouts. Settings that are not configured keep the machine's
+//! values.
 
 use linux::{conntrack, sysinfo};
 use std::time::Duration;
@@ -45,7 +46,7 @@ impl Conntrack {
     pub async fn apply(&self) -> linux::Result<()> {
         for (name, value) in self.plan(sysinfo::cpu_count() as u64) {
             conntrack::set(name, value).await?;
-            // More connections in as many buckets would make every packet slower.
+            // More entries in the same number of hash buckets would slow down every packet.
             if name == MAX {
                 conntrack::grow_table(value / 4)?;
             }

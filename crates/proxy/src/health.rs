@@ -1,29 +1,29 @@
-//! Whether the proxy keeps up, and whether load balancers should use its node. Pure.
+//! The proxy's health: whether its rules are current, and whether load balancers should use its node. Pure.
 
 use api::core::v1::Node;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The cluster autoscaler puts it on a node that it is about to remove.
+/// The taint that the cluster autoscaler puts on a node that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// What `/healthz` says.
+/// The state that `/healthz` reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Health {
     /// The first sync is done and no change has been waiting for two sync periods.
     pub healthy: bool,
-    /// How long ago the last sync ended well.
+    /// The time since the last successful sync.
     pub since_sync: Option<Duration>,
-    /// Our Node is there, and not on its way out.
+    /// Our Node exists, and is not being deleted.
     pub node_eligible: bool,
 }
 
 /// How far the kernel is behind the API.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// When the oldest change came that no sync has read yet.
+    /// The time of the oldest change that no sync has read yet.
     unread: Option<Instant>,
-    /// When the oldest one came that was read but is not in the kernel: a sync may fail, or hang.
+    /// The time of the oldest change that was read but not applied: a sync may fail or hang.
     unapplied: Option<Instant>,
     synced: Option<Instant>,
 }
@@ -33,7 +33,7 @@ impl Progress {
         self.unread.get_or_insert(now);
     }
 
-    /// Before a sync reads: a change that comes while it works counts as waiting again.
+    /// Call before a sync reads its input, so that a change during the sync counts as pending again.
     pub fn begin(&mut self, now: Instant) {
         let oldest = self.unread.take().unwrap_or(now);
         self.unapplied.get_or_insert(oldest);
@@ -75,7 +75,7 @@ mod tests {
         assert!(healthy(&progress, 100));
         progress.change(at(100));
         assert!(healthy(&progress, 109) && !healthy(&progress, 110));
-        // Neither a sync that hangs nor the next attempt makes it younger.
+        // Neither a hanging sync nor the next attempt resets the change's age.
         progress.begin(at(101));
         assert!(!healthy(&progress, 110));
         progress.begin(at(111));

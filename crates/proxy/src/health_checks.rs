@@ -1,19 +1,21 @@
-//! The ports on which load balancers ask whether this node has endpoints of a Service (`healthCheckNodePort`). Pure.
+//! Plans the `healthCheckNodePort` listeners, on which load balancers check whether this node has endpoints
+//! of a Service. Pure.
 
 use super::{Config, Node, NodePortAddresses, ServicePort};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// What one port answers.
+/// The response of one health check port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthCheck {
     pub namespace: String,
     pub service: String,
-    /// The ready ones. One that drains still gets what arrives, but no more should.
+    /// Only ready endpoints count. A terminating one still serves traffic that arrives, but should attract no
+    /// more.
     pub local_endpoints: usize,
 }
 
-/// By where to listen.
+/// Health checks by listen address.
 pub type HealthChecks = BTreeMap<SocketAddr, HealthCheck>;
 
 /// `ports` are in the order of [`super::observe`]. `machine` are this machine's addresses, which count only for
@@ -39,7 +41,7 @@ pub(super) fn plan(config: &Config, node: &Node, machine: &[IpAddr], ports: &[Se
     checks
 }
 
-/// Those of one family on which node ports answer.
+/// The addresses of one IP family on which node ports are served.
 fn addresses(config: &Config, node: &Node, machine: &[IpAddr], ipv4: bool) -> Vec<IpAddr> {
     let (served, all) = if ipv4 {
         (config.ipv4, IpAddr::V4(Ipv4Addr::UNSPECIFIED))

@@ -1,17 +1,18 @@
 //! kube-proxy: Services as nftables rules.
 //!
 //! ```text
-//! observe   services::observe(Services, EndpointSlices)   what each Service port leads to
+//! observe   services::observe(Services, EndpointSlices)   each Service port's endpoints
 //! plan      plan(config, node, ports) -> Ruleset          every chain and element, by name
 //! diff      ruleset::diff(applied, wanted) -> Transaction only what changed
-//! act       linux::nftables::apply(text)                  all of it or nothing
+//! act       linux::nftables::apply(text)                  one atomic transaction
 //! ```
 //!
-//! All rules live in tables of our own (one per IP family, [`Config::table`]), so that nothing of others is
-//! touched. Two proxies in one network namespace need different tables and disjoint service and node port
-//! ranges; [`Config::foreign_interfaces`] relaxes that for traffic from pods (see there).
+//! All rules live in our own tables (one per IP family, [`Config::table`]), so other programs' rules are
+//! never touched. Two proxies in one network namespace need different tables and disjoint service and node
+//! port ranges; [`Config::foreign_interfaces`] relaxes that for traffic from pods.
 //!
-//! Not here: HTTP. [`Handle::health_checks`] says which ports load balancers ask on, and what to answer.
+//! HTTP is served elsewhere. [`Handle::health_checks`] gives the ports that load balancers probe, and their
+//! responses.
 
 mod config;
 mod conntrack;

@@ -1,7 +1,7 @@
-//! The ruleset for a set of Services, one table per IP family:
+//! Plans the nftables ruleset for a set of Services, one table per IP family:
 //!
 //! ```text
-//! guard             drops packets to 127.0.0.0/8 from outside (loopback node ports and host ports open that door)
+//! guard             drops external packets to 127.0.0.0/8 (loopback node ports and host ports enable route_localnet)
 //! nat-prerouting ┐
 //! nat-output     ┴→ services → @service-ips      address . protocol . port → a Service's chain
 //!                            → @service-nodeports          protocol . port → a Service's chain
@@ -9,11 +9,12 @@
 //! filter-*        → no-endpoints (reject or drop), unallocated (addresses without such a port)
 //! ```
 //!
-//! A Service port has up to four chains, named `KIND/NAMESPACE/NAME/PROTOCOL/PORT`: `cluster` and `local`
-//! spread over the endpoints of that traffic policy, `external` comes before them for traffic to node ports,
-//! external and load balancer addresses, `firewall` before that for `loadBalancerSourceRanges`. An endpoint
-//! that comes or goes changes the one rule of its Service's `cluster` or `local` chain. With session affinity each
-//! endpoint has a chain and a set of clients as well ([`affinity`]). Hints narrow the `cluster` chain ([`topology`]).
+//! A Service port has up to four chains, named `KIND/NAMESPACE/NAME/PROTOCOL/PORT`. `cluster` and `local`
+//! balance over the endpoints of that traffic policy. `external` precedes them for traffic to node ports,
+//! external IPs and load balancer IPs, and `firewall` precedes that for `loadBalancerSourceRanges`. Adding or
+//! removing an endpoint changes the one rule of its Service's `cluster` or `local` chain. With session
+//! affinity each endpoint also has a chain and a set of clients ([`affinity`]). Topology hints narrow the
+//! `cluster` chain ([`topology`]).
 
 use super::ruleset::{Chain, Ruleset, Set, Table};
 use super::services::{Endpoint, Policy, Protocol, ServicePort};
@@ -23,7 +24,7 @@ use linux::nftables::Family;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// What the rules depend on beside Services: facts of our own Node.
+/// The properties of our own Node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
@@ -58,7 +59,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// The word for addresses of this family: `ip saddr`, `ip6 saddr`.
+    /// The nft keyword for this IP family, as in `ip saddr` and `ip6 saddr`.
     fn ip(&self) -> &'static str {
         self.family.name()
     }
@@ -67,7 +68,7 @@ impl Planner<'_> {
         address.is_ipv4() == (self.family == Family::Ip)
     }
 
-    /// `{ a, b }` of the ranges of this family; `None` when there are none.
+    /// The CIDRs of this family as an nft set, `{ a, b }`; `None` if there are none.
     fn ranges(&self, prefixes: &[IpNet]) -> Option<String> {
         let list: Vec<String> =
             prefixes.iter().filter(|p| self.ours(&p.addr())).map(|p| p.trunc().to_string()).collect();
@@ -135,7 +136,8 @@ impl Planner<'_> {
         base("filter-input", "type filter hook input priority 0; policy accept;", &[new]);
         base("filter-forward", "type filter hook forward priority 0; policy accept;", &[new, unallocated]);
         base("filter-output", "type filter hook output priority 0; policy accept;", &[new, unallocated]);
-        // Also without node ports on loopback: for a host port the plugin portmap sets route_localnet by itself.
+        // Needed even without loopback node ports: the portmap plugin sets route_localnet itself for host
+        // ports.
         if self.family == Family::Ip {
             // CVE-2020-8558. Loopback sources are spared, as upstream does: under WSL2's mirrored networking local
             // connections arrive on `loopback0`. Replies to translated connections come with our bridge's address.
@@ -196,7 +198,7 @@ impl Planner<'_> {
             && let Some(here) = self.ranges(&self.node.pod_cidrs)
         {
             let multicast = if self.family == Family::Ip { "224.0.0.0/4" } else { "ff00::/8" };
-            // The node's own range may lie outside what is configured for the cluster.
+            // The node's pod CIDR may be outside the configured cluster CIDRs.
             let mut inside: BTreeSet<IpNet> =
                 self.config.cluster_cidrs.iter().chain(&self.node.pod_cidrs).map(IpNet::trunc).collect();
             let all: Vec<IpNet> = inside.iter().copied().collect();
@@ -217,14 +219,14 @@ impl Planner<'_> {
         self.config.loopback_node_ports && self.config.bridge.is_some() && self.family == Family::Ip
     }
 
-    /// Leaves traffic of other clusters' pods to the service range alone.
+    /// The rule that skips traffic from other clusters' pods to the Service CIDR.
     fn foreign_rule(&self) -> Option<String> {
         let (pattern, own) = (self.config.foreign_interfaces.as_deref()?, self.config.bridge.as_deref()?);
         let services = self.ranges(&self.config.service_cidrs)?;
         Some(format!("iifname \"{pattern}\" iifname != \"{own}\" {} daddr {services} return", self.ip()))
     }
 
-    /// Which destinations node ports answer on; `None` for none.
+    /// The match for destinations on which node ports are served; `None` if there are none.
     fn node_port_match(&self) -> Option<String> {
         let ip = self.ip();
         let loopback = if self.family == Family::Ip { "127.0.0.0/8" } else { "::1/128" };
@@ -248,7 +250,7 @@ impl Planner<'_> {
         let cluster = if port.uses_cluster() { port.usable(Policy::Cluster) } else { Vec::new() };
         let cluster = topology::preferred(cluster, &self.config.node_name, &self.node.zone);
         let local = if port.uses_local() { port.usable(Policy::Local) } else { Vec::new() };
-        // Whether anything anywhere could answer decides between refusing and, when it is only not here, "drop".
+        // Traffic is rejected if there is no endpoint anywhere, and dropped if there is only no local one.
         let anywhere = !port.usable(Policy::Cluster).is_empty();
         for (kind, endpoints) in [("cluster", &cluster), ("local", &local)] {
             if !endpoints.is_empty() {
@@ -299,10 +301,11 @@ impl Planner<'_> {
         let external = format!("external/{suffix}");
         let mut rules = Vec::new();
         if port.external == Policy::Cluster {
-            // The endpoint may be elsewhere, and its answer has to come back through here.
+            // The endpoint may be on another node, and its reply must return through this one.
             rules.push(self.set_masquerade_mark());
         } else {
-            // From within the cluster the policy does not apply: as if it went out and came back in.
+            // The policy does not apply within the cluster, as if the traffic had gone through the load
+            // balancer.
             if let Some(pods) = self.ranges(&self.config.cluster_cidrs) {
                 rules.push(format!("{ip} saddr {pods} {}", target(Policy::Cluster)));
             }

@@ -1,4 +1,4 @@
-//! nftables tables as values: compared by name, written as one transaction.
+//! An in-memory model of nftables tables, diffed by name and written as one transaction.
 
 use linux::nftables::{Family, Listing};
 use std::borrow::Cow;
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 /// A table's family and name.
 pub type TableName = (Family, String);
 
-/// Tables that are ours alone.
+/// The tables that the proxy owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
     pub tables: BTreeMap<TableName, Table>,
@@ -23,7 +23,7 @@ pub struct Table {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// For a base chain where it hangs: `type nat hook output priority -100; policy accept;`.
+    /// The hook of a base chain: `type nat hook output priority -100; policy accept;`.
     pub hook: Option<&'static str>,
     /// In nft's syntax, without "add rule …".
     pub rules: Vec<String>,
@@ -35,13 +35,13 @@ pub struct Set {
     /// `type ipv4_addr . inet_service`, for a map with ` : verdict`.
     pub declaration: Cow<'static, str>,
     pub is_map: bool,
-    /// Packets fill it: what it holds is the kernel's, not ours.
+    /// Whether the kernel fills the set from packets. We do not manage its elements then.
     pub dynamic: bool,
     /// Key to verdict, which is empty in a set.
     pub elements: BTreeMap<String, String>,
 }
 
-/// A change, all or nothing.
+/// An atomic change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// nft's syntax; empty when nothing changes.
@@ -52,7 +52,7 @@ pub struct Transaction {
     pub retired: BTreeSet<(TableName, String)>,
 }
 
-/// What leads from `old` to `new`: only chains and elements that differ.
+/// The transaction from `old` to `new`, with only the chains and elements that differ.
 pub fn diff(old: &Ruleset, new: &Ruleset) -> Transaction {
     let mut tx = Transaction::default();
     let empty = Table::default();
@@ -68,7 +68,7 @@ pub fn diff(old: &Ruleset, new: &Ruleset) -> Transaction {
     tx
 }
 
-/// Makes `new` whatever is there now, in one step: no packet meets a table that is missing or half full.
+/// Atomically replaces the current tables with `new`, so that no packet meets a missing or partial table.
 pub fn replace(new: &Ruleset) -> Transaction {
     let mut text = String::new();
     for name in new.tables.keys() {
@@ -79,10 +79,10 @@ pub fn replace(new: &Ruleset) -> Transaction {
     Transaction { text, retired: BTreeSet::new() }
 }
 
-/// Gives the dynamic sets of a table that is replaced the addresses that were `found` in them. Their time begins anew.
+/// Restores the addresses that were `found` in the dynamic sets of a replaced table. Their timeouts restart.
 pub fn refill(name: &TableName, table: &Table, found: &Listing) -> String {
     let mut text = String::new();
-    // Anything else is somebody's tampering, and would fail the whole transaction.
+    // Any other key was added by another program, and would fail the whole transaction.
     let fits = |key: &&String| key.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (name.0 == Family::Ip));
     for (set, _) in table.sets.iter().filter(|(_, set)| set.dynamic) {
         let keys = found.sets.get(set).into_iter().flatten().filter(fits);
@@ -103,12 +103,11 @@ fn words((family, name): &TableName) -> String {
     format!("{} {name}", family.name())
 }
 
-/// The order matters: what is referred to comes before what refers to it, and references go before what they
-/// refer to.
+/// The order matters: objects are created before the rules that refer to them, and deleted after those rules.
 fn diff_table(name: &TableName, old: &Table, new: &Table, tx: &mut Transaction) {
     let table = words(name);
     let out = &mut tx.text;
-    // A chain or set whose kind changes would have to go and come again; ours have fixed names and kinds.
+    // A chain or set whose type changed would have to be recreated, but ours have a fixed type per name.
     for (set_name, set) in new.sets.iter().filter(|(n, _)| !old.sets.contains_key(*n)) {
         let kind = if set.is_map { "map" } else { "set" };
         let _ = writeln!(out, "add {kind} {table} {set_name} {{ {}; }}", set.declaration);
@@ -170,8 +169,8 @@ fn elements<'a>(
     }
 }
 
-/// Whether a table in the kernel still has the shape that it was given: the same chains with as many rules,
-/// the same keys. Chains in `retired` may be there or not.
+/// Whether a table in the kernel still matches `wanted`: the same chains with the same numbers of rules, and
+/// the same keys. Chains in `retired` are optional.
 pub fn is_intact(found: &Listing, wanted: &Table, retired: &BTreeSet<&str>) -> bool {
     let chains = wanted.chains.iter().all(|(n, c)| found.chains.get(n) == Some(&c.rules.len()))
         && found.chains.keys().all(|n| wanted.chains.contains_key(n) || retired.contains(n.as_str()));

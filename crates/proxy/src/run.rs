@@ -1,4 +1,4 @@
-//! Following the API, and keeping the kernel's tables as they should be.
+//! The proxy's sync loop: watches the API, and keeps the kernel's tables in the desired state.
 
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
@@ -38,7 +38,7 @@ pub struct Proxy {
     status: Status,
 }
 
-/// A view of a running proxy for its health and metrics pages. Cheap to clone.
+/// A view of a running proxy, for its health and metrics endpoints. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Handle {
     state: Arc<State>,
@@ -73,7 +73,7 @@ impl Handle {
         self.state.progress().health(self.state.sync_period, eligible, Instant::now())
     }
 
-    /// Whether the rules for what the API server had at the start are in the kernel.
+    /// Whether the first sync has reached the kernel.
     pub fn has_synced(&self) -> bool {
         self.health().since_sync.is_some()
     }
@@ -83,13 +83,13 @@ impl Handle {
         self.state.health_checks.subscribe()
     }
 
-    /// Transactions so far.
+    /// The number of transactions so far.
     pub fn transactions(&self) -> u64 {
         self.state.transactions.load(Ordering::Relaxed)
     }
 
-    /// Takes an EndpointSlice for the cluster's one of the same name, once there is that: for what each node has for
-    /// itself, such as its DNS.
+    /// Overrides the cluster's EndpointSlice of the same name, once that exists. This is for node-local
+    /// endpoints, such as the node's DNS server.
     pub fn stand_in(&self, slice: EndpointSlice) {
         *self.state.own.lock().unwrap_or_else(|e| e.into_inner()) = Some(Arc::new(slice));
         self.note_change();
@@ -108,7 +108,7 @@ impl Handle {
         Some((own.metadata.namespace.clone()?, name.clone()))
     }
 
-    /// The cluster's slices with this node's own one in its place.
+    /// The cluster's slices, with this node's override applied.
     fn with_own(&self, mut slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
         if let Some(own) = &*self.state.own.lock().unwrap_or_else(|e| e.into_inner()) {
             let key = client::key_of(&**own);
@@ -124,8 +124,12 @@ impl Handle {
         for (name, help, value) in [
             ("transactions_total", "Transactions applied", &s.transactions),
             ("nftables_sync_failures_total", "Transactions refused", &s.failures),
-            ("repairs_total", "Changes by others that were undone", &s.repairs),
-            ("service_ports", "Service ports known", &s.service_ports),
+            (
+                "repairs_total",
+                "Times that the rules were restored after another program changed them",
+                &s.repairs,
+            ),
+            ("service_ports", "Current number of Service ports", &s.service_ports),
             ("endpoints", "Endpoints known", &s.endpoints),
         ] {
             let name = format!("kubeproxy_sync_proxy_rules_{name}");
@@ -141,7 +145,7 @@ impl Handle {
 }
 
 impl Proxy {
-    /// Asks for the informers that it needs; nothing runs yet. `entropy` spreads retries.
+    /// Requests the informers that it needs, without starting them. `entropy` adds jitter to retries.
     pub fn build(config: Config, informers: &SharedInformers, entropy: Arc<dyn Entropy>) -> Self {
         let own = ListParams {
             field_selector: format!("metadata.name={}", config.node_name),
@@ -175,7 +179,7 @@ impl Proxy {
         proxy
     }
 
-    /// Reports failures there instead of the log.
+    /// Reports failures to `status` instead of the log.
     pub fn with_status(self, status: Status) -> Self {
         Proxy { status, ..self }
     }
@@ -191,7 +195,7 @@ impl Proxy {
         let node = self.node.clone();
         let stop = shutdown.clone();
         let follow_node = tokio::spawn(async move { node.run(stop).await });
-        // Rules from half the objects would cut off the other half.
+        // Rules built from half the objects would cut off the other half.
         let ready = self.services.wait_for_sync(&shutdown).await
             && self.slices.wait_for_sync(&shutdown).await
             && self.node.wait_for_sync(&shutdown).await;
@@ -199,7 +203,7 @@ impl Proxy {
             self.follow(&shutdown).await;
         }
         if let Err(error) = follow_node.await {
-            tracing::error!(%error, "following the node failed");
+            tracing::error!(%error, "the Node informer failed");
         }
     }
 
@@ -215,7 +219,7 @@ impl Proxy {
             if tables.has_retired() {
                 sweep_at = sweep_at.min(now + SWEEP_AFTER);
             }
-            // What comes during this pause goes into one transaction.
+            // Changes during this pause are batched into one transaction.
             let pause = tokio::time::sleep(self.config.min_sync_period);
             tokio::select! {
                 biased;
@@ -236,13 +240,13 @@ impl Proxy {
                     }
                     () = sleep_until(check_at), if synced => {
                         let damaged = self.check(&mut tables).await;
-                        // From its end, so that a slow check leaves time for changes.
+                        // Measured from the end of the check, so that a slow check leaves time for changes.
                         check_at = Instant::now() + self.config.sync_period;
                         if damaged {
                             break;
                         }
                     }
-                    // After the timers, or changes that never pause would keep those from their turn.
+                    // After the timers, so that a constant stream of changes cannot starve them.
                     () = self.handle.state.changed.notified() => break,
                     () = sleep_until(retry_at) => break,
                 }
@@ -250,13 +254,13 @@ impl Proxy {
         }
     }
 
-    /// Looks at what others did to the machine's tables. `true` when ours have to be restored.
+    /// Checks for changes by other programs. Returns `true` if our tables must be restored.
     async fn check(&self, tables: &mut Tables) -> bool {
         match tables.check().await {
             Ok(Check::Unchanged | Check::Intact) => self.open_loopback(),
             Ok(Check::Damaged) => {
                 self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(table = %self.config.table, "our nftables rules were changed by somebody else; restoring them");
+                tracing::warn!(table = %self.config.table, "another program changed the proxy's nftables rules; restoring them");
                 return true;
             }
             Err(error) => warn("the rules could not be checked", &error),
@@ -264,7 +268,7 @@ impl Proxy {
         false
     }
 
-    /// One round: read, plan, apply. `false` when it has to be tried again.
+    /// One sync: read, plan, apply. Returns `false` if it must be retried.
     async fn sync(&self, tables: &mut Tables, flows: &mut UdpFlows) -> bool {
         let state = &self.handle.state;
         state.progress().begin(Instant::now());
@@ -280,7 +284,7 @@ impl Proxy {
         let node = node.map(|n| facts(&n)).unwrap_or_default();
         match tables.sync(plan(&self.config, &node, &ports)).await {
             Ok(changed) => {
-                // Not before its guard stands.
+                // Only after the guard chain is in place.
                 self.open_loopback();
                 state.transactions.fetch_add(u64::from(changed), Ordering::Relaxed);
                 state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
@@ -300,7 +304,7 @@ impl Proxy {
             Err(error) => {
                 state.failures.fetch_add(1, Ordering::Relaxed);
                 let failure = Failure::error(
-                    format!("Services and the pods' way out of the machine do not work: {}", error.chain()),
+                    format!("Services and outbound traffic from pods do not work: {}", error.chain()),
                     "`corten check` shows what nft or the kernel lacks; after an update of the kernel, reboot",
                 );
                 self.status.report(Part::ServiceRules, Some(failure));
@@ -325,8 +329,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Packets from 127.0.0.1 may leave by our bridge only with this setting on it; the rules' guard chain
-    /// keeps others from using the opening.
+    /// Sets `route_localnet` on our bridge, which lets packets from 127.0.0.1 leave through it. The guard
+    /// chain keeps other hosts and pods from exploiting that.
     fn open_loopback(&self) {
         let Some(bridge) = self.config.bridge.as_deref().filter(|_| self.config.loopback_node_ports) else {
             return;
@@ -334,18 +338,19 @@ impl Proxy {
         let name = format!("net/ipv4/conf/{bridge}/route_localnet");
         let opened = if sysctl::exists(&name) { sysctl::ensure(&name, "1") } else { Ok(false) };
         let failure = opened.err().map(|error| {
-            let message = format!("node ports do not answer on 127.0.0.1: {}", error.chain());
+            let message = format!("node ports do not work on 127.0.0.1: {}", error.chain());
             Failure::warning(message, "use the node IP, or mount /proc/sys writable")
         });
         self.status.report(Part::LoopbackNodePorts, failure);
     }
 }
 
-/// What the kernel's UDP flows were last held against.
+/// The Service ports against which the kernel's UDP conntrack entries were last checked.
 #[derive(Default)]
 struct UdpFlows {
     ports: Vec<ServicePort>,
-    /// Then the next round looks at those of every Service. None is begun for it: the kernel may lack `nf_conntrack_netlink`.
+    /// After a failure, the next sync checks the flows of every Service. No sync is triggered for it, because
+    /// the kernel may lack `nf_conntrack_netlink`.
     has_failed: bool,
 }
 
@@ -359,7 +364,7 @@ impl UdpFlows {
         };
         self.has_failed = forgotten.is_err();
         let failure = forgotten.err().map(|error| {
-            let message = format!("UDP clients may stay with endpoints that have gone: {}", error.chain());
+            let message = format!("UDP clients may keep using deleted endpoints: {}", error.chain());
             Failure::warning(message, "sudo modprobe nf_conntrack_netlink")
         });
         status.report(Part::UdpFlows, failure);

@@ -1,4 +1,4 @@
-//! From Services and EndpointSlices to what each Service port leads to.
+//! Converts Services and EndpointSlices into Service ports with their endpoints.
 
 use api::core::v1::{Service, ServicePort as ApiPort, ServiceSpec};
 use api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
@@ -9,7 +9,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Services with this label are some other proxy's (KEP-2447 and the well-known labels page).
+/// Services with this label belong to another proxy (KEP-2447 and the well-known labels page).
 const LABEL_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 
@@ -62,7 +62,7 @@ pub struct Endpoint {
     /// On this node.
     pub local: bool,
     pub ready: bool,
-    /// Going away, but still answering: used when nothing is ready (KEP-1669).
+    /// Terminating but still serving: used when no endpoint is ready (KEP-1669).
     pub draining: bool,
     /// The zones that should use it; empty when there is no hint.
     pub for_zones: Vec<String>,
@@ -79,24 +79,24 @@ pub struct ServicePort {
     pub port: u16,
     /// 0 when it has none.
     pub node_port: u16,
-    /// Where load balancers ask for local endpoints; the same for all ports of a Service, 0 when it has none.
+    /// The `healthCheckNodePort`: the same for all ports of a Service, 0 when it has none.
     pub health_check_port: u16,
     pub cluster_ip: IpAddr,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
-    /// Who may use the load balancer's addresses; empty means everybody.
+    /// The sources that may use the load balancer IPs; empty allows all.
     pub load_balancer_sources: Vec<IpNet>,
     pub internal: Policy,
     pub external: Policy,
-    /// For how many seconds after its last connection a client comes back to the same endpoint
-    /// (`sessionAffinity: ClientIP`); `None` when it need not.
+    /// The timeout of `sessionAffinity: ClientIP`, in seconds since a client's last connection; `None`
+    /// without affinity.
     pub affinity: Option<u32>,
-    /// Sorted, without repetition.
+    /// Sorted, without duplicates.
     pub endpoints: Vec<Endpoint>,
 }
 
 impl ServicePort {
-    /// Whether addresses beside the cluster IP lead here.
+    /// Whether it has a node port, external IP or load balancer IP.
     pub fn externally_accessible(&self) -> bool {
         self.node_port != 0 || !self.external_ips.is_empty() || !self.load_balancer_ips.is_empty()
     }
@@ -109,7 +109,7 @@ impl ServicePort {
         self.internal == Policy::Local || (self.externally_accessible() && self.external == Policy::Local)
     }
 
-    /// What a policy may use: the ready endpoints, else the draining ones.
+    /// The endpoints that a policy may use: the ready ones, or else the draining ones.
     pub fn usable(&self, policy: Policy) -> Vec<&Endpoint> {
         let pick = |ready: bool| -> Vec<&Endpoint> {
             let wanted = |e: &&Endpoint| if ready { e.ready } else { e.draining };
@@ -120,8 +120,8 @@ impl ServicePort {
     }
 }
 
-/// Reads what a proxy on `node` needs, in order of namespace, name, family and port. Left out are headless and
-/// ExternalName Services, those of other proxies, and whatever does not read as an address or a port.
+/// The Service ports for a proxy on `node`, ordered by namespace, name, family and port. Skips headless and
+/// ExternalName Services, those of other proxies, and addresses or ports that do not parse.
 pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &str) -> Vec<ServicePort> {
     let mut by_service: BTreeMap<(&str, &str), Vec<&EndpointSlice>> = BTreeMap::new();
     for slice in slices {
@@ -171,14 +171,15 @@ fn add_service(
         tracing::warn!(
             namespace,
             name,
-            "a Service is left out: its ports times its external IPs and source ranges are more than {MOST_PAIRS}"
+            "skipping a Service: its number of ports times its external IPs and source ranges exceeds \
+             {MOST_PAIRS}"
         );
         return;
     }
     let first = spec.cluster_ip.iter().cloned();
     let listed = spec.cluster_ips.clone().filter(|ips| !ips.is_empty());
     let cluster_ips = listed.unwrap_or_else(|| first.collect());
-    // "None" and "" do not read as addresses: so headless Services have no cluster IP.
+    // "None" and "" do not parse as addresses, so headless Services have no cluster IP.
     for cluster_ip in cluster_ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok()) {
         let same_family = |ip: &IpAddr| ip.is_ipv4() == cluster_ip.is_ipv4();
         let external_ips: Vec<IpAddr> =
@@ -222,26 +223,26 @@ fn add_service(
     }
 }
 
-/// Services from before strict validation may have leading zeros, which count for nothing. To leave such a range out
-/// could leave none, and so let everybody in.
+/// Services from before strict validation may have leading zeros, which are ignored. Skipping such a CIDR
+/// could leave the list empty, which would allow all sources.
 fn source_range(text: &str) -> Option<IpNet> {
     kinds::ip::Cidr::parse(text)?.canonical().parse().ok()
 }
 
-/// The API server fills in the seconds; this is its default.
+/// The affinity timeout. The API server normally fills it in; the fallback is its default.
 fn affinity(spec: &ServiceSpec) -> Option<u32> {
     let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
     let seconds = config.and_then(|config| config.timeout_seconds).and_then(|s| u32::try_from(s).ok());
     (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).max(1))
 }
 
-/// Names go into the ruleset's text: nothing may pass that could end a word there.
+/// Names are inserted into nft syntax, so they must not contain any character that could end a token.
 fn is_plain(name: &str) -> bool {
     !name.is_empty()
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.')
 }
 
-/// Those that the load balancer does not proxy itself (KEP-1860).
+/// The load balancer IPs whose `ipMode` is not `Proxy` (KEP-1860).
 fn load_balancer_ips(service: &Service) -> Vec<IpAddr> {
     let ingress = service
         .status
@@ -276,7 +277,7 @@ fn endpoints(
             .filter_map(|p| u16::try_from(p.port?).ok().filter(|n| *n != 0))
             .collect();
         for endpoint in slice.endpoints.iter().flatten() {
-            // All addresses of one endpoint mean the same; the first is the one to use.
+            // All addresses of one endpoint are equivalent, so only the first is used.
             let Some(address) = endpoint.addresses.first().and_then(|a| a.parse::<IpAddr>().ok()) else {
                 continue;
             };
@@ -295,7 +296,7 @@ fn endpoints(
     found.into_values().collect()
 }
 
-/// `ready` and `serving` count as true when nobody says otherwise, `terminating` as false.
+/// Unset `ready` and `serving` conditions count as true, and an unset `terminating` as false.
 fn condition(endpoint: &ApiEndpoint, address: IpAddr, port: u16, node: &str) -> Endpoint {
     let conditions = endpoint.conditions.as_ref();
     let ready = conditions.and_then(|c| c.ready).unwrap_or(true);

@@ -1,5 +1,6 @@
-//! Which UDP flows are forgotten after a change: those to a Service that lead to no endpoint which serves. As upstream, and as with
-//! TCP, a client stays with one that only a policy, a hint or its termination keeps new clients from.
+//! Finds the UDP conntrack entries to delete after a change: flows to a Service whose target is not a serving
+//! endpoint. As upstream, and as with TCP, a client keeps an endpoint that is closed to new clients only by a
+//! policy, a hint or its termination.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,19 +10,21 @@ use linux::conntrack::Flow;
 
 use super::services::{Policy, Protocol, ServicePort, key};
 
-/// By address and port; a node port has the unspecified address of its family.
+/// Service frontends by address and port. A node port has the unspecified address of its family.
 pub(super) struct Stale(BTreeMap<SocketAddr, Entrance>);
 
 #[derive(Default)]
 struct Entrance {
     has_changed: bool,
-    /// Of each Service that has it and has endpoints: several may name one external address.
+    /// The serving endpoints of each Service that has this frontend and any endpoints. Several Services may
+    /// share an external IP.
     serving: Vec<Arc<BTreeSet<SocketAddr>>>,
 }
 
 impl Stale {
-    /// After going from `old` to `new`; `None` if no flow can be. If the rules were `replaced`, anything may have been there before:
-    /// a flow that began without rules leads nowhere, and each of its packets keeps it alive.
+    /// The stale flows after a change from `old` to `new`; `None` if there can be none. If the rules were
+    /// `replaced`, the previous state is unknown: a flow that began without rules leads nowhere, and each of
+    /// its packets keeps it alive.
     pub(super) fn plan(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> Option<Stale> {
         let [old, new] = [old, new].map(|ports| {
             BTreeMap::from_iter(ports.iter().filter(|p| p.protocol == Protocol::Udp).map(|p| (key(p), p)))
@@ -44,7 +47,8 @@ impl Stale {
         Some(Stale(all))
     }
 
-    /// `machine`: its addresses. What goes untranslated to any other has nothing to do with our node port of that number.
+    /// `machine` has the machine's addresses. An untranslated flow to any other address is unrelated to our
+    /// node port of the same number.
     pub(super) fn contains(&self, Flow { destination, target }: Flow, machine: &[IpAddr]) -> bool {
         let address = destination.ip();
         let is_here = || target != destination || address.is_loopback() || machine.contains(&address);
@@ -53,14 +57,15 @@ impl Stale {
         let entrance =
             self.0.get(&destination).into_iter().chain(of_node).min_by_key(|it| it.serving.is_empty());
         entrance.filter(|it| it.has_changed).is_some_and(|it| match it.serving.as_slice() {
-            // What was never translated may be somebody else's, and has nowhere better to go.
+            // An untranslated flow may belong to another program, and has no better target.
             [] => target != destination,
             serving => !serving.iter().any(|endpoints| endpoints.contains(&target)),
         })
     }
 }
 
-/// As with another hint or one more endpoint. That spares a pass over all flows of the machine.
+/// Whether a change makes no flow stale, as with a new hint or an additional endpoint. That saves a scan of
+/// the machine's whole conntrack table.
 fn strands_none(old: &ServicePort, new: &ServicePort) -> bool {
     let shut =
         |p: &ServicePort| [Policy::Cluster, p.internal, p.external].map(|policy| p.usable(policy).is_empty());

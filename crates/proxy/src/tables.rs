@@ -1,4 +1,4 @@
-//! What the kernel holds of ours, as far as we know, and how it gets to hold something else.
+//! Tracks the ruleset that was applied to the kernel, and applies changes to it.
 
 use super::ruleset::{self, Ruleset, TableName};
 use linux::nftables;
@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Our side of the kernel's tables. One owner at a time per table.
+/// The proxy's record of its kernel tables. Each table must have only one owner at a time.
 #[derive(Debug, Default)]
 pub struct Tables {
     /// `None` when unknown: the next change replaces everything.
     applied: Option<Ruleset>,
-    /// Unused chains, and since when they are.
+    /// Unused chains, with the time at which they became unused.
     retired: BTreeMap<(TableName, String), Instant>,
     /// The kernel's generation when our tables were last known to be as applied.
     generation: Option<u32>,
@@ -22,11 +22,11 @@ pub struct Tables {
 /// What [`Tables::check`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// Nobody has changed any table on this machine.
+    /// No table on this machine has changed.
     Unchanged,
-    /// Somebody has, but not ours.
+    /// Other tables have changed, but not ours.
     Intact,
-    /// Ours are not as they were applied.
+    /// Our tables differ from what was applied.
     Damaged,
 }
 
@@ -47,10 +47,10 @@ impl Tables {
         Self::default()
     }
 
-    /// Makes the kernel hold `wanted`, with one transaction or, when nothing differs, with none. `true` when
-    /// there was one.
+    /// Applies `wanted` in one transaction, or none if nothing differs. Returns `true` if there was one.
     ///
-    /// When a small change is refused (somebody tampered with a table), everything is replaced instead.
+    /// If the kernel rejects an incremental change (another program has modified a table), everything is
+    /// replaced instead.
     pub async fn sync(&mut self, wanted: Ruleset) -> linux::Result<bool> {
         let change = match &self.applied {
             Some(applied) => ruleset::diff(applied, &wanted),
@@ -83,14 +83,14 @@ impl Tables {
         self.replaced |= self.applied.replace(wanted).is_none();
         self.generation = match (before, nftables::generation().ok()) {
             (Some(before), Some(after)) if undisturbed && after == before.wrapping_add(1) => Some(after),
-            // Somebody else's transaction came between: look again at the next check.
+            // Another program's transaction came in between, so the next check must read the tables.
             _ => None,
         };
         Ok(true)
     }
 
-    /// Whether the kernel still holds what was applied. Costs one small message as long as nobody changed any
-    /// table. After [`Check::Damaged`] the next [`Tables::sync`] replaces everything.
+    /// Checks whether the kernel still has the applied ruleset. It costs one small message as long as no
+    /// table has changed. After [`Check::Damaged`] the next [`Tables::sync`] replaces everything.
     pub async fn check(&mut self) -> linux::Result<Check> {
         let Some(applied) = &self.applied else { return Ok(Check::Damaged) };
         let generation = nftables::generation()?;
@@ -109,7 +109,8 @@ impl Tables {
         Ok(Check::Intact)
     }
 
-    /// Whether everything was replaced since this was last asked. What the kernel held before that is not known.
+    /// Whether everything was replaced since the last call. The kernel's state before a replacement is
+    /// unknown.
     pub fn take_replaced(&mut self) -> bool {
         std::mem::take(&mut self.replaced)
     }

@@ -1,5 +1,5 @@
-//! Headers of SPDY frames: a list of names and values, compressed with a dictionary that both sides know
-//! (SPDY/3, section 2.6.10). One compressed stream goes through all frames of a direction.
+//! SPDY header blocks: a list of names and values, compressed with a predefined dictionary (SPDY/3, section
+//! 2.6.10). One zlib stream spans all frames of a direction.
 
 use std::sync::LazyLock;
 
@@ -8,11 +8,11 @@ use miniz_oxide::inflate::core::{DecompressorOxide, decompress, inflate_flags};
 
 use super::spdy::{Error, Headers};
 
-/// A block may be this long, compressed or not. Upstream's streams have two short headers.
+/// The maximum size of a block, compressed or not. Upstream's streams have two short headers.
 pub const MAX_BLOCK: usize = 64 << 10;
 const MAX_HEADERS: u32 = 100;
 
-/// How far back a compressed stream may refer.
+/// The size of the deflate window.
 const WINDOW: usize = 32 << 10;
 /// The dictionary's Adler-32, which the stream names.
 const DICTIONARY_ID: u32 = 0xe3c6_a7c2;
@@ -41,10 +41,10 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     out
 });
 
-/// The decompressing end of one direction.
+/// The decompressor of one direction.
 pub struct Inflater {
     state: Box<DecompressorOxide>,
-    /// What has come out, round and round.
+    /// A ring buffer of the decompressed output.
     window: Box<[u8]>,
     at: usize,
     begun: bool,
@@ -57,10 +57,10 @@ impl Default for Inflater {
 }
 
 impl Inflater {
-    /// The headers of one frame.
+    /// Decodes the headers of one frame.
     ///
     /// # Errors
-    /// What is not a block, or too long. The stream cannot be read on after that.
+    /// The block is malformed or too long. The stream is unusable afterwards.
     pub fn read(&mut self, block: &[u8]) -> Result<Headers, Error> {
         let block = if self.begun { block } else { self.begin(block)? };
         parse(&self.inflate(block)?)
@@ -83,7 +83,7 @@ impl Inflater {
         if u32::from_be_bytes(*id) != DICTIONARY_ID {
             return Err(Error::Compression);
         }
-        // As if the dictionary had come out just before.
+        // Preload the window with the dictionary.
         self.at = DICTIONARY.len();
         if let Some(start) = self.window.get_mut(..self.at) {
             start.copy_from_slice(&DICTIONARY);
@@ -114,8 +114,7 @@ impl Inflater {
 }
 
 fn number(bytes: &mut &[u8]) -> Result<u32, Error> {
-    let (number, rest) =
-        bytes.split_first_chunk().ok_or(Error::Malformed("a block of headers ends early"))?;
+    let (number, rest) = bytes.split_first_chunk().ok_or(Error::Malformed("truncated header block"))?;
     *bytes = rest;
     Ok(u32::from_be_bytes(*number))
 }
@@ -123,9 +122,9 @@ fn number(bytes: &mut &[u8]) -> Result<u32, Error> {
 fn text(bytes: &mut &[u8]) -> Result<String, Error> {
     let length = number(bytes)? as usize;
     let text = bytes.split_at_checked(length);
-    let (text, rest) = text.ok_or(Error::Malformed("a block of headers ends early"))?;
+    let (text, rest) = text.ok_or(Error::Malformed("truncated header block"))?;
     *bytes = rest;
-    String::from_utf8(text.to_vec()).map_err(|_| Error::Malformed("a header that is not text"))
+    String::from_utf8(text.to_vec()).map_err(|_| Error::Malformed("a header is not valid UTF-8"))
 }
 
 fn parse(mut bytes: &[u8]) -> Result<Headers, Error> {
@@ -140,15 +139,15 @@ fn parse(mut bytes: &[u8]) -> Result<Headers, Error> {
             return Err(Error::Malformed("a header's name is not in lower case"));
         }
         if headers.iter().any(|(known, _)| *known == name) {
-            return Err(Error::Malformed("a header comes twice"));
+            return Err(Error::Malformed("duplicate header"));
         }
         headers.push((name, value));
     }
-    if bytes.is_empty() { Ok(headers) } else { Err(Error::Malformed("more than the headers in a block")) }
+    if bytes.is_empty() { Ok(headers) } else { Err(Error::Malformed("trailing data in a header block")) }
 }
 
-/// The compressing end of one direction. It stores instead of compressing, which every reader takes: our headers
-/// are a dozen bytes, and a compressor's tables are a quarter of a megabyte for each connection.
+/// The compressor of one direction. It writes stored (uncompressed) blocks, which every decompressor accepts:
+/// our headers are a dozen bytes, and a compressor's tables take a quarter of a megabyte per connection.
 #[derive(Default)]
 pub struct Deflater {
     begun: bool,
@@ -165,7 +164,7 @@ impl Deflater {
         if !std::mem::replace(&mut self.begun, true) {
             out.extend([0x78, 0x01]);
         }
-        // An empty block behind them makes a reader hand out what it has (what zlib calls a sync flush).
+        // A trailing empty block makes the decompressor emit its output (zlib's sync flush).
         for stored in plain.chunks(usize::from(u16::MAX)).chain([&[][..]]) {
             let length = stored.len() as u16;
             out.push(0);
@@ -245,8 +244,8 @@ mod tests {
             (vec![0x1f, 0x8b, 8, 0], Error::Compression),
             (vec![0x78, 0xbb, 1, 2, 3, 4], Error::Compression),
             (vec![0x78, 0x01, 7, 7, 7], Error::Compression),
-            (stored(&[]), Error::Malformed("a block of headers ends early")),
-            (stored(&[0, 0, 0, 1, 0, 0, 0, 9, b'x']), Error::Malformed("a block of headers ends early")),
+            (stored(&[]), Error::Malformed("truncated header block")),
+            (stored(&[0, 0, 0, 1, 0, 0, 0, 9, b'x']), Error::Malformed("truncated header block")),
             (stored(&[0xff; 4]), Error::TooLong),
             (
                 stored(&[&[0, 0, 0, 1][..], &header("Upper")].concat()),
@@ -254,12 +253,12 @@ mod tests {
             ),
             (
                 stored(&[&[0, 0, 0, 2][..], &header("a"), &header("a")].concat()),
-                Error::Malformed("a header comes twice"),
+                Error::Malformed("duplicate header"),
             ),
-            (stored(&[0, 0, 0, 0, 1]), Error::Malformed("more than the headers in a block")),
+            (stored(&[0, 0, 0, 0, 1]), Error::Malformed("trailing data in a header block")),
             (
                 stored(&[0, 0, 0, 1, 0, 0, 0, 1, 0xff, 0, 0, 0, 0]),
-                Error::Malformed("a header that is not text"),
+                Error::Malformed("a header is not valid UTF-8"),
             ),
         ] {
             assert_eq!(Inflater::default().read(&block), Err(expect), "{block:?}");

@@ -1,13 +1,14 @@
-//! Streams over upgraded connections: exec, attach, port-forward, and whatever a WebSocket is asked for.
+//! Server-side streaming over upgraded connections: exec, attach, port-forward, and other WebSocket requests.
 //!
-//! Container runtimes and kubelets speak SPDY/3.1, newer clients WebSocket. [`websocket`] is the server's side of
-//! one, [`spdy`] frames the other (pure: bytes in, frames out), and in between stand [`remote_command`], which
-//! translates `v5.channel.k8s.io` of exec and attach (KEP-4006), and [`tunnel`], which carries a whole SPDY
-//! connection of a port-forward inside a WebSocket. Older protocols need neither: an upgraded connection is passed
-//! on byte by byte ([`splice`]). The API server and the kubelet both use this, as upstream's do.
+//! Container runtimes and kubelets speak SPDY/3.1, newer clients WebSocket. [`websocket`] is the server side
+//! of WebSocket, and [`spdy`] is a pure frame codec. [`remote_command`] translates `v5.channel.k8s.io` for
+//! exec and attach (KEP-4006), and [`tunnel`] carries a port-forward's whole SPDY connection inside a
+//! WebSocket. Older protocols need neither: their upgraded connection is proxied byte for byte ([`splice`]).
+//! As upstream, the API server translates for nodes without `ExtendWebSocketsToKubelet`, and the kubelet
+//! otherwise.
 //!
-//! Everything here works on any pair of byte streams. Nothing grows without limit: every direction waits for its
-//! slowest part.
+//! Everything here works on any pair of byte streams. **Invariant:** neither direction holds more than its
+//! buffers; the slower side applies backpressure.
 
 mod header_block;
 pub mod remote_command;
@@ -17,23 +18,24 @@ mod tail;
 pub mod tunnel;
 pub mod websocket;
 
-/// The header in which SPDY clients and servers agree on what they speak inside.
+/// The header in which SPDY clients and servers negotiate the subprotocol.
 pub const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
-/// What `Upgrade` asks for.
+/// The value of the `Upgrade` header.
 pub const SPDY: &str = "SPDY/3.1";
-/// A node whose `status.declaredFeatures` has this speaks WebSocket as the API server does (KEP-4006), so that
-/// requests are passed on to it as they are.
+/// A node with this feature in `status.declaredFeatures` handles WebSockets itself (KEP-4006), so the API
+/// server proxies requests to it unchanged.
 pub const NODE_SPEAKS_WEBSOCKET: &str = "ExtendWebSocketsToKubelet";
 
-/// A connection upgraded to SPDY/3.1, and the protocol agreed on.
+/// A connection upgraded to SPDY/3.1, and the negotiated subprotocol.
 #[derive(Debug)]
 pub struct Upgraded<S> {
     pub io: S,
-    /// `x-stream-protocol-version` of the answer; `None`: the server knows only the oldest.
+    /// The response's `x-stream-protocol-version`. `None` means that the server supports only the oldest
+    /// protocol.
     pub protocol: Option<String>,
 }
 
-/// What a failed upgrade's body says: the message of a Status or the like, else the text.
+/// The error in the body of a failed upgrade: the message of a Status or similar object, or else the text.
 /// Upstream's `upgradeErrorMessage`.
 pub fn upgrade_error(body: &[u8]) -> String {
     let parsed: tree::Value = serde_json::from_slice(body).unwrap_or_default();

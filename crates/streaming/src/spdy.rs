@@ -1,11 +1,12 @@
-//! SPDY/3.1 frames, as far as exec, attach and port-forward use them.
+//! A SPDY/3.1 frame codec, for the subset that exec, attach and port-forward use.
 //!
-//! Pure: [`Decoder`] turns bytes into [`Frame`]s, [`Encoder`] frames into bytes. Bytes come from outside, so
-//! everything has a limit: a control frame and its headers 64 KiB ([`Error::TooLong`]); data is handed out as it
-//! comes and never gathered. [`decode`] reads a whole conversation at once: the one function that a fuzzer needs.
+//! It does no I/O: [`Decoder`] turns bytes into [`Frame`]s, and [`Encoder`] frames into bytes. The input is
+//! untrusted, so everything is bounded: a control frame and its headers are limited to 64 KiB
+//! ([`Error::TooLong`]), and data is returned as it arrives, never accumulated. [`decode`] decodes a whole
+//! conversation at once, and is the entry point for fuzzing.
 //!
-//! SETTINGS and WINDOW_UPDATE are read and dropped: the peers that there are (Go's spdystream on both sides)
-//! neither send nor heed them.
+//! SETTINGS and WINDOW_UPDATE are parsed and dropped: the only peer (Go's spdystream, on both sides) neither
+//! sends nor honours them.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -49,7 +50,7 @@ pub enum Frame {
         stream: u32,
         status: u32,
     },
-    /// To be sent back, if the other side began it (a server's ids are even).
+    /// Must be echoed if the peer initiated it (a server's IDs are even).
     Ping {
         id: u32,
     },
@@ -63,7 +64,7 @@ pub enum Frame {
         fin: bool,
         headers: Headers,
     },
-    /// Bytes of a stream: what has come of a data frame so far. `fin` is with its last part, and ends this
+    /// Stream data: the part of a data frame received so far. `fin` is set on the last part, and closes this
     /// direction.
     Data {
         stream: u32,
@@ -80,34 +81,34 @@ pub enum Error {
     Compression,
     #[error("SPDY version {0}")]
     Version(u16),
-    #[error("control frame of the unknown type {0}")]
+    #[error("control frame of unknown type {0}")]
     UnknownType(u16),
     #[error("malformed frame: {0}")]
     Malformed(&'static str),
 }
 
-/// Bytes in, frames out, one direction of one connection.
+/// Decodes the frames of one direction of a connection.
 #[derive(Default)]
 pub struct Decoder {
-    /// Come, and not decoded yet.
+    /// Bytes received but not yet decoded.
     buffer: BytesMut,
     inflater: Inflater,
-    /// A data frame of which more is to come: stream, fin, bytes left.
+    /// A partly received data frame: stream, fin, bytes left.
     data: Option<(u32, bool, usize)>,
     failed: Option<Error>,
 }
 
 impl Decoder {
-    /// Takes what was received. Call [`Decoder::next_frame`] until there is nothing more before the next, so that
-    /// no more than one frame waits here.
+    /// Adds received bytes. Drain [`Decoder::next_frame`] before the next call, so that at most one frame is
+    /// buffered.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next frame; `None` until more bytes have come.
+    /// The next frame; `None` until more bytes arrive.
     ///
     /// # Errors
-    /// What is not SPDY/3.1 or beyond the limits. The connection cannot be read on: the error stays.
+    /// The input is not SPDY/3.1, or exceeds the limits. The error is permanent for this connection.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Error> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -134,7 +135,7 @@ impl Decoder {
             let (flags, length) = ((second >> 24) as u8, (second & 0xff_ffff) as usize);
             if first >> 31 == 0 {
                 if first == 0 {
-                    return Err(Error::Malformed("data of stream zero"));
+                    return Err(Error::Malformed("data frame with stream ID zero"));
                 }
                 self.buffer.advance(8);
                 self.data = Some((first, flags & FIN != 0, length));
@@ -158,7 +159,7 @@ impl Decoder {
         }
     }
 
-    /// `None` for frames that say nothing to us.
+    /// Returns `None` for frames that are ignored.
     fn control(&mut self, kind: u16, flags: u8, mut payload: &[u8]) -> Result<Option<Frame>, Error> {
         let fin = flags & FIN != 0;
         let stream = |payload: &mut &[u8]| match number(payload)? & 0x7fff_ffff {
@@ -168,7 +169,7 @@ impl Decoder {
         let frame = match kind {
             SYN_STREAM => {
                 let stream = stream(&mut payload)?;
-                // The stream it belongs to, its priority, the slot of a certificate.
+                // The associated stream, the priority and the credential slot.
                 let _ = (number(&mut payload)?, short(&mut payload)?);
                 Frame::SynStream { stream, fin, headers: self.inflater.read(payload)? }
             }
@@ -185,7 +186,7 @@ impl Decoder {
                 Frame::RstStream { stream, status: last(payload)? }
             }
             PING => match last(payload)? {
-                0 => return Err(Error::Malformed("a ping without a number")),
+                0 => return Err(Error::Malformed("ping with ID zero")),
                 id => Frame::Ping { id },
             },
             GO_AWAY => {
@@ -199,7 +200,7 @@ impl Decoder {
     }
 }
 
-const SHORT: Error = Error::Malformed("a control frame ends early");
+const SHORT: Error = Error::Malformed("truncated control frame");
 
 fn number(payload: &mut &[u8]) -> Result<u32, Error> {
     payload.try_get_u32().map_err(|_| SHORT)
@@ -209,15 +210,14 @@ fn short(payload: &mut &[u8]) -> Result<u16, Error> {
     payload.try_get_u16().map_err(|_| SHORT)
 }
 
-/// The number that ends a frame.
+/// Reads the final 32-bit field of a frame.
 fn last(mut payload: &[u8]) -> Result<u32, Error> {
     let out = number(&mut payload)?;
     if payload.is_empty() { Ok(out) } else { Err(Error::Malformed("a control frame is too long")) }
 }
 
-/// Every frame of what one side of a connection has sent, and what was wrong with it, if anything was. Never
-/// panics, and takes no more memory than a few times the bytes and [`Error::TooLong`]'s limit for each control
-/// frame.
+/// Decodes all frames that one side of a connection has sent, and returns the error, if any. Never panics.
+/// Memory use is at most a few times the input, plus [`Error::TooLong`]'s limit for each control frame.
 pub fn decode(bytes: &[u8]) -> (Vec<Frame>, Option<Error>) {
     let mut decoder = Decoder::default();
     decoder.push(bytes);
@@ -231,14 +231,14 @@ pub fn decode(bytes: &[u8]) -> (Vec<Frame>, Option<Error>) {
     }
 }
 
-/// Frames in, bytes out, one direction of one connection.
+/// Encodes the frames of one direction of a connection.
 #[derive(Default)]
 pub struct Encoder {
     deflater: Deflater,
 }
 
 impl Encoder {
-    /// Appends a frame to `out`. Data longer than a frame can be becomes several.
+    /// Appends a frame to `out`. Data that exceeds the maximum frame size is split.
     pub fn encode(&mut self, frame: &Frame, out: &mut Vec<u8>) {
         match frame {
             Frame::SynStream { stream, fin, headers } => {
@@ -320,7 +320,7 @@ mod tests {
         out
     }
 
-    /// Parts of one data frame put together again.
+    /// Reassembles the parts of each data frame.
     fn joined(frames: Vec<Frame>) -> Vec<Frame> {
         let mut out: Vec<Frame> = Vec::new();
         for frame in frames {
@@ -401,25 +401,25 @@ mod tests {
             (head(SETTINGS, 64 << 10 | 1), Some(Error::TooLong)),
             (with(SETTINGS, &[0; 12]), None),
             (with(WINDOW_UPDATE, &[0; 8]), None),
-            (with(PING, &[0; 4]), Some(Error::Malformed("a ping without a number"))),
+            (with(PING, &[0; 4]), Some(Error::Malformed("ping with ID zero"))),
             (with(PING, &[1; 3]), Some(SHORT)),
             (with(PING, &[1; 5]), Some(Error::Malformed("a control frame is too long"))),
             (with(RST_STREAM, &[0; 8]), Some(Error::Malformed("stream zero"))),
             (with(RST_STREAM, &[0, 0, 0, 1, 0, 0]), Some(SHORT)),
             (with(SYN_STREAM, &[0, 0, 0, 1, 0]), Some(SHORT)),
             (with(SYN_REPLY, &[0, 0, 0, 1, 9, 9]), Some(Error::Compression)),
-            (vec![0; 8], Some(Error::Malformed("data of stream zero"))),
+            (vec![0; 8], Some(Error::Malformed("data frame with stream ID zero"))),
         ];
         for (bytes, expect) in table {
             let (frames, error) = decode(&bytes);
             if expect == Some(Error::Malformed("data")) {
-                // Text looks like data of a high stream, much of it missing.
+                // Text parses as an incomplete data frame with a high stream ID.
                 assert!(matches!(frames.as_slice(), [Frame::Data { fin: false, .. }]) && error.is_none());
                 continue;
             }
             assert_eq!((frames, error), (vec![], expect), "{bytes:?}");
         }
-        // An error stays.
+        // An error is permanent.
         let mut decoder = Decoder::default();
         decoder.push(&[0; 8]);
         for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! An upgraded connection that is passed on byte by byte, whatever is spoken inside.
+//! Proxies an upgraded connection byte for byte, whatever its protocol.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use tokio::time::timeout;
 use super::spdy;
 use super::tail::{DRAIN, Lull};
 
-/// Read at once: a record of TLS.
+/// The read size: one TLS record.
 const BLOCK: usize = 16 << 10;
-/// When the client has ended, the backend has this long to end, too. Closed at once, what is on its way could be lost.
+/// After the client closes, the backend has this long to close too. Closing at once could lose data in
+/// flight.
 const LINGER: Duration = Duration::from_secs(30);
 
-/// Carries bytes both ways until one side has ended and the other has what it said. An end without a word is how these
-/// protocols usually stop, so it is an end like any other.
+/// Copies bytes in both directions until one side has closed and the other has received its data. These
+/// protocols usually end with an abrupt close, so that is not an error.
 pub async fn serve<C, B>(client: C, backend: B)
 where
     C: AsyncRead + AsyncWrite + Unpin,
@@ -26,7 +27,7 @@ where
     let lull = &Lull::default();
     let mut up = pin!(async move {
         if carry_up(&mut from_client, &mut to_backend, lull).await.is_err() {
-            // The backend takes nothing more, but a slow client has not got all that it said.
+            // The backend has stopped reading, but a slow client has not yet received all its output.
             let _ = copy(&mut from_client, &mut sink()).await;
         }
         to_backend
@@ -42,7 +43,7 @@ where
     }
 }
 
-/// Until `from` has ended, in whatever way; fails if `to` takes no more.
+/// Copies until `from` ends, cleanly or not. Fails if a write to `to` fails.
 async fn carry_down<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
@@ -56,8 +57,8 @@ where
     Ok(())
 }
 
-/// The same, but a ping of SPDY waits for a lull, or for whatever follows it. Bytes that only look like one come late,
-/// and unchanged.
+/// As [`carry_down`], but holds back a SPDY ping until the backend is idle or more data follows. Bytes that
+/// only look like a ping are delayed, but unchanged.
 async fn carry_up<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
@@ -78,7 +79,7 @@ where
     Ok(())
 }
 
-/// Tells a side of the end, and waits for its own.
+/// Shuts down writing to one side, and waits for that side to close.
 async fn linger<W: AsyncWrite + Unpin>(mut to: W, rest: impl Future, time: Duration) {
     let both = async {
         let _ = tokio::join!(to.shutdown(), rest);

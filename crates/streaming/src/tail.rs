@@ -1,8 +1,9 @@
-//! The last bytes of a stream, on their way to a slow reader.
+//! Makes sure that a slow reader receives the last bytes of a stream.
 //!
-//! What is written has not arrived: megabytes may lie in the sender's kernel. If anything comes in after the socket was
-//! closed, a ping say, the kernel resets the connection and drops them (RFC 1122, section 4.2.2.13). So we close after
-//! our client ([`DRAIN`]), and do not ping a server that may have closed before us ([`Lull`]), as runtimes do.
+//! Written data may not have arrived: megabytes can sit in the sender's socket buffer. If anything, such as a
+//! ping, arrives after the socket was closed, the kernel resets the connection and drops that data (RFC 1122,
+//! section 4.2.2.13). So we close only after our client does ([`DRAIN`]), and do not ping a server that may
+//! already have closed ([`Lull`]), as container runtimes do.
 
 use std::time::Duration;
 
@@ -10,17 +11,17 @@ use futures::TryFutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// After our last word a client has this long to read up to it, and to close.
+/// After our last write, a client has this long to read everything and close.
 pub(super) const DRAIN: Duration = Duration::from_secs(15 * 60);
-/// A read that has waited for so long finds nothing on its way.
+/// If a read has waited this long, no data is in flight.
 const LULL: Duration = Duration::from_millis(500);
 
-/// Whether we have all that a server has said: since when a read has been waiting for more.
+/// Detects that all of a server's output has been read. Holds the time since which a read has been waiting.
 #[derive(Default)]
 pub(super) struct Lull(watch::Sender<Option<Instant>>);
 
 impl Lull {
-    /// Around each read from the server.
+    /// Must wrap each read from the server.
     pub(super) async fn during<T>(&self, read: impl Future<Output = T>) -> T {
         self.0.send_replace(Some(Instant::now()));
         let read = read.await;

@@ -1,5 +1,5 @@
-//! A whole SPDY connection inside a WebSocket: port-forward with `SPDY/3.1+portforward.k8s.io` (KEP-4006). What is
-//! inside the messages is passed on and not looked at.
+//! Tunnels a whole SPDY connection through a WebSocket, for port-forward with `SPDY/3.1+portforward.k8s.io`
+//! (KEP-4006). Message payloads are forwarded without being parsed.
 
 use std::pin::pin;
 
@@ -11,20 +11,20 @@ use super::websocket::{self, Message};
 
 const PREFIX: &str = "SPDY/3.1+";
 const SUFFIX: &str = ".k8s.io";
-/// Read at once, and the longest message that a client is sent.
+/// The read size, and the longest message sent to a client.
 const BLOCK: usize = 32 << 10;
 
-/// What is spoken inside, if `protocol` is a tunnel.
+/// The tunnelled protocol, if `protocol` is a tunnel.
 pub fn inner(protocol: &str) -> Option<&str> {
     protocol.strip_prefix(PREFIX).filter(|_| protocol.ends_with(SUFFIX))
 }
 
-/// The WebSocket protocol in which `inner` is spoken.
+/// The WebSocket subprotocol that tunnels `inner`.
 pub fn outer(inner: &str) -> String {
     format!("{PREFIX}{inner}")
 }
 
-/// Carries bytes between a client's WebSocket and a SPDY connection until either ends; then both have.
+/// Copies bytes between a client's WebSocket and a SPDY connection until either closes, then closes both.
 pub async fn serve<C, B>(client: C, backend: B)
 where
     C: AsyncRead + AsyncWrite + Unpin,
@@ -40,12 +40,12 @@ where
                         let written = async { to.write_all(&bytes).await.and(to.flush().await) };
                         let Ok(()) = written.await else { break };
                     }
-                    // SPDY is no text.
+                    // SPDY is binary.
                     Message::Text(_) => return,
                     _ => {}
                 }
             }
-            // If the backend takes nothing more, a slow client is still to get all that it has said.
+            // If the backend stops reading, a slow client must still get all its output.
             while let Some(Ok(_)) = source.next().await {}
         });
         let mut down = pin!(async {
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(got, 3 * BLOCK);
     }
 
-    /// Who ends the tunnel, and what the other side gets of it.
+    /// Either side closes the tunnel, and the other side sees that.
     #[tokio::test(start_paused = true)]
     async fn both_ways_and_the_end() {
         for ended_by in ["client", "backend", "client's text", "client vanishes"] {

@@ -1,4 +1,4 @@
-//! The server's side of WebSocket (RFC 6455): the handshake over HTTP/1.1, and streams that only send.
+//! The server side of WebSocket (RFC 6455): the HTTP/1.1 handshake, and send-only streams.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -20,22 +20,22 @@ use super::tail::DRAIN;
 
 pub use tokio_tungstenite::tungstenite::{Error, Message};
 
-/// How a browser, which cannot set headers, hands over its bearer token: among the protocols. Never for anybody
-/// but the authenticator.
+/// The subprotocol prefix with which a browser, which cannot set headers, passes its bearer token. Only the
+/// authenticator may see it.
 pub const BEARER_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// How long a message may be, as in Go's server. A client that streams a file sends far less at a time.
+/// The maximum message size, as in Go's server. A client that streams a file sends far less at a time.
 pub(super) const LONGEST_MESSAGE: usize = 32 << 20;
-/// The same from clients that have nothing to say.
+/// The maximum message size on send-only streams, where input is ignored.
 const LONGEST_IGNORED: usize = 64 << 10;
-/// So many pings are answered before the client has to take the answers.
+/// After this many pings, the client must read the pongs before more input is read.
 const PINGS: usize = 1024;
-/// A client's pings wait behind what it uploads, and client-go gives up after a minute without a pong. So while long
-/// messages are taken it gets one this often, unasked (RFC 6455, section 5.5.3).
+/// A client's pings queue behind its upload, and client-go gives up after a minute without a pong. So while
+/// long messages arrive, the server sends an unsolicited pong at this interval (RFC 6455, section 5.5.3).
 const REASSURE: Duration = Duration::from_secs(10);
 const LONG: usize = 1 << 10;
 
-/// Whether a request asks for WebSocket.
+/// Whether a request is a WebSocket upgrade.
 pub fn is_request(headers: &HeaderMap) -> bool {
     let upgrade =
         headers.get(header::UPGRADE).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -43,7 +43,7 @@ pub fn is_request(headers: &HeaderMap) -> bool {
     upgrade && connection.any(|v| v.to_ascii_lowercase().contains("upgrade"))
 }
 
-/// The protocols that a client offers, best first, without its token.
+/// The subprotocols that a client offers, in order of preference, without its bearer token.
 pub fn protocols(headers: &HeaderMap) -> Vec<&str> {
     headers
         .get_all(header::SEC_WEBSOCKET_PROTOCOL)
@@ -55,15 +55,15 @@ pub fn protocols(headers: &HeaderMap) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a request asks for WebSocket with this protocol inside, maybe among others.
+/// Whether a request is a WebSocket upgrade that offers a matching subprotocol.
 pub fn offers(headers: &HeaderMap, wanted: impl Fn(&str) -> bool) -> bool {
     is_request(headers) && protocols(headers).into_iter().any(wanted)
 }
 
-/// Which protocol is spoken: `None` for none at all, or the status of the refusal.
+/// The chosen subprotocol (`None` for none), or the status code that rejects the request.
 pub type Choice = Result<Option<String>, StatusCode>;
 
-/// The first one that the client offers of those `served`. A client that offers none gets the protocol `""`, if
+/// The first offered subprotocol that is in `served`. A client that offers none gets the protocol `""`, if
 /// that is served.
 pub fn choose(offered: &[&str], served: &[&str]) -> Choice {
     if offered.is_empty() && served.contains(&"") {
@@ -73,11 +73,11 @@ pub fn choose(offered: &[&str], served: &[&str]) -> Choice {
     found.map(|protocol| Some((*protocol).to_owned())).ok_or(StatusCode::FORBIDDEN)
 }
 
-/// Answers a request for WebSocket: with 101, after which the connection is for [`accept`], or with a refusal, whose
-/// body is its reason. Codes and texts are those of Go's `x/net/websocket`.
+/// Responds to a WebSocket upgrade with 101, after which the connection goes to [`accept`]. Status codes and
+/// error texts are those of Go's `x/net/websocket`.
 ///
 /// # Errors
-/// The refusal.
+/// The error response, with the reason as its body.
 pub fn handshake(
     method: &Method,
     headers: &HeaderMap,
@@ -119,7 +119,8 @@ pub fn handshake(
     Ok(response)
 }
 
-/// RFC 6455, section 4.2.2. SHA-1 is no secret here, it shows that the server has understood.
+/// Computes `Sec-WebSocket-Accept` (RFC 6455, section 4.2.2). SHA-1 has no security role here; it only shows
+/// that the server understood the handshake.
 fn answer_to(key: &[u8]) -> String {
     let mut hash = ring::digest::Context::new(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY);
     hash.update(key);
@@ -127,8 +128,8 @@ fn answer_to(key: &[u8]) -> String {
     STANDARD.encode(hash.finish())
 }
 
-/// The server's side of a connection that was answered with 101. Takes messages up to `longest` bytes; answers pings
-/// and closes while it is read.
+/// Wraps a connection after the 101 response. Accepts messages of up to `longest` bytes, and replies to pings
+/// and close frames while it is being read.
 pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, longest: usize) -> Socket<C> {
     let config = WebSocketConfig::default()
         .read_buffer_size(16 << 10)
@@ -139,8 +140,8 @@ pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, lon
     Socket { inner, pings: 0, ponged: Instant::now() }
 }
 
-/// A WebSocket that is not read on while the answers to many pings wait: tungstenite would keep any number of them.
-/// One task must read and write it, for both may wait to write.
+/// A WebSocket that stops reading while many pongs are unsent, because tungstenite would buffer any number of
+/// them. The same task must read and write it, because both operations may wait for writability.
 pub(super) struct Socket<C> {
     inner: WebSocketStream<C>,
     pings: usize,
@@ -165,7 +166,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
             }
             Some(Ok(Message::Binary(bytes))) if bytes.len() >= LONG && self.ponged.elapsed() >= REASSURE => {
                 self.ponged = Instant::now();
-                // Not waited for; who writes next meets the same fault, if there is one.
+                // Best effort: the next write reports the error, if there is one.
                 if self.inner.start_send_unpin(Message::Pong(Bytes::new())).is_ok() {
                     let _ = self.inner.poll_flush_unpin(context);
                 }
@@ -191,36 +192,36 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Sink<Message> for Socket<C> {
         self.inner.poll_flush_unpin(context)
     }
 
-    /// Ends the sending side of the connection. The last message is [`finish`]'s to send.
+    /// Shuts down the write side of the connection. [`finish`] sends the close frame.
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         ready!(self.inner.poll_flush_unpin(context))?;
         Pin::new(self.inner.get_mut()).poll_shutdown(context).map_err(Error::Io)
     }
 }
 
-/// A message of text; `None` for what is none.
+/// A text message; `None` if the bytes are not UTF-8.
 pub fn text(bytes: Bytes) -> Option<Message> {
     Utf8Bytes::try_from(bytes).ok().map(Message::Text)
 }
 
-/// The last message.
+/// The close frame.
 pub(super) fn close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
 }
 
-/// Sends [`close`], and the end of the connection behind it: Python's client may wait for that and not answer.
+/// Sends [`close`], then shuts down the connection: Python's client may wait for that instead of replying.
 pub(super) async fn finish(sink: &mut (impl Sink<Message, Error = Error> + Unpin)) -> Result<(), Error> {
     sink.send(close()).await?;
     sink.close().await
 }
 
-/// Lets the client, who was sent [`close`], close. `rest` reads and drops what it still says.
+/// Waits for the client to close after it was sent [`close`]. `rest` reads and discards its remaining input.
 pub(super) async fn wait_for_close(rest: Pin<&mut impl Future<Output = ()>>) {
     let _ = timeout(DRAIN, rest).await;
 }
 
-/// Sends messages to a client until there are no more or it goes. What it says is dropped. A slow client is waited
-/// for: nothing is taken of `messages` meanwhile.
+/// Sends messages to a client until they end or the client disconnects. The client's input is discarded. A
+/// slow client applies backpressure to `messages`.
 pub async fn send<C, S>(connection: C, messages: S)
 where
     C: AsyncRead + AsyncWrite + Unpin,
@@ -230,7 +231,7 @@ where
     let mut reading = pin!(async { while let Some(Ok(_)) = source.next().await {} });
     let sending = async {
         let mut messages = pin!(messages);
-        // Each by itself: who waits with `select` sees only the first of those in one record of TLS.
+        // Flush each message: a client that waits with `select` sees only the first message in a TLS record.
         while let Some(message) = messages.next().await {
             sink.send(message).await?;
         }
@@ -349,7 +350,7 @@ mod tests {
         let mut all = Vec::new();
         timeout(DRAIN / 2, far.read_to_end(&mut all)).await.unwrap().unwrap();
         assert_eq!(all, b"\x81\x01a\x88\x02\x03\xe8");
-        // Pings are still read: a reset would take from a slow client what it has not got yet.
+        // Pings are still read, because a reset would discard data that a slow client has not received yet.
         for _ in 0..3 {
             far.write_all(b"\x89\x80mask").await.unwrap();
             tokio::time::sleep(DRAIN / 10).await;

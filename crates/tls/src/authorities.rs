@@ -1,5 +1,8 @@
-//! What a file of authorities vouches for. To webpki a root is a name and a key: whoever has the key of any certificate in
-//! the file could sign for anybody, for ever. Go asks of it what it asks of any issuer, and takes the very certificate too.
+//! A CA bundle, verified by Go's rules.
+//!
+//! To webpki a root is only a name and a key, so the key of any certificate in the bundle could sign any
+//! certificate, with no expiry. Go applies the same checks to a root as to any issuer, and also accepts a
+//! peer certificate that is itself in the bundle.
 
 use std::iter::once;
 use std::ops::RangeInclusive;
@@ -10,17 +13,18 @@ use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::direct::{Certificate, Side};
 
-/// Of the certificates that a client sends after its own, so many are looked at. webpki tries them in every order before it
-/// checks a signature, which takes seconds if a stranger sends many with one name.
+/// The maximum number of a client's intermediates that are considered. webpki tries them in every order
+/// before it checks a signature, which takes seconds if an unauthenticated client sends many with the same
+/// name.
 pub const MOST_INTERMEDIATES: usize = 5;
 
 #[derive(Debug)]
 pub struct Authorities {
     side: Side,
     all: Vec<CertificateDer<'static>>,
-    /// Those that may sign for this side, and when.
+    /// The CAs that may sign for this side, with their validity periods.
     signers: Vec<(CertificateDer<'static>, RangeInclusive<i64>)>,
-    /// The names of those that have a `pathlen`, and that.
+    /// The subjects of the CAs that have a `pathlen`, with that limit.
     limits: Vec<(Vec<u8>, usize)>,
 }
 
@@ -39,25 +43,25 @@ impl Authorities {
         Self { side, all, signers, limits }
     }
 
-    /// Those that sign at that time.
+    /// The CAs that are valid at `now`.
     fn signing(&self, now: UnixTime) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.signers.iter().filter(move |(_, seconds)| seconds.contains(&second(now))).map(|(der, _)| der)
     }
 
-    /// For each signer, whether it is within its time.
+    /// For each signer, whether it is valid at `now`.
     pub fn holding(&self, now: UnixTime) -> Vec<bool> {
         self.signers.iter().map(|(_, seconds)| seconds.contains(&second(now))).collect()
     }
 
-    /// For webpki: those that sign at that time.
+    /// The CAs that are valid at `now`, as roots for webpki.
     pub fn roots(&self, now: UnixTime) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.signing(now).map(|der| CertificateDer::from(der.as_ref())));
         roots
     }
 
-    /// Holds a chain that webpki has taken to the `pathlen` of its root. webpki does not say which way it has gone, so the
-    /// shortest is looked for, if a limit could matter.
+    /// Enforces the root's `pathlen` on a chain that webpki has accepted. webpki does not report which path
+    /// it used, so this searches for the shortest one, if a limit could apply.
     pub fn check_length(
         &self,
         own: &CertificateDer<'_>,
@@ -76,7 +80,7 @@ impl Authorities {
             self.signing(now).filter_map(|der| Certificate::read(der)).collect();
         let first = intermediates.iter().take(MOST_INTERMEDIATES).filter_map(|der| Certificate::read(der));
         let mut left: Vec<Certificate<'_>> = first.filter(|it| it.seconds().contains(&second(now))).collect();
-        // Those that are reached over so many intermediates.
+        // The certificates that are reached through `below` intermediates.
         let mut reached: Vec<Certificate<'_>> = Certificate::read(own).into_iter().collect();
         for below in 0..=MOST_INTERMEDIATES {
             let has_signed =
@@ -90,7 +94,7 @@ impl Authorities {
         Err(CertificateError::UnknownIssuer.into())
     }
 
-    /// A second look at a certificate in which webpki has found this `fault`.
+    /// Checks by Go's rules a certificate that webpki has rejected with `fault`.
     pub fn reconsider(
         &self,
         der: &CertificateDer<'_>,
@@ -117,7 +121,7 @@ impl Authorities {
     }
 }
 
-/// Those of a chain that may sign. webpki does not look at the usages of their keys.
+/// The certificates of a chain that may sign. webpki does not check their key usage.
 pub fn issuers<'a>(sent: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
     sent.iter().filter(|der| Certificate::read(der).is_some_and(|it| it.may_sign())).cloned().collect()
 }

@@ -1,4 +1,4 @@
-//! Which servers are believed, and which clients get in.
+//! Verifiers for server and client certificates.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::curves::{algorithms, provider};
 use crate::direct::{Certificate, Side};
 use crate::proof;
 
-/// Believes the servers that these vouch for. What cannot be read vouches for nobody.
+/// A verifier for server certificates issued by these CAs. CA certificates that do not parse are ignored.
 pub fn believing(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
     let algorithms = algorithms();
     Arc::new(Believing { authorities: Authorities::new(authorities, Side::Server), algorithms })
@@ -72,10 +72,10 @@ impl ServerCertVerifier for Believing {
     }
 }
 
-/// Lets in the clients that these vouch for, but for the `revoked`.
+/// A verifier for client certificates issued by these CAs, except those that the CRLs in `revoked` list.
 ///
 /// # Errors
-/// There is no authority, or one of them or a list cannot be read.
+/// There is no CA, or a CA certificate or CRL does not parse.
 pub fn admitting(
     authorities: Vec<CertificateDer<'static>>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
@@ -88,7 +88,7 @@ pub fn admitting(
         return Err("no certificate in it".to_owned());
     }
     let authorities = Authorities::new(authorities, Side::Client);
-    // Only to say what cannot be read.
+    // Only to report a CRL that does not parse.
     webpki(all.clone(), &revoked).map_err(|e| e.to_string())?;
     let algorithms = algorithms();
     let serials = serials(&revoked);
@@ -102,7 +102,7 @@ pub fn admitting(
     }))
 }
 
-/// The serial numbers in these lists, if all can be read.
+/// The serial numbers in these CRLs, if all of them parse.
 fn serials(revoked: &[CertificateRevocationListDer<'static>]) -> Option<BTreeSet<Vec<u8>>> {
     let mut all = BTreeSet::new();
     for der in revoked {
@@ -132,16 +132,17 @@ struct Admitting {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Building reads all lists, so it is done only when a signer's time begins or ends, not for every stranger.
+/// Building a verifier parses all CRLs, so it is done only when a CA becomes valid or expires, not for every
+/// unauthenticated client.
 #[derive(Debug, Default)]
 struct Built {
     holding: Vec<bool>,
-    /// None without a signer.
+    /// `None` if no CA is valid.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl Admitting {
-    /// By the serial number alone, as etcd has it: for what webpki does not judge.
+    /// Checks by serial number alone, as etcd does. Used for certificates that webpki cannot verify.
     fn is_unrevoked(&self, der: &CertificateDer<'_>) -> bool {
         self.serials.as_ref().is_some_and(|all| {
             all.is_empty() || Certificate::read(der).is_some_and(|it| !all.contains(&it.serial()))

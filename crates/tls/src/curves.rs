@@ -1,4 +1,5 @@
-//! The ECDSA that Go has and `ring` lacks: keys on P-521, and signatures over SHA-512 on the smaller curves.
+//! The ECDSA variants that Go supports and `ring` lacks: P-521 keys, and SHA-512 signatures on the smaller
+//! curves.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +17,7 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// The cryptography of every handshake: `ring`'s, and what is here.
+/// The crypto provider for every handshake: `ring`, plus this module's algorithms.
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: crate::suites::preferred(),
@@ -25,10 +26,10 @@ pub fn provider() -> CryptoProvider {
     }
 }
 
-/// The signatures that [`provider`] checks.
+/// The signature algorithms that [`provider`] verifies.
 pub fn algorithms() -> WebPkiSupportedAlgorithms {
     type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
-    // The first is the only one in TLS 1.3; in 1.2 a scheme names only the hash.
+    // TLS 1.3 uses only the first. In TLS 1.2 a scheme specifies only the hash.
     static OF_SHA512: Algorithms = &[
         &Ecdsa(Curve::P521, Hash::Sha512),
         &Ecdsa(Curve::P384, Hash::Sha512),
@@ -107,7 +108,7 @@ impl SignatureVerificationAlgorithm for Ecdsa {
     }
 }
 
-/// A key of any sort that signs in handshakes.
+/// Loads a private key of any supported type, for signing in handshakes.
 pub fn signing_key(der: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, Error> {
     rustls::crypto::ring::sign::any_supported_type(der).or_else(|fault| {
         let secret = p521::SecretKey::from_der(der.secret_der()).map_err(|_| fault)?;

@@ -1,6 +1,8 @@
-//! Certificates that Go takes and webpki does not. `openssl x509 -req` made those of version 1 until 3.2, and
-//! `openssl req -x509` marks what it makes as an authority, so many users have one or the other. Here they count if a trusted
-//! authority has signed them itself, with the algorithms that count for all others.
+//! Verification of certificates that Go accepts and webpki rejects.
+//!
+//! `openssl x509 -req` created version 1 certificates until OpenSSL 3.2, and `openssl req -x509` marks its
+//! certificates as CAs, so many users have one or the other. They are accepted if a trusted CA has signed
+//! them directly, with the same algorithms as for all other certificates.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +13,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_parser::der_parser::asn1_rs::Any;
 use x509_parser::prelude::{FromDer, ParsedExtension, SubjectPublicKeyInfo, X509Certificate, X509Version};
 
-/// What a certificate is shown as.
+/// Whether a certificate is presented by a client or a server.
 #[derive(Clone, Copy, Debug)]
 pub enum Side {
     Client,
@@ -20,7 +22,7 @@ pub enum Side {
 
 pub struct Certificate<'a> {
     parsed: X509Certificate<'a>,
-    /// How it was signed, in DER.
+    /// The signature algorithm, in DER.
     algorithm: &'a [u8],
 }
 
@@ -30,19 +32,19 @@ impl<'a> Certificate<'a> {
         rest.is_empty().then_some(Self { parsed, algorithm: element(der, 1)? })
     }
 
-    /// These have no extensions, and webpki does not even read them.
+    /// Version 1 certificates have no extensions, and webpki does not even parse them.
     pub fn is_of_version_1(&self) -> bool {
         self.parsed.version() == X509Version::V1 && self.parsed.extensions().is_empty()
     }
 
-    /// Whether it is of a sort that only Go takes for somebody's own.
+    /// Whether only Go, and not webpki, accepts it as a leaf certificate.
     pub fn is_unusual(&self) -> bool {
         self.is_of_version_1()
             || self.parsed.is_ca()
             || matches!(self.parsed.extended_key_usage(), Ok(Some(usage)) if usage.value.any)
     }
 
-    /// Whether this side may show it, or one that it has signed.
+    /// Whether its extended key usage allows this side to use it, or certificates that it has signed.
     pub fn is_for(&self, side: Side) -> bool {
         match (self.parsed.extended_key_usage(), side) {
             (Ok(None), _) => true,
@@ -52,7 +54,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether it demands nothing else to be understood.
+    /// Whether all its extensions parse, and none is both critical and unsupported.
     pub fn is_understood(&self) -> bool {
         self.parsed.extensions().iter().all(|extension| match extension.parsed_extension() {
             ParsedExtension::ExtendedKeyUsage(_)
@@ -64,13 +66,13 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Whether what it signs counts. Version 1 has no way to say so.
+    /// Whether it may sign certificates. Version 1 cannot express that, and is allowed to.
     pub fn may_sign(&self) -> bool {
         (self.is_of_version_1() || self.parsed.is_ca())
             && self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
     }
 
-    /// How many authorities may stand between it and somebody's own certificate.
+    /// The path length constraint: the maximum number of intermediates between it and a leaf.
     pub fn most_below(&self) -> usize {
         let most = self.parsed.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
         most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX)
@@ -89,13 +91,13 @@ impl<'a> Certificate<'a> {
         self.parsed.tbs_certificate.serial.to_bytes_be()
     }
 
-    /// When it holds, in seconds since 1970.
+    /// The validity period, in Unix seconds.
     pub fn seconds(&self) -> RangeInclusive<i64> {
         let validity = self.parsed.validity();
         validity.not_before.timestamp()..=validity.not_after.timestamp()
     }
 
-    /// Whether that one has signed it, and has no constraints on names: nothing here would hold it to them.
+    /// Whether `root` has signed it and has no name constraints, which this module cannot enforce.
     pub fn is_from(&self, root: &Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
         matches!(root.parsed.name_constraints(), Ok(None)) && self.is_signed_by(root, algorithms)
     }
@@ -107,7 +109,7 @@ impl<'a> Certificate<'a> {
             && named.any(|one| has_signed(issuer.parsed.public_key(), *one, signed, signature))
     }
 
-    /// That the other side of a TLS 1.2 handshake has the key.
+    /// Verifies the peer's signature in a TLS 1.2 handshake.
     pub fn verify_tls12(
         &self,
         message: &[u8],
@@ -125,7 +127,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// The same of TLS 1.3.
+    /// Verifies the peer's signature in a TLS 1.3 handshake.
     pub fn verify_tls13(
         &self,
         message: &[u8],

@@ -1,4 +1,7 @@
-//! TLS as Go has it, for servers and clients alike: who is believed, what is shown, and what a server agrees on.
+//! TLS with the behaviour of Go's `crypto/tls`, for servers and clients: certificate verification, key pairs,
+//! and the choice of versions and cipher suites.
+//!
+//! The cryptography is `ring`, plus other libraries for P-521 and for ECDSA with SHA-512.
 
 mod authorities;
 mod believed;
@@ -27,20 +30,21 @@ pub use machine::machines_authorities;
 pub use proof::{pair, showing};
 pub use suites::accept;
 
-/// What a handshake may agree on. The default: TLS 1.2 and 1.3, with every cipher suite of the library.
+/// The allowed TLS versions and cipher suites. The default is TLS 1.2 and 1.3, with every cipher suite of the
+/// library.
 #[derive(Clone, Debug, Default)]
 pub struct Agreement {
     /// TLS 1.3 and nothing older.
     pub only_tls13: bool,
-    /// Of TLS 1.2; empty: all. Those of TLS 1.3 are not chosen, as in Go.
+    /// The TLS 1.2 suites; empty allows all. As in Go, TLS 1.3 suites are not configurable.
     pub suites: Vec<CipherSuite>,
 }
 
 impl Agreement {
-    /// The beginning of a server that agrees on nothing else.
+    /// A server configuration builder that is restricted to these versions and suites.
     ///
     /// # Errors
-    /// When nothing is left to agree on.
+    /// No usable cipher suite is left.
     pub fn server(&self) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
         let mut provider = provider();
         if !self.suites.is_empty() {
@@ -54,12 +58,13 @@ impl Agreement {
     }
 }
 
-/// As Go's `RequestClientCert`: a client may show any certificate. What that is worth is to be asked at every request.
+/// Like Go's `RequestClientCert`: the handshake accepts any client certificate, and the server must verify it
+/// for each request.
 #[derive(Debug)]
 pub struct AnyClient {
-    /// The authorities that clients are told of.
+    /// The CA names that are advertised to clients.
     pub named: Vec<DistinguishedName>,
-    /// The provider's.
+    /// The provider's signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -104,10 +109,10 @@ impl ClientCertVerifier for AnyClient {
     }
 }
 
-/// Takes any server for who it says it is.
+/// Accepts any server certificate, like Go's `InsecureSkipVerify`.
 #[derive(Debug)]
 pub struct AnyServer {
-    /// The provider's.
+    /// The provider's signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 

@@ -1,4 +1,4 @@
-//! The authorities that the machine believes, found where Go finds them: in one bundle, and in every file of some directories.
+//! The system's trusted CAs, loaded from where Go loads them: one bundle, and every file in some directories.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use rustls::pki_types::CertificateDer;
 use rustls_native_certs::load_certs_from_paths;
 
-/// The first that is there counts. `SSL_CERT_FILE` takes their place.
+/// The first one that exists is used. `SSL_CERT_FILE` overrides them.
 const BUNDLES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -16,17 +16,17 @@ const BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// `SSL_CERT_DIR` takes their place.
+/// `SSL_CERT_DIR` overrides them.
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
-/// For who names no authority. Read once, as by Go.
+/// The system's CAs, for clients that configure none. Loaded once, as in Go.
 pub fn machines_authorities() -> Vec<CertificateDer<'static>> {
     static READ: LazyLock<Vec<CertificateDer<'static>>> =
         LazyLock::new(|| read(|name| std::env::var_os(name)));
     READ.clone()
 }
 
-/// Each certificate once. What is none is passed over: these directories hold all sorts of files.
+/// Returns each certificate once. Other files are skipped: these directories hold all sorts of files.
 fn read(variable: impl Fn(&str) -> Option<OsString>) -> Vec<CertificateDer<'static>> {
     let given = |name: &str| variable(name).filter(|value| !value.is_empty());
     let bundle = given("SSL_CERT_FILE").map(PathBuf::from);

@@ -1,4 +1,5 @@
-//! That a certificate and a key belong together, on this side and on the other. Also for version 1, which webpki does not read.
+//! Checks that a certificate matches its key: our own key pair, and the peer's handshake signature. Also
+//! supports version 1 certificates, which webpki does not parse.
 
 use std::sync::Arc;
 
@@ -12,22 +13,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::curves::signing_key;
 use crate::direct::Certificate;
 
-/// A chain and the key of its first certificate.
+/// Pairs a chain with the key of its first certificate.
 ///
 /// # Errors
-/// When one of them does not read, or they are no pair, as while their files are replaced one after the other.
+/// One of them does not parse, or they do not match, as happens while their files are replaced one after the
+/// other.
 pub fn pair(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<CertifiedKey, String> {
     let key = signing_key(key).map_err(|e| format!("reading a private key: {e}"))?;
     let first = chain.first().ok_or("reading a certificate: there is none")?;
     let named = X509Certificate::from_der(first).map(|(_, it)| it.public_key().raw.to_vec());
     let named = named.map_err(|e| format!("reading a certificate: {e}"))?;
     if key.public_key().is_some_and(|public| *public != *named) {
-        return Err("the private key is not the certificate's".to_owned());
+        return Err("the private key does not match the certificate".to_owned());
     }
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// The same, as what a server or a client shows in every handshake.
+/// As [`pair`], but returns a resolver that presents the pair in every handshake.
 ///
 /// # Errors
 /// As [`pair`].

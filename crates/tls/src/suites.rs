@@ -1,5 +1,5 @@
-//! Which cipher a connection gets: the cheapest for both ends, by the rules of Go's `crypto/tls`. Left alone, rustls begins with
-//! AES-256, also on a processor that has no instructions for it, such as a Raspberry Pi 4.
+//! Cipher suite selection: the cheapest for both ends, by the rules of Go's `crypto/tls`. By default rustls
+//! prefers AES-256, even on a CPU without AES instructions, such as a Raspberry Pi 4's.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, server::Acceptor};
 use tokio::io::{self, AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
-/// A server's handshake, in which the cipher is chosen as Go chooses it.
+/// Performs a server handshake, and chooses the cipher suite as Go does.
 ///
 /// # Errors
-/// The stream's, and why there is no agreement.
+/// An I/O error, or a failed handshake.
 pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     config: &ServerConfig,
     stream: S,
 ) -> io::Result<TlsStream<S>> {
-    // Its kilobytes are not to stay with the connection's task.
+    // Boxed, so that the handshake's kilobytes of state do not stay in the connection's task.
     Box::pin(async {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let mut config = config.clone();
@@ -26,7 +26,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     .await
 }
 
-/// All that there are, the best for this processor first.
+/// All cipher suites, the fastest on this CPU first.
 pub(crate) fn preferred() -> Vec<SupportedCipherSuite> {
     ordered(has_aes_instructions())
 }
@@ -37,8 +37,8 @@ fn ordered(has_aes: bool) -> Vec<SupportedCipherSuite> {
     suites
 }
 
-/// Whether a server goes by its own order. It does unless the client has something else before AES, which is how one says that
-/// AES is slow there.
+/// Whether the server's preference order applies. It does unless the client lists another cipher before AES,
+/// which signals that AES is slow on the client.
 fn server_chooses(offered: &[CipherSuite]) -> bool {
     let known = |offered: &CipherSuite| ALL_CIPHER_SUITES.iter().find(|it| it.suite() == *offered);
     offered.iter().find_map(known).is_some_and(|first| uses(first, "_AES_"))

@@ -11,7 +11,7 @@ use crate::{Agreement, AnyClient, AnyServer, admitting, algorithms, believing, p
 
 type Change = fn(&mut CertificateParams);
 
-/// Whether it is taken in January 2027 as a client's, and as a server's.
+/// Whether it is accepted in January 2027 as a client certificate, and as a server certificate.
 fn taken(trusted: &CertificateDer<'static>, shown: &CertificateDer<'_>) -> (bool, bool) {
     taken_with(trusted, shown, &[])
 }
@@ -29,7 +29,7 @@ fn taken_with(
     )
 }
 
-/// An authority, and a certificate that it has signed.
+/// A CA, and a certificate that it has signed.
 fn made(of_root: Change, of_own: Change) -> (CertificateDer<'static>, CertificateDer<'static>) {
     let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
     root.distinguished_name.push(rcgen::DnType::CommonName, "root");
@@ -61,7 +61,7 @@ fn what_is_trusted_signs_only_if_it_may() {
     }
 }
 
-/// The certificate of a node, and those of the authorities above it, the root first.
+/// A node's certificate, and the CA certificates above it, root first.
 fn chain(above: &[Change]) -> (CertificateDer<'static>, Vec<CertificateDer<'static>>) {
     let mut issuer: Option<Issuer<'static, KeyPair>> = None;
     let mut all = Vec::new();
@@ -100,7 +100,7 @@ fn a_chain_is_held_to_what_its_authorities_may() {
     ];
     for (index, (above, expect)) in cases.into_iter().enumerate() {
         let (own, all) = chain(&above);
-        // Many send the root, too, which makes the chain no longer.
+        // Many peers also send the root, which does not count towards the path length.
         for sent in [&all[1..], &all[..]] {
             assert_eq!(taken_with(&all[0], &own, sent), (expect, expect), "{index}");
         }
@@ -128,7 +128,7 @@ fn version_1_is_shown_and_admitted() {
     let root = CertificateDer::from_pem_slice(include_bytes!("testdata/authority.pem")).unwrap();
     let own = CertificateDer::from_pem_slice(include_bytes!("testdata/v1.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/v1-key.pem")).unwrap();
-    // It has no names, so it is no server's.
+    // It has no SANs, so it is not valid for a server.
     assert_eq!(taken(&root, &own), (true, false));
     assert!(pair(vec![own], &key).is_ok());
     assert!(pair(vec![root], &key).is_err());
@@ -171,8 +171,8 @@ fn who_is_trusted_itself_gets_in_unless_revoked() {
     }
 }
 
-/// Made by OpenSSL: authorities on P-521 that sign over SHA-512, SHA-384 and SHA-256, and on P-384 and P-256 over SHA-512. After
-/// each comes its certificate for `p521-key.pem`.
+/// Generated with OpenSSL: P-521 CAs that sign with SHA-512, SHA-384 and SHA-256, and P-384 and P-256 CAs
+/// that sign with SHA-512. Each is followed by its certificate for `p521-key.pem`.
 fn on_curves() -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(include_bytes!("testdata/curves.pem")).map(Result::unwrap).collect()
 }

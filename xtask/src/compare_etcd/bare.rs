@@ -1,7 +1,7 @@
-//! What commands have printed, without what differs each time.
+//! Normalizes command output by removing the parts that differ between runs.
 
-/// Without the client's log (in which upstream tells why a member cannot be reached; ours has a line for that), and each
-/// message once: upstream says some twice.
+/// The error messages without the client's log (where upstream says why a member is unreachable; ours has a
+/// line for that), and without repeats: upstream prints some twice.
 pub fn errors_of(text: &str) -> String {
     let log = |line: &&str| line.is_empty() || line.starts_with('{') || line.starts_with("connecting to ");
     let mut lines: Vec<&str> = text.lines().filter(|line| !log(line)).collect();
@@ -9,13 +9,13 @@ pub fn errors_of(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Without what differs each time.
+/// Masks the parts that differ between runs.
 pub fn bare(text: &str, leases: &[String]) -> String {
     let mut text = text.to_owned();
     for (at, lease) in leases.iter().enumerate() {
         let name = format!("LEASE{at}");
         text = text.replace(lease, &name);
-        // An id may be as short as 1, so it is looked for only where ids stand.
+        // An ID may be as short as 1, so it is replaced only in ID fields.
         let number = u64::from_str_radix(lease, 16).unwrap_or_default();
         for before in ["\"lease\":", "\"Lease\" : ", "\"id\":", "\"ID\":", "\"ID\" : "] {
             for after in [",", "}", "\n"] {
@@ -31,7 +31,7 @@ pub fn bare(text: &str, leases: &[String]) -> String {
         ("remaining(", "s)"),
         ("\"TTL\" : ", "\n"),
         ("\"ttl\":", ","),
-        // How many pages of the file are free is a matter of time.
+        // The number of free pages in the file depends on timing.
         ("\"totalSize\":", "}"),
         ("lockname/", "\n"),
         ("electname/", "\n"),
@@ -40,7 +40,7 @@ pub fn bare(text: &str, leases: &[String]) -> String {
         text = masked(&text, before, after);
     }
     text = headers(text);
-    // Of help, only whose it is: flags of several releases are told.
+    // Compare only the name in a help text, because ours lists the flags of several releases.
     if let (true, Some(end)) = (text.starts_with("NAME:\n"), text.find("\n\n")) {
         text.truncate(end);
     }
@@ -55,8 +55,8 @@ pub fn bare(text: &str, leases: &[String]) -> String {
         .collect()
 }
 
-/// An answer by HTTP/1.1 with its headers in order, in small letters, and without those that are for web pages or differ
-/// each time, as the length does where there are times.
+/// Normalizes an HTTP/1.1 response: sorts and lowercases its headers, and drops those that are for browsers
+/// or differ between runs, as the length does when the body has times.
 fn headers(text: String) -> String {
     let Some((head, body)) = text.split_once("\r\n\r\n").filter(|_| text.starts_with("HTTP/")) else {
         return text;
@@ -71,7 +71,7 @@ fn headers(text: String) -> String {
     format!("{}\n\n{body}", lines.join("\n"))
 }
 
-/// With a star for what stands between `before` and `after`.
+/// Replaces the text between `before` and `after` with a star.
 fn masked(text: &str, before: &str, after: &str) -> String {
     let mut parts = text.split(before);
     let mut out = parts.next().unwrap_or_default().to_owned();

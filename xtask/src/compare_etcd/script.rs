@@ -1,4 +1,4 @@
-//! Scripts of commands.
+//! Parses the command scripts.
 
 use anyhow::{Context, Result};
 
@@ -9,12 +9,12 @@ const FORMATS: [&str; 5] = ["simple", "fields", "json", "protobuf", "table"];
 pub struct Step {
     pub words: Vec<String>,
     pub input: String,
-    /// Goes on for ever: ended after so many lines.
+    /// For a command that never exits: interrupt it after this many lines.
     pub lines: Option<usize>,
 }
 
-/// `* get a` is five commands, one for each format; `~2 watch a` ends after two lines; `> text` is a line of the input of
-/// the command above; `#` begins a remark.
+/// `* get a` is five commands, one per format; `~2 watch a` is interrupted after two lines; `> text` is an
+/// input line for the command above; `#` starts a comment.
 pub fn read(script: &str) -> Result<Vec<Step>> {
     let mut steps: Vec<Step> = Vec::new();
     let mut group = 0;
@@ -48,7 +48,7 @@ pub fn read(script: &str) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// At spaces, but not within `'…'`.
+/// Splits at spaces, except within `'…'`.
 fn split(text: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;

@@ -1,4 +1,4 @@
-//! The table of served resources, from discovery and from where upstream stores what.
+//! Generates the table of served resources, from discovery and upstream's storage layout.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! What the counting program leaves when it ends, and what compiler and linker are told of it.
+//! Merges the instrumented binary's raw profiles into the inputs for the compiler and the linker.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -8,51 +8,52 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::run::{command, output, remove_directory, run as execute, target};
 
-/// Where each process adds its counts.
+/// The directory to which each process writes its raw profile.
 pub fn raw() -> PathBuf {
     target().join("dist/counts")
 }
 
-/// The counts up to the end of the last stage, put together.
+/// The merged profile of all completed stages.
 fn so_far() -> PathBuf {
     target().join("dist/stage.profdata")
 }
 
-/// All counts, for the compiler.
+/// The final profile, for the compiler.
 pub fn profile() -> PathBuf {
     target().join("dist/counts.profdata")
 }
 
-/// The functions that have run, one on a line, for the linker.
+/// The functions that ran, one per line, for the linker.
 pub fn order() -> PathBuf {
     target().join("dist/counts.order")
 }
 
-/// The counts of a training that goes on.
+/// The profile of a training in progress.
 pub struct Counts {
     tool: PathBuf,
-    /// What the tool has listed as having run, after one stage and the next.
+    /// The functions that `llvm-profdata` listed as covered, concatenated stage by stage.
     covered: String,
 }
 
 impl Counts {
-    /// Begins at nothing. [`profile`] and [`order`] stay those of the last time until [`Counts::keep`].
+    /// Starts with an empty profile. [`profile`] and [`order`] keep their previous contents until
+    /// [`Counts::keep`].
     pub fn new(host: &str, llvm: &str) -> Result<Counts> {
         let tool = tool(host, llvm)?;
         remove_directory(&raw())?;
         Ok(Counts { tool, covered: String::new() })
     }
 
-    /// Notes which functions have run so far, in processes that have ended.
+    /// Records which functions have run so far. Only processes that have exited count.
     pub fn end_stage(&mut self) -> Result<()> {
         execute(Command::new(&self.tool).args(["merge", "-o"]).arg(so_far()).arg(raw()))?;
         let covered = output(Command::new(&self.tool).args(["show", "--covered"]).arg(so_far()))?;
-        ensure!(!covered.is_empty(), "nothing was counted in {}", raw().display());
+        ensure!(!covered.is_empty(), "no profile data in {}", raw().display());
         self.covered.push_str(&covered);
         Ok(())
     }
 
-    /// Writes [`profile`] and [`order`], of the stages that have ended.
+    /// Writes [`profile`] and [`order`] from the completed stages.
     pub fn keep(self) -> Result<()> {
         std::fs::rename(so_far(), profile()).with_context(|| format!("writing {}", profile().display()))?;
         std::fs::write(order(), symbols(&self.covered).join("\n"))
@@ -60,13 +61,14 @@ impl Counts {
     }
 }
 
-/// The linker's names of listed functions, each where it is listed first. A unit's own ones are listed as `unit;name`.
+/// The symbols of the listed functions, in order of first appearance. Local symbols are listed as
+/// `unit;name`.
 fn symbols(covered: &str) -> Vec<&str> {
     let mut seen = HashSet::new();
     covered.lines().filter_map(|line| line.rsplit(';').next()).filter(|name| seen.insert(*name)).collect()
 }
 
-/// LLVM's tool that puts counts together; it has to be as new as the compiler.
+/// Finds `llvm-profdata`, which must match the compiler's LLVM version.
 fn tool(host: &str, version: &str) -> Result<PathBuf> {
     let major = version.split('.').next().unwrap_or_default();
     let sysroot = output(&mut command("rustc", &["--print", "sysroot"]))?;
@@ -78,7 +80,7 @@ fn tool(host: &str, version: &str) -> Result<PathBuf> {
             return Ok(tool);
         }
     }
-    bail!("there is no llvm-profdata of LLVM {major}; `rustup component add llvm-tools` brings one")
+    bail!("llvm-profdata of LLVM {major} was not found; install it with `rustup component add llvm-tools`")
 }
 
 #[cfg(test)]

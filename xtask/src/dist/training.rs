@@ -1,5 +1,5 @@
-//! Some of everything that clusters do, in stages: the more clusters come to one, the earlier it is. What a stage is the
-//! first to run will lie together in the program.
+//! The training workload for profile-guided optimization, in stages from the most common use to the least.
+//! The functions that a stage runs first are placed together in the binary.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ fn rest(bed: &Bed) -> Result<()> {
     idle()
 }
 
-/// A start with something stored, and real containers.
+/// A start with stored objects, and real containers.
 fn pods(bed: &Bed) -> Result<()> {
     bed.up()?;
     bed.load(&["hold", "--image", bed.import_image()?])?;
@@ -53,7 +53,7 @@ fn requests(bed: &Bed) -> Result<()> {
     SERVER.iter().try_for_each(|workload| work(bed, workload))
 }
 
-/// Rollouts, a lost node, a namespace that goes. Each lays its own nodes.
+/// Rollouts, a lost node and a namespace deletion. Each workload creates its own nodes.
 fn fleet(bed: &Bed) -> Result<()> {
     ["rollout", "lost", "lost", "lost", "namespace"].iter().try_for_each(|workload| {
         bed.renew()?;

@@ -1,4 +1,4 @@
-//! Which files a package has, and where.
+//! The file layout of the packages and archives.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::Program;
 use crate::run::{command, output, root, run};
 
-/// Called by one of these names, `corten` is that program.
+/// When invoked under one of these names, `corten` acts as that program.
 pub const COMPONENTS: &[&str] = &[
     "etcd",
     "etcdctl",

@@ -1,4 +1,4 @@
-//! What a package must state about the program in it.
+//! Inspects a binary for the metadata that its packages need.
 
 use std::path::{Path, PathBuf};
 

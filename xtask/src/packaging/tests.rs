@@ -1,4 +1,5 @@
-//! The packages and `install.sh`, around a script in the place of the program. `cargo xtask test --vm` has the real one.
+//! Tests of the packages and `install.sh`, with a script in place of the binary. `cargo xtask test --vm`
+//! tests the real one.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;

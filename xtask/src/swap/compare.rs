@@ -1,4 +1,4 @@
-//! What differs between the sides, with everything taken away that differs between any two runs.
+//! Compares the two sides, ignoring everything that differs between any two runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -10,12 +10,12 @@ use serde_json::Value;
 use super::side::{Make, log_of};
 
 const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
-/// Examples of one difference.
+/// The maximum length of an example of a difference.
 const SHOWN: usize = 160;
 
 type Pair<T> = [T; 2];
 
-/// The report in Markdown, of what the sides have left in `out`.
+/// The Markdown report on the results that the sides have written to `out`.
 pub fn report(out: &Path) -> Result<String> {
     let mut text = String::new();
     let sides = [Make::Corten, Make::Upstream]
@@ -58,7 +58,7 @@ fn figures(text: &mut String, sides: &Pair<Value>) -> Result<()> {
                 "–".into(),
                 |process| {
                     format!(
-                        "{:.1} s, {:.0} MiB ({:.0} anonymous), ended by itself: {}",
+                        "{:.1} s, {:.0} MiB ({:.0} anonymous), unexpected exits: {}",
                         process["processorSeconds"].as_f64().unwrap_or(0.0),
                         process["residentMiB"].as_f64().unwrap_or(0.0),
                         process["anonymousMiB"].as_f64().unwrap_or(0.0),
@@ -71,7 +71,7 @@ fn figures(text: &mut String, sides: &Pair<Value>) -> Result<()> {
     }
     writeln!(
         text,
-        "\n| seconds | corten: median, most | upstream: median, most | times |\n| --- | --- | --- | --- |"
+        "\n| seconds | corten: median, max | upstream: median, max | times |\n| --- | --- | --- | --- |"
     )?;
     let mut order: Vec<&str> = Vec::new();
     for figure in list(&sides[1], "figures").iter().chain(list(&sides[0], "figures")) {
@@ -111,7 +111,8 @@ fn figures(text: &mut String, sides: &Pair<Value>) -> Result<()> {
     Ok(())
 }
 
-/// Objects by what names them in both runs; several, if only a random part of their names told them apart.
+/// Objects by a name that is the same in both runs. Objects whose names differ only in a random part share an
+/// entry.
 type Objects = BTreeMap<String, Vec<BTreeMap<String, String>>>;
 
 fn states(text: &mut String, states: &Pair<Value>) -> Result<()> {
@@ -146,7 +147,7 @@ fn states(text: &mut String, states: &Pair<Value>) -> Result<()> {
     for ((kind, path), (count, example)) in paths {
         writeln!(text, "| {kind} {path} | {count} | {} |", example.replace('|', "\\|"))?;
     }
-    writeln!(text, "\n### Events\n\n| of, reason, by | corten | upstream |\n| --- | --- | --- |")?;
+    writeln!(text, "\n### Events\n\n| kind, reason, source | corten | upstream |\n| --- | --- | --- |")?;
     let [here, there] = [events(&states[0]), events(&states[1])];
     let all: BTreeSet<&String> = here.keys().chain(there.keys()).collect();
     for event in all {
@@ -182,7 +183,7 @@ fn objects(state: &Value) -> Objects {
     objects
 }
 
-/// What no two runs have in common, and which of two equal volumes was first.
+/// Fields that differ between any two runs, or depend on which of two equal volumes was bound first.
 const OWN: [&str; 12] = [
     ".metadata.uid",
     ".metadata.resourceVersion",
@@ -223,7 +224,7 @@ fn flatten(flat: &mut BTreeMap<String, String>, path: String, value: &Value, kin
                 flatten(flat, format!("{path}.{name}"), field, kind);
             }
         }
-        // A set: by their places, one more rule would make all behind it differ.
+        // Compare as a set: by position, one extra rule would make all later ones differ.
         Value::Array(rules) if path == ".rules" => {
             flat.extend(rules.iter().map(|rule| (format!("{path}[{rule}]"), "there".to_owned())));
         }
@@ -249,7 +250,7 @@ fn flatten(flat: &mut BTreeMap<String, String>, path: String, value: &Value, kin
     }
 }
 
-/// How often each was told, by what it is of, why, and who told it.
+/// Event counts by the object's kind, the reason and the source.
 fn events(state: &Value) -> BTreeMap<String, u64> {
     let mut events = BTreeMap::new();
     for event in list(state, "items").iter().filter(|item| item["kind"] == "Event") {
@@ -268,7 +269,7 @@ fn events(state: &Value) -> BTreeMap<String, u64> {
     events
 }
 
-/// A text without its uids, times, addresses, certificates, random endings and nodes.
+/// Masks the UIDs, times, addresses, certificates, random suffixes and node names in a text.
 fn normal(text: &str, kind: &str) -> String {
     if text.contains("-----BEGIN") {
         return "<pem>".into();
@@ -333,7 +334,7 @@ fn word_kind(word: &str) -> Option<&'static str> {
     None
 }
 
-/// A name without its random ending: five letters of those that names are made of, or the minutes of a CronJob.
+/// A name without its generated suffix: five random characters, or a CronJob's timestamp.
 fn plain(name: &str) -> String {
     const LETTERS: &str = "bcdfghjklmnpqrstvwxz2456789";
     match name.rsplit_once('-') {
@@ -345,11 +346,11 @@ fn plain(name: &str) -> String {
     }
 }
 
-/// Lines of warning and error, by where they come from.
+/// Reports warning and error log lines, by source location.
 fn errors(text: &mut String, component: &str, logs: &Pair<String>) -> Result<()> {
     let [here, there] = [lines(&logs[0]), lines(&logs[1])];
     let all: BTreeSet<&String> = here.keys().chain(there.keys()).collect();
-    writeln!(text, "\n## {component}: lines of warning and error\n")?;
+    writeln!(text, "\n## {component}: warnings and errors\n")?;
     writeln!(text, "| where | corten | upstream | the first |\n| --- | --- | --- | --- |")?;
     for place in all {
         let cell = |side: &BTreeMap<String, (usize, String)>| side.get(place).map_or(0, |found| found.0);
@@ -377,7 +378,7 @@ fn lines(log: &str) -> BTreeMap<String, (usize, String)> {
     let mut found: BTreeMap<String, (usize, String)> = BTreeMap::new();
     for line in log.lines() {
         if let Some((place, rest)) = klog(line).or_else(|| traced(line)) {
-            // What differs within one place by kind is told apart by the reflector's kind.
+            // All lines from one location count together, and the first is the example.
             let entry = found.entry(place).or_insert_with(|| (0, normal(rest, "")));
             entry.0 += 1;
         }
@@ -385,7 +386,7 @@ fn lines(log: &str) -> BTreeMap<String, (usize, String)> {
     found
 }
 
-/// Severity and place of a line that warns or worse, and what it says.
+/// The severity, location and message of a klog line at warning level or above.
 fn klog(line: &str) -> Option<(String, &str)> {
     let severity = line.chars().next().filter(|letter| "EWF".contains(*letter))?;
     if !digits(line.get(1..5)?) {
@@ -396,7 +397,7 @@ fn klog(line: &str) -> Option<(String, &str)> {
     Some((format!("{severity} {place}"), rest))
 }
 
-/// As [`klog`], of a line of Corten's, whose place is a module.
+/// As [`klog`], for a Corten log line, whose location is a module.
 fn traced(line: &str) -> Option<(String, &str)> {
     let (head, rest) = line.split_once(": ")?;
     match head.split_whitespace().collect::<Vec<_>>()[..] {

@@ -1,5 +1,6 @@
-//! What etcd holds of Kubernetes, in the hands of one make's API server after the other's, and in snapshots: everything
-//! is read and compared field by field, changed and made anew, and given back.
+//! Tests that both implementations can use each other's data in etcd. The API servers take turns over one
+//! etcd, and snapshots are restored. Each time all objects are read and compared field by field, then
+//! modified, and new ones are created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -35,7 +36,7 @@ fn trip(side: &mut Side, report: &mut Report) -> Result<()> {
     jobs(side, 0)?;
     make(side, "first")?;
     settled(side)?;
-    // From here on nobody else changes anything.
+    // Stop all other writers.
     for name in ["kube-scheduler", "kube-controller-manager", "nodes", "gate"] {
         side.end(name, "TERM")?;
     }
@@ -47,7 +48,7 @@ fn trip(side: &mut Side, report: &mut Report) -> Result<()> {
         report.compare(&format!("Read by {} after the other", make.name()), &before, &after)?;
         change(side, name)?;
         self::make(side, name)?;
-        // Now, since the other server will write these objects anew.
+        // Record them now, because the other server will rewrite these objects.
         forms.push(stored(side, name)?);
         before = everything(side)?;
     }
@@ -56,7 +57,7 @@ fn trip(side: &mut Side, report: &mut Report) -> Result<()> {
     snapshots::run(side, report)
 }
 
-/// An object of every kind that can be stored, with this name.
+/// Creates an object with this name of every kind that can be stored.
 fn make(side: &mut Side, name: &str) -> Result<()> {
     let mut all = objects::every(name)?;
     all.push(objects::definition(&format!("{name}s")));
@@ -65,7 +66,7 @@ fn make(side: &mut Side, name: &str) -> Result<()> {
     all.push(request);
     // A server that has just started does not know all schemas yet.
     again(side, |side| side.apply_as("maker", &all))
-        .with_context(|| format!("making everything of {name}"))?;
+        .with_context(|| format!("creating the objects named {name}"))?;
     let kind = format!("{}{}", name[..1].to_uppercase(), &name[1..]);
     again(side, |side| side.apply(&[objects::custom(&kind, name, name)]))
 }
@@ -75,7 +76,7 @@ fn change(side: &Side, name: &str) -> Result<()> {
     let kinds = kinds(side, "list,create,patch")?.join(",");
     let all = ["label", &kinds, "--all", "--all-namespaces", "--overwrite", &format!("changed-by={name}")];
     side.kubectl(&all).context("changing every object")?;
-    // One goes, another waits for its finalizer.
+    // One object is deleted, and another waits for its finalizer.
     side.kubectl(&["delete", "service", "web", "-n", HOME, "--ignore-not-found", "--wait=false"])?;
     side.kubectl(&["delete", "configmap", "first", "-n", "first", "--wait=false"]).map(drop)
 }
@@ -83,7 +84,7 @@ fn change(side: &Side, name: &str) -> Result<()> {
 fn kinds(side: &Side, verbs: &str) -> Result<Vec<String>> {
     let kinds =
         side.kubectl(&["api-resources", "--cached=false", &format!("--verbs={verbs}"), "-o", "name"])?;
-    // Events are in two groups and the same.
+    // The same Events are served in two groups.
     Ok(kinds.lines().filter(|kind| *kind != "events.events.k8s.io").map(str::to_owned).collect())
 }
 
@@ -97,7 +98,8 @@ pub fn everything(side: &Side) -> Result<Objects> {
     Ok(items(&all).iter().map(|item| (name(item), item.clone())).collect())
 }
 
-/// What lies in etcd of everything of this name, and without the name: keys, and the kinds and encodings of the values.
+/// The etcd keys of all objects with this name, and the kinds and encodings of their values, with the name
+/// masked.
 fn stored(side: &Side, name: &str) -> Result<BTreeMap<String, String>> {
     let all = side.etcdctl(&["get", "/registry/", "--prefix", "-w", "json"])?;
     let all: Value = serde_json::from_str(&all).context("reading what etcdctl printed")?;
@@ -115,7 +117,7 @@ fn stored(side: &Side, name: &str) -> Result<BTreeMap<String, String>> {
     Ok(found)
 }
 
-/// How a value is encoded, and what it says that it is.
+/// A value's encoding, and its declared type.
 fn form(value: &[u8]) -> String {
     match value {
         // A protobuf message, whose first field has version and kind.
@@ -130,14 +132,14 @@ fn form(value: &[u8]) -> String {
     }
 }
 
-/// What was compared, in Markdown.
+/// The comparison report, in Markdown.
 #[derive(Default)]
 pub struct Report {
     text: String,
     faults: usize,
 }
 
-/// What an API server keeps up itself, whatever it finds.
+/// Whether the API server maintains this object itself, whatever is stored.
 fn is_servers_own(name: &str) -> bool {
     ["Lease kube-system/apiserver-", "Endpoints default/kubernetes", "EndpointSlice default/kubernetes"]
         .iter()
@@ -167,16 +169,16 @@ impl Report {
         self.faults += all.len();
         self.say(&format!("\n## {title}\n{} objects, {} differences", after.len(), all.len()))?;
         all.iter().try_for_each(|line| self.say(line))?;
-        self.say(&format!("made by the server at its start: {}", new.join(", ")))
+        self.say(&format!("created by the server at startup: {}", new.join(", ")))
     }
 
-    /// What both makes have made lies at the same places in the same encodings, but for two kinds.
+    /// Checks that both implementations use the same keys and encodings, except for two kinds.
     fn storage(&mut self, [upstream, corten]: &[BTreeMap<String, String>; 2]) -> Result<()> {
         let keys: BTreeSet<&String> = upstream.keys().chain(corten.keys()).collect();
-        // Upstream stores definitions in JSON and in a version that it no longer serves, and reads ours.
+        // Upstream stores CRDs as JSON in a version that it no longer serves, and can read ours.
         let known =
             |key: &str| key.starts_with("/registry/apiextensions") || key.starts_with("/registry/apireg");
-        // Names with times in them.
+        // Event names contain timestamps.
         let passing = |key: &str| key.starts_with("/registry/events/");
         let odd = keys.into_iter().filter(|key| !known(key) && !passing(key));
         let odd: Vec<_> = odd.filter(|key| upstream.get(*key) != corten.get(*key)).collect();
@@ -208,11 +210,11 @@ fn differences(path: String, before: &Value, after: &Value, each: &mut impl FnMu
     }
 }
 
-/// Whether something that must not be possible is refused.
+/// Checks that a forbidden operation fails with the expected message.
 pub fn refused<T: std::fmt::Debug>(what: &str, outcome: Result<T>, with: &str) -> Result<()> {
     match outcome {
-        Ok(done) => bail!("{what} was possible: {done:?}"),
+        Ok(done) => bail!("{what} was accepted: {done:?}"),
         Err(error) if format!("{error:#}").contains(with) => Ok(()),
-        Err(error) => Err(error.context(format!("{what} was refused otherwise"))),
+        Err(error) => Err(error.context(format!("{what} failed with an unexpected error"))),
     }
 }

@@ -1,9 +1,9 @@
-//! What the script applies.
+//! The objects that the script applies.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Where most of it lives.
+/// The namespace of most objects.
 pub const HOME: &str = "swap";
 
 fn meta(namespace: &str, name: &str) -> Value {
@@ -40,7 +40,7 @@ pub fn service(namespace: &str, name: &str) -> Value {
     })
 }
 
-/// A Job of one of five sorts: plain, several pods, indexed, failing, and one that is cleaned up by itself.
+/// A Job of one of five sorts: plain, with several pods, indexed, failing, and with a TTL.
 pub fn job(namespace: &str, number: u32) -> Value {
     let name = format!("job-{number}");
     let words = if number % 5 == 3 { json!(["false"]) } else { json!(["true"]) };
@@ -65,7 +65,7 @@ pub fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
-/// What a namespace holds that is going to be deleted.
+/// The contents of a namespace that will be deleted.
 pub fn doomed(name: &str) -> Vec<Value> {
     let mut all = vec![deployment(name, "web", 5), service(name, "web"), job(name, 0), job(name, 1)];
     all.extend((0..20).map(|number| {
@@ -95,7 +95,7 @@ fn claim_spec() -> Value {
     })
 }
 
-/// What is there from the beginning: something for most of the controllers.
+/// The initial objects, which exercise most controllers.
 pub fn home() -> Vec<Value> {
     let mut all = vec![
         json!({

@@ -1,4 +1,4 @@
-//! What happens on a side: the same, at the same times, whosever the API server is.
+//! The workload of a side: the same steps at the same times, whichever implementation runs.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use super::objects::{self, HOME};
 use super::side::Side;
 
-/// One rollout each.
+/// Each turn has one rollout.
 const TURNS: u32 = 20;
 const JOBS_A_TURN: u32 = 5;
 const WIDE: u32 = 200;
 const POLL: Duration = Duration::from_secs(1);
-/// No single thing takes longer, unless something is broken.
+/// The timeout of any single step.
 const LIMIT: Duration = Duration::from_secs(300);
-/// How long nothing changes before the end is written down.
+/// How long nothing may change before the final state is saved.
 const SETTLED: Duration = Duration::from_secs(30);
 
 /// Runs the whole script, spread over `length`.
@@ -32,9 +32,9 @@ pub fn run(side: &mut Side, length: Duration) -> Result<()> {
     settled(side)
 }
 
-/// A namespace with some of everything, until it runs.
+/// Creates a namespace with the initial objects, and waits until they run.
 pub fn beginning(side: &mut Side) -> Result<()> {
-    timed(side, "everything of the beginning there and ready", |side| {
+    timed(side, "initial objects created and ready", |side| {
         again(side, |side| side.apply(&[objects::namespace(HOME)]))?;
         // The namespace gets its service account a moment later, and pods are refused until then.
         again(side, |side| side.get(&["serviceaccount", "default", "-n", HOME]))?;
@@ -107,7 +107,7 @@ fn take(side: &mut Side, turn: u32) -> Result<()> {
         }
         13 => {
             kubectl(side, &["taint", "node", "hollow-3", "swap=out:NoExecute", "--overwrite"])?;
-            timed(side, "pods evicted by a taint and made again", |side| {
+            timed(side, "pods evicted by a taint and recreated", |side| {
                 until(side, "pods of hollow-3", |side| {
                     let pods = side.get(&["pods", "-A", "--field-selector=spec.nodeName=hollow-3"])?;
                     Ok(items(&pods).is_empty())
@@ -123,7 +123,7 @@ fn take(side: &mut Side, turn: u32) -> Result<()> {
         }
         17 => {
             timed(side, "node drained", |side| {
-                // Only running pods: which finished ones lie on the node is chance.
+                // Only running pods: which finished pods are on the node is random.
                 let drain =
                     ["drain", "hollow-4", "--ignore-daemonsets", "--pod-selector=app=web", "--timeout=120s"];
                 kubectl(side, &drain)
@@ -149,7 +149,7 @@ fn take(side: &mut Side, turn: u32) -> Result<()> {
     Ok(())
 }
 
-/// Five Jobs of different sorts, until each has ended, or has been cleaned up.
+/// Runs five Jobs of different sorts, and waits until each has finished or been cleaned up.
 pub fn jobs(side: &mut Side, round: u32) -> Result<()> {
     let numbers: Vec<u32> = (0..JOBS_A_TURN).map(|number| round * JOBS_A_TURN + number).collect();
     let all: Vec<Value> = numbers.iter().map(|number| objects::job(HOME, *number)).collect();
@@ -168,7 +168,7 @@ pub fn jobs(side: &mut Side, round: u32) -> Result<()> {
     })
 }
 
-/// A Deployment deleted without its ReplicaSet, which then stands alone until it is deleted too.
+/// Deletes a Deployment while orphaning its ReplicaSet, and then deletes the ReplicaSet.
 fn orphans(side: &mut Side) -> Result<()> {
     again(side, |side| side.apply(&[objects::deployment(HOME, "lone", 2)]))?;
     rolled_out(side, "deployment", "lone")?;
@@ -178,7 +178,7 @@ fn orphans(side: &mut Side) -> Result<()> {
     })?;
     let sets = side.get(&["replicasets", "-n", HOME, "-l", "app=lone"])?;
     if items(&sets).len() != 1 || !sets["items"][0]["metadata"]["ownerReferences"].is_null() {
-        bail!("the ReplicaSet is not there, or has its owner still: {sets}");
+        bail!("the ReplicaSet is missing, or still has its owner: {sets}");
     }
     timed(side, "ReplicaSet deleted, pods after it", |side| {
         kubectl(side, &["delete", "replicaset", "-l", "app=lone", "-n", HOME, "--wait=false"])?;
@@ -188,7 +188,7 @@ fn orphans(side: &mut Side) -> Result<()> {
     })
 }
 
-/// A certificate that the signer gives once the request is approved.
+/// Approves a CertificateSigningRequest, and waits for the signer to issue the certificate.
 fn approve_request(side: &mut Side) -> Result<()> {
     let request = side.certificate_request()?;
     again(side, |side| side.apply(std::slice::from_ref(&request)))?;
@@ -202,7 +202,7 @@ fn approve_request(side: &mut Side) -> Result<()> {
     })
 }
 
-/// Whether the controller has seen the newest spec, and all of it runs.
+/// Waits until the controller has observed the latest spec, and all replicas are available.
 pub fn rolled_out(side: &mut Side, kind: &str, name: &str) -> Result<()> {
     until(side, name, |side| {
         let object = side.get(&[kind, name, "-n", HOME])?;
@@ -229,7 +229,7 @@ pub fn gone(side: &mut Side, what: &[&str]) -> Result<()> {
     })
 }
 
-/// Until no object in [`HOME`] and no pod has changed for a while.
+/// Waits until no object in [`HOME`] and no pod has changed for a while.
 pub fn settled(side: &mut Side) -> Result<()> {
     let mut last = BTreeMap::new();
     let mut since = Instant::now();
@@ -262,7 +262,7 @@ pub fn timed(side: &mut Side, what: &str, act: impl FnOnce(&mut Side) -> Result<
     Ok(())
 }
 
-/// Polls. What cannot be read now may be readable later: the API server may be starting.
+/// Polls until `done`. Errors are retried, because the API server may be starting.
 pub fn until(side: &mut Side, what: &str, done: impl Fn(&mut Side) -> Result<bool>) -> Result<()> {
     let begin = Instant::now();
     loop {
@@ -271,13 +271,13 @@ pub fn until(side: &mut Side, what: &str, done: impl Fn(&mut Side) -> Result<boo
             return Ok(());
         }
         if begin.elapsed() > LIMIT {
-            bail!("{what}: not there after {} s: {found:?}", LIMIT.as_secs());
+            bail!("{what}: timed out after {} s: {found:?}", LIMIT.as_secs());
         }
         side.rest(POLL)?;
     }
 }
 
-/// Tries again for a while.
+/// Retries for up to a minute.
 pub fn again<T>(side: &mut Side, act: impl Fn(&mut Side) -> Result<T>) -> Result<T> {
     let begin = Instant::now();
     loop {
@@ -286,7 +286,7 @@ pub fn again<T>(side: &mut Side, act: impl Fn(&mut Side) -> Result<T>) -> Result
             Err(error) if begin.elapsed() > Duration::from_secs(60) => return Err(error),
             Err(error) => {
                 let error = format!("{error:#}");
-                side.say(&format!("again, since: {}", error.trim().lines().last().unwrap_or_default()));
+                side.say(&format!("retrying after: {}", error.trim().lines().last().unwrap_or_default()));
             }
         }
         side.rest(POLL)?;

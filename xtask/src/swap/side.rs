@@ -1,4 +1,5 @@
-//! One side of the swap: an API server, a gate before it, components and hollow nodes behind the gate.
+//! One side of the swap test: an API server, a TCP proxy (the gate) in front of it, and the components and
+//! hollow nodes that connect through the gate.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -12,20 +13,20 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use super::Options;
-use crate::bench::bed::{memory_mib, processor_seconds};
+use crate::bench::bed::{cpu_seconds, memory_mib};
 use crate::run::{command, output, remove_directory, run as execute};
 
 /// How many hollow nodes there are.
 pub const NODES: usize = 10;
 /// Connections through the gate are cut this often.
 const CUT: Duration = Duration::from_secs(150);
-/// What the members of etcd are called.
+/// The names of the etcd members.
 const MEMBERS: [&str; 3] = ["etcd", "etcd-2", "etcd-3"];
 const READY: Duration = Duration::from_secs(120);
-/// The Service `kubernetes` gets this address; no loopback address, which upstream refuses.
+/// The API server's advertised address, for the Service `kubernetes`. Upstream rejects a loopback address.
 pub const ADVERTISED: &str = "192.0.2.1";
 
-/// Whose part is under test; the other parts are upstream's on both sides.
+/// The implementation of the part under test. The other parts are the same on both sides.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Make {
     Corten,
@@ -47,34 +48,34 @@ pub struct Side {
     options: Options,
     pub server: u16,
     pub gate: u16,
-    /// Of each member, where it serves clients and where its peers.
+    /// Each member's client port and peer port.
     etcd: Vec<[u16; 2]>,
     processes: Vec<Process>,
-    /// By name, the processor time of those that were ended, and how they had ended by themselves before.
+    /// By name, the CPU time of processes that were stopped, and their earlier unexpected exits.
     past: BTreeMap<&'static str, (f64, Vec<String>)>,
-    /// What happened, with the seconds that it took.
+    /// The timed steps, with their durations in seconds.
     figures: Vec<Value>,
     begun: Instant,
 }
 
-/// A process that is started again when it ends by itself.
+/// A process that is restarted when it exits unexpectedly.
 struct Process {
     name: &'static str,
     words: Vec<String>,
     child: Child,
-    /// Processor time of those that ran before this one, and of this one when it was last looked at.
+    /// The CPU time of earlier instances, and of this one at the last check.
     used: f64,
     seen: f64,
-    /// How the earlier ones ended by themselves.
+    /// The unexpected exits of earlier instances.
     ended: Vec<String>,
 }
 
 impl Side {
-    /// Makes certificates and starts everything.
+    /// Creates the certificates, and starts all processes.
     pub fn start(make: Make, options: &Options) -> Result<Side> {
         let directory = options.out.join(make.name());
         remove_directory(&directory)?;
-        std::fs::create_dir_all(directory.join("pki")).context("making the directory")?;
+        std::fs::create_dir_all(directory.join("pki")).context("creating the directory")?;
         let (server, gate) = (port()?, port()?);
         let members = if options.part.embedded(make) { 0 } else { options.members };
         let etcd = (0..members).map(|_| Ok([port()?, port()?])).collect::<Result<Vec<_>>>()?;
@@ -116,7 +117,7 @@ impl Side {
         self.options.part.is_ours(self.make, component)
     }
 
-    /// How a component is started, up to its flags.
+    /// A component's command line, without its flags.
     fn program(&self, name: &str, ours: bool) -> Vec<String> {
         if ours {
             vec![self.options.corten.to_string_lossy().into_owned(), name.to_owned()]
@@ -174,7 +175,7 @@ impl Side {
         words
     }
 
-    /// The same flags for both makes, as kubeadm sets them, but for where the data lies.
+    /// The same flags for both implementations, as kubeadm sets them, except for the storage location.
     fn api_server(&self, ours: bool) -> Vec<String> {
         let mut words = self.program("kube-apiserver", ours);
         if self.etcd.is_empty() {
@@ -215,7 +216,7 @@ impl Side {
         words
     }
 
-    /// As kubeadm starts it: nothing set that says how it works, only where things lie.
+    /// The flags that kubeadm sets: no tuning, only paths and addresses.
     fn component(&self, name: &str) -> Result<Vec<String>> {
         let config = self.path(&format!("{name}.conf"));
         let mut words = self.program(name, self.is_ours(name));
@@ -259,7 +260,7 @@ impl Side {
         Ok(())
     }
 
-    /// Starts again what has ended by itself, and notes it. Called while the script waits.
+    /// Restarts processes that have exited, and records that. Called while the script waits.
     fn tend(&mut self) -> Result<()> {
         for index in 0..self.processes.len() {
             let process = &mut self.processes[index];
@@ -267,29 +268,29 @@ impl Side {
                 process.used += std::mem::take(&mut process.seen);
                 process.ended.push(format!("{status} after {} s", self.begun.elapsed().as_secs()));
                 let (name, words) = (process.name, process.words.clone());
-                self.say(&format!("{name} has ended by itself: {status}"));
+                self.say(&format!("{name} exited unexpectedly: {status}"));
                 let child = self.launch(name, &words)?;
                 self.processes[index].child = child;
-            } else if let Ok(seen) = processor_seconds(process.child.id()) {
+            } else if let Ok(seen) = cpu_seconds(process.child.id()) {
                 process.seen = seen;
             }
         }
         Ok(())
     }
 
-    /// Ends the API server, by the signal, and starts it again.
+    /// Stops the API server with a signal, and restarts it.
     pub fn restart_server(&mut self, signal: &str) -> Result<()> {
         let begin = Instant::now();
         let words = self.end("kube-apiserver", signal)?;
         let down = begin.elapsed();
         self.spawn("kube-apiserver", words)?;
         self.ready()?;
-        self.figure(&format!("API server ended by {signal}"), down);
+        self.figure(&format!("API server stopped by {signal}"), down);
         self.figure(&format!("API server ready again after {signal}"), begin.elapsed());
         Ok(())
     }
 
-    /// Puts the other make's API server in the place of this one, over the same etcd.
+    /// Replaces the API server with the other implementation's, over the same etcd.
     pub fn serve_with(&mut self, make: Make) -> Result<()> {
         self.end("kube-apiserver", "TERM")?;
         self.say(&format!("the API server is now that of {}", make.name()));
@@ -307,7 +308,7 @@ impl Side {
         self.spawn(name, words)
     }
 
-    /// Starts an etcd of this make over a directory, in the place of the one that was ended.
+    /// Starts this implementation's etcd over a directory, in place of the stopped one.
     pub fn store_with(&mut self, make: Make, directory: &str) -> Result<()> {
         let words = self.member_over(0, make == Make::Corten, directory);
         self.spawn("etcd", words)?;
@@ -325,13 +326,13 @@ impl Side {
         Ok(())
     }
 
-    /// Starts what was ended.
+    /// Restarts a stopped process.
     pub fn resume(&mut self, name: &'static str, words: Vec<String>) -> Result<()> {
         self.spawn(name, words)?;
         self.ready()
     }
 
-    /// Upstream's client, which lies beside its etcd.
+    /// Runs upstream's etcdctl, from the directory of its etcd.
     pub fn etcdctl(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new(self.options.etcd.with_file_name("etcdctl"));
         let endpoints: Vec<_> =
@@ -342,7 +343,7 @@ impl Side {
         output(command.args(args).stderr(Stdio::piped()))
     }
 
-    /// A make's tool for snapshots; upstream's lies beside its etcd.
+    /// An implementation's etcdutl. Upstream's is in the directory of its etcd.
     pub fn etcdutl(&self, make: Make) -> Command {
         match make {
             Make::Corten => {
@@ -354,7 +355,7 @@ impl Side {
         }
     }
 
-    /// What a lone member has to be told when its data are restored.
+    /// The flags for restoring a snapshot into a single member.
     pub fn membership(&self) -> Vec<String> {
         let peers =
             self.etcd.first().map(|[_, port]| format!("https://127.0.0.1:{port}")).unwrap_or_default();
@@ -370,16 +371,16 @@ impl Side {
         self.etcd.len()
     }
 
-    /// Ends a process by a signal. Gives back how it was started.
+    /// Stops a process with a signal, and returns its command line.
     pub fn end(&mut self, name: &str, signal: &str) -> Result<Vec<String>> {
         let index = self.processes.iter().position(|process| process.name == name);
         let mut process = self.processes.remove(index.with_context(|| format!("there is no {name}"))?);
-        let used = process.used + processor_seconds(process.child.id())?;
+        let used = process.used + cpu_seconds(process.child.id())?;
         let past = self.past.entry(process.name).or_default();
         past.0 += used;
         past.1.append(&mut process.ended);
         execute(&mut command("kill", &["-s", signal, &process.child.id().to_string()]))?;
-        process.child.wait().with_context(|| format!("waiting for the end of {name}"))?;
+        process.child.wait().with_context(|| format!("waiting for {name} to exit"))?;
         Ok(process.words)
     }
 
@@ -406,7 +407,7 @@ impl Side {
         Ok(())
     }
 
-    /// What kubectl prints.
+    /// Runs kubectl, and returns its output.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         output(self.kubectl_command().args(args))
     }
@@ -441,7 +442,8 @@ impl Side {
     fn give(&self, args: &[&str], objects: &[Value]) -> Result<()> {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string();
         let mut command = self.kubectl_command();
-        // Kubectl's own look at the objects is not under test, and needs schemas that a young server lacks.
+        // kubectl's client-side validation is not under test, and needs schemas that a freshly started server
+        // lacks.
         command
             .args(args)
             .arg("--validate=false")
@@ -449,7 +451,7 @@ impl Side {
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
         let mut child = command.spawn().context("starting kubectl")?;
-        child.stdin.take().context("kubectl takes nothing")?.write_all(list.as_bytes())?;
+        child.stdin.take().context("kubectl has no stdin")?.write_all(list.as_bytes())?;
         let said = child.wait_with_output().context("waiting for kubectl")?;
         if !said.status.success() {
             bail!("kubectl {}: {}", args.join(" "), String::from_utf8_lossy(&said.stderr));
@@ -461,13 +463,13 @@ impl Side {
         println!("[{:>8} {:>4} s] {what}", self.make.name(), self.begun.elapsed().as_secs());
     }
 
-    /// Notes how long something took.
+    /// Records how long a step took.
     pub fn figure(&mut self, what: &str, time: Duration) {
         self.say(&format!("{what}: {:.1} s", time.as_secs_f64()));
         self.figures.push(json!({"what": what, "seconds": time.as_secs_f64()}));
     }
 
-    /// Writes down the state of everything and what each process has used.
+    /// Saves the state of all objects, and each process's resource usage.
     pub fn keep(&mut self) -> Result<()> {
         let mut used = Vec::new();
         for process in &self.processes {
@@ -475,7 +477,7 @@ impl Side {
             let (resident, anonymous) = memory_mib(id)?;
             let (before, ended) = self.past.get(process.name).cloned().unwrap_or_default();
             let (seconds, ended) =
-                (before + process.used + processor_seconds(id)?, [&ended[..], &process.ended].concat());
+                (before + process.used + cpu_seconds(id)?, [&ended[..], &process.ended].concat());
             used.push(json!({
                 "name": process.name, "processorSeconds": seconds,
                 "residentMiB": resident, "anonymousMiB": anonymous, "ended": ended,
@@ -483,7 +485,7 @@ impl Side {
         }
         let kinds = self.kubectl(&["api-resources", "--verbs=list", "-o", "name"])?;
         let kinds: Vec<&str> = kinds.lines().filter(|kind| *kind != "events.events.k8s.io").collect();
-        // First, for they cannot be had again.
+        // Write the figures first, because they cannot be recovered.
         self.write("figures.json", &json!({"processes": used, "figures": self.figures, "resources": kinds}))?;
         let state = self.get(&[&kinds.join(","), "--all-namespaces", "--show-managed-fields"])?;
         self.write("state.json", &state)
@@ -494,10 +496,10 @@ impl Side {
         std::fs::write(&path, serde_json::to_string_pretty(value)?).with_context(|| format!("writing {path}"))
     }
 
-    /// Ends everything, the last started first.
+    /// Stops all processes, in reverse start order.
     pub fn stop(&mut self) {
         while let Some(mut process) = self.processes.pop() {
-            // It may have ended by itself; then there is nothing to end.
+            // It may have exited already.
             let _ = process.child.kill();
             let _ = process.child.wait();
         }

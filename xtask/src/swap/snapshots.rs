@@ -1,4 +1,5 @@
-//! Snapshots of each make's etcd, with Kubernetes' data and authentication on, restored into the other's.
+//! Restores a snapshot of each implementation's etcd into the other's, with Kubernetes data and
+//! authentication enabled.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use crate::run::output;
 const ROOT: [&str; 2] = ["--user", "root:first secret"];
 const READER: [&str; 2] = ["--user", "reader:second secret"];
 
-/// Upstream's etcd runs, with an API server over it.
+/// Expects upstream's etcd to be running, with an API server over it.
 pub fn run(side: &mut Side, report: &mut Report) -> Result<()> {
     for words in [
         "user add root:first secret",
@@ -21,7 +22,7 @@ pub fn run(side: &mut Side, report: &mut Report) -> Result<()> {
         "role add kubernetes",
         "role grant-permission kubernetes readwrite --prefix /registry/",
         "role grant-permission kubernetes readwrite compact_rev_key",
-        // The API server shows a certificate with this name.
+        // The API server presents a certificate with this name.
         "user add --no-password kube-apiserver-etcd-client",
         "user grant-role kube-apiserver-etcd-client kubernetes",
         "role add reading",
@@ -66,7 +67,7 @@ fn state(side: &Side) -> Result<Value> {
     }))
 }
 
-/// Saves a snapshot of the etcd that runs, and lets `make` go on with it.
+/// Saves a snapshot of the running etcd, and restores it into `make`'s.
 fn carry(side: &mut Side, make: Make) -> Result<()> {
     let file = side.path(&format!("for-{}.db", make.name()));
     side.etcdctl(&[&ROOT[..], &["snapshot", "save", &file]].concat())?;
@@ -82,10 +83,17 @@ fn carry(side: &mut Side, make: Make) -> Result<()> {
     })
 }
 
-/// Everybody has the password and the rights of before.
+/// Checks that users still have their passwords and permissions.
 fn users(side: &Side) -> Result<()> {
     let get = |user: &[&str], key: &str| side.etcdctl(&[user, &["get", "--keys-only", key]].concat());
-    ensure!(get(&READER, "/registry/namespaces/first")?.contains("first"), "a user does not see what he may");
-    refused("a foreign key", get(&READER, "/registry/pods/first/first"), "permission denied")?;
+    ensure!(
+        get(&READER, "/registry/namespaces/first")?.contains("first"),
+        "a user cannot read a permitted key"
+    );
+    refused(
+        "a key outside the user's role",
+        get(&READER, "/registry/pods/first/first"),
+        "permission denied",
+    )?;
     refused("a wrong password", get(&["--user", "reader:first secret"], "x"), "authentication failed")
 }

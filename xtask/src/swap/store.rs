@@ -1,4 +1,5 @@
-//! What happens on a side when the store is under test: what an API server needs of etcd, at the size that it is used.
+//! The workload of a side when etcd is under test: the features that an API server needs, at a realistic
+//! scale.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +13,9 @@ use super::side::Side;
 const MANY: &str = "many";
 const COUNT: usize = 10_000;
 const PAGE: usize = 500;
-/// Kubectls that create at the same time.
+/// The number of kubectl processes that create objects concurrently.
 const CLIENTS: usize = 8;
-/// One in so many of the objects is changed later.
+/// One in this many objects is changed later.
 const CHANGED: usize = 100;
 const WIDE: u32 = 100;
 
@@ -22,12 +23,12 @@ pub fn run(side: &mut Side) -> Result<()> {
     beginning(side)?;
     let first = listed(side)?;
     watched(side, &first)?;
-    // The API server gives it an end through a lease of etcd's.
+    // The API server expires it through an etcd lease.
     side.create(&[json!({
         "apiVersion": "v1", "kind": "Event", "metadata": {"name": "passing", "namespace": HOME},
         "involvedObject": {"kind": "Namespace", "name": HOME, "namespace": HOME}, "reason": "Passing",
     })])?;
-    timed(side, "an Event gone by itself", |side| gone(side, &["event", "passing", "-n", HOME]))?;
+    timed(side, "an Event expired", |side| gone(side, &["event", "passing", "-n", HOME]))?;
     applied(side)?;
     custom(side)?;
     for replicas in [WIDE, 0] {
@@ -46,7 +47,7 @@ pub fn run(side: &mut Side) -> Result<()> {
             rolled_out(side, "deployment", "web")
         })?;
     }
-    timed(side, "the beginning compacted by the API server", |side| {
+    timed(side, "the first revision compacted by the API server", |side| {
         until(side, "compaction", |side| match side.kubectl(&["get", "--raw", &at(&first, "&limit=1")]) {
             Ok(_) => Ok(false),
             Err(error) => Ok(format!("{error:#}").contains("too old")),
@@ -76,7 +77,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Makes the objects and lists them in pages. Gives back the resource version of that list.
+/// Creates the objects, and lists them in pages. Returns the list's resource version.
 fn listed(side: &mut Side) -> Result<String> {
     again(side, |side| side.apply(&[objects::namespace(MANY)]))?;
     let object = |number: usize| {
@@ -107,7 +108,10 @@ fn listed(side: &mut Side) -> Result<String> {
             let page = raw(side, &next)?;
             names.extend(items(&page).iter().map(|item| text(&item["metadata"]["name"]).to_owned()));
             let of = text(&page["metadata"]["resourceVersion"]).to_owned();
-            ensure!(version.is_empty() || version == of, "pages of {version} and of {of}");
+            ensure!(
+                version.is_empty() || version == of,
+                "pages have different resource versions: {version} and {of}"
+            );
             version = of;
             match text(&page["metadata"]["continue"]) {
                 "" => break,
@@ -122,11 +126,12 @@ fn listed(side: &mut Side) -> Result<String> {
     Ok(version)
 }
 
-/// Changes some objects: a watch from before tells each change once and in order, and a list of before has none.
+/// Changes some objects. A watch from `before` must report each change once and in order, and a list at
+/// `before` must show none.
 fn watched(side: &mut Side, before: &str) -> Result<()> {
     kubectl(side, &["label", "configmaps", "-n", MANY, "-l", "part=changed", "changed=yes"])?;
     let changed = COUNT / CHANGED;
-    timed(side, "100 changes watched from before", |side| {
+    timed(side, "100 changes watched from an earlier version", |side| {
         let query =
             format!("watch=true&resourceVersion={before}&timeoutSeconds=5&labelSelector=changed%3Dyes");
         let told = side.kubectl(&["get", "--raw", &path(&query)])?;
@@ -153,7 +158,7 @@ fn watched(side: &mut Side, before: &str) -> Result<()> {
     Ok(())
 }
 
-/// Two managers of one object.
+/// Server-side apply with two field managers of one object.
 fn applied(side: &mut Side) -> Result<()> {
     let object = |data: Value| {
         [json!({
@@ -172,11 +177,11 @@ fn applied(side: &mut Side) -> Result<()> {
     Ok(())
 }
 
-/// A kind that comes, is used and goes with its objects.
+/// Creates a CRD, uses it, and deletes it with its objects.
 fn custom(side: &mut Side) -> Result<()> {
     side.apply(&[objects::definition("gadgets")])?;
-    timed(side, "a custom kind served", |side| {
-        until(side, "objects of a custom kind", |side| {
+    timed(side, "a CRD served", |side| {
+        until(side, "custom resources", |side| {
             Ok(side.apply(&[objects::custom("Gadget", HOME, "one")]).is_ok())
         })
     })?;
@@ -184,7 +189,7 @@ fn custom(side: &mut Side) -> Result<()> {
     kubectl(side, &["patch", "gadget", "one", "-n", HOME, "--type=merge", "-p", patch])?;
     let read = side.get(&["gadget", "one", "-n", HOME])?;
     ensure!(read["spec"] == json!({"size": 2}) && read["metadata"]["generation"] == 2, "{read}");
-    timed(side, "a custom kind deleted with its objects", |side| {
+    timed(side, "a CRD deleted with its objects", |side| {
         kubectl(side, &["delete", "crd", "gadgets.swap.example.com", "--wait=false"])?;
         gone(side, &["crd", "gadgets.swap.example.com"])
     })

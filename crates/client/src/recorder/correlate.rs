@@ -1,5 +1,5 @@
-//! Which events are written, which are counted onto earlier ones, and which are dropped: the rules of
-//! client-go's event correlator.
+//! client-go's event correlator: decides which events are created, which increment an earlier event's count,
+//! and which are dropped.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -8,21 +8,21 @@ use api::core::v1::Event;
 use api::meta::v1::Time;
 use jiff::Timestamp;
 
-/// Entries of each memory; past it the ones longest unused go.
+/// The capacity of each LRU cache.
 const REMEMBERED: usize = 4096;
-/// So many different messages for one reason are written one by one; further ones share one event.
+/// The number of distinct messages for one reason at which events are combined into one.
 const DIFFERENT: usize = 10;
-/// Similar events further apart than this are not similar any more.
+/// Similar events further apart than this are not combined.
 const SIMILAR_SECONDS: i64 = 600;
-/// Tokens of one source about one object, and how many seconds it takes to get one back.
+/// The token bucket per source and object: its size, and the seconds to refill one token.
 const BURST: f64 = 25.0;
 const REFILL_SECONDS: f64 = 300.0;
 
-/// What to write.
+/// The event to write.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) event: Event,
-    /// Write it as a change to the event of that name.
+    /// Patch the existing event of that name instead of creating one.
     pub(super) again: bool,
 }
 
@@ -39,7 +39,7 @@ struct Bucket {
 }
 
 struct Similar {
-    /// The newest ones, the oldest of them first.
+    /// The most recent distinct messages, oldest first.
     messages: Vec<Id>,
     at: Timestamp,
 }
@@ -51,7 +51,7 @@ struct Written {
 }
 
 impl Correlator {
-    /// Takes an event in; `None` drops it.
+    /// Correlates an event. `None` means that it is dropped.
     pub(super) fn see(&mut self, event: Event, now: Timestamp) -> Option<Outcome> {
         let about = id(about(&event));
         let reason = id((about, &event.reason));
@@ -72,7 +72,7 @@ impl Correlator {
         self.allowed(about, now).then_some(Outcome { event, again })
     }
 
-    /// The event as it is written, and what it is counted onto.
+    /// The event to write, and the key under which it is counted.
     fn aggregate(&mut self, event: Event, reason: Id, now: Timestamp) -> (Event, Id) {
         let message = id(&event.message);
         let similar = self.similar.get_or(reason, || Similar { messages: Vec::new(), at: now });
@@ -105,7 +105,7 @@ impl Correlator {
     }
 }
 
-/// What stands for a text: the texts of thousands of events would take megabytes.
+/// A hash that replaces a string: the strings of thousands of events would take megabytes.
 type Id = u64;
 
 fn id(of: impl Hash) -> Id {
@@ -130,7 +130,7 @@ fn about(event: &Event) -> impl Hash {
     ]
 }
 
-/// A map that forgets what was longest unused.
+/// An LRU cache.
 struct Memory<V> {
     entries: BTreeMap<Id, (u64, V)>,
     order: BTreeMap<u64, Id>,

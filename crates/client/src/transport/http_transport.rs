@@ -1,4 +1,4 @@
-//! HTTP and HTTPS: HTTP/2 connections shared by many requests, HTTP/1.1 where the server offers no better.
+//! The HTTP and HTTPS transport. Requests share HTTP/2 connections, with a fallback to HTTP/1.1.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,16 +24,17 @@ use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
 const DIAL: Duration = Duration::from_secs(30);
-const LATE: &str = "no answer within 30 s";
-/// For the head of an answer. An API server gives up after one minute; who waits for much longer waits for nothing.
+const LATE: &str = "no response within 30 s";
+/// The timeout for response headers. An API server times out after one minute, so waiting much longer is
+/// pointless.
 const ANSWER: Duration = Duration::from_secs(120);
-/// How often files of tokens and certificates are looked at.
+/// How often token and certificate files are checked for changes.
 const LOOK: Duration = Duration::from_secs(10);
-/// Idle HTTP/1.1 connections kept.
+/// The maximum number of idle HTTP/1.1 connections.
 const IDLE: usize = 16;
 
-/// A transport to one server. Connections are made on demand, shared, and made again when they break or when
-/// certificates change, in their files or from a plugin.
+/// A transport to one server. Connections are opened on demand and shared. They are replaced when they break,
+/// or when a certificate changes in its file or from a plugin.
 pub struct HttpTransport {
     inner: Arc<Inner>,
 }
@@ -48,7 +49,7 @@ struct Inner {
     proxy: Option<Proxy>,
     way: Option<Dial>,
     state: Mutex<State>,
-    /// Held while a connection is made, so that requests that come at once share one.
+    /// Locked while dialing, so that concurrent requests share one connection.
     dialing: tokio::sync::Mutex<()>,
     dials: Dials,
 }
@@ -65,7 +66,7 @@ struct State {
 }
 
 impl State {
-    /// New requests go over new connections; streams on the old ones run to their end.
+    /// New requests use new connections. Streams on the old ones run to completion.
     fn connect_anew(&mut self, tls: TlsConnector) {
         if self.tls.is_some() {
             self.tls = Some(tls);
@@ -86,7 +87,7 @@ impl HttpTransport {
         HttpTransport::through(access, None)
     }
 
-    /// The same, over the connections that `way` makes, if it is given. The access's proxy does not count then.
+    /// As [`HttpTransport::new`], with an optional custom dialer, which overrides the configured proxy.
     pub fn through(access: Access, way: Option<Dial>) -> Result<HttpTransport, TransportError> {
         let server: Uri = access
             .server
@@ -168,9 +169,9 @@ impl Inner {
                 None => self.connect().await?,
             };
             let answer = tokio::time::timeout(ANSWER, self.exchange(connection, &request)).await;
-            match answer.map_err(|_| TransportError::exchange("no answer within 120 s"))? {
-                // The connection was found closed before the request left: nothing was done yet.
-                // A server that ends leaves many such connections, and each is found so once.
+            match answer.map_err(|_| TransportError::exchange("no response within 120 s"))? {
+                // The connection was closed before the request was sent, so a retry is safe. A server that
+                // stops leaves many such connections in the pool, and each fails once.
                 Err(failure) if failure.unsent.is_some() && (was_open || !retried) => retried |= !was_open,
                 Err(failure) if failure.is_turned_away() && retries.next().is_some() => {}
                 Err(failure) => return Err(TransportError::exchange(failure.error)),
@@ -184,7 +185,7 @@ impl Inner {
         }
     }
 
-    /// From now on connections show this certificate of a plugin's, or none.
+    /// Makes new connections present this plugin certificate, or none.
     fn show(&self, identity: Option<&Arc<dyn ResolvesClientCert>>) -> Result<(), TransportError> {
         let address = |one: &Arc<dyn ResolvesClientCert>| Arc::as_ptr(one).cast::<()>();
         let mut state = self.state();
@@ -195,8 +196,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Reads files again if they have changed. What cannot be read leaves things as they were: a file that
-    /// is being replaced is whole at the next look.
+    /// Reloads the credential files if they have changed. On a read error the old credentials stay: a file
+    /// that is being replaced will be complete at the next check.
     fn look(&self) {
         let mut state = self.state();
         if state.looked.elapsed() < LOOK {
@@ -214,7 +215,7 @@ impl Inner {
                 state.connect_anew(tls);
             }
             (Err(error), _) | (_, Err(error)) => {
-                tracing::warn!(%error, "cannot read credentials again; going on with the old ones");
+                tracing::warn!(%error, "cannot reload the credentials; keeping the old ones");
             }
         }
     }
@@ -232,7 +233,7 @@ impl Inner {
         None
     }
 
-    /// The connection waits for the next request.
+    /// Returns the connection to the idle pool.
     fn rest(&self, sender: Http1<Full<Bytes>>) {
         let mut state = self.state();
         if state.idle.len() < IDLE {
@@ -241,7 +242,8 @@ impl Inner {
     }
 
     async fn connect(self: &Arc<Self>) -> Result<Connection, TransportError> {
-        // Waiting for one's turn counts, or the hundredth request would wait for a hundred attempts.
+        // The timeout includes waiting for the dial lock. Otherwise the hundredth request would wait for a
+        // hundred attempts.
         let made = tokio::time::timeout(DIAL, self.dial_in_turn()).await;
         let fail =
             |source| TransportError::Connect { address: format!("{}:{}", self.host, self.port), source };
@@ -261,7 +263,7 @@ impl Inner {
         let dial = async move {
             tokio::time::timeout(DIAL, dialer.dial()).await.unwrap_or_else(|_| Err(LATE.into()))
         };
-        // One of HTTP/2 is in the pool already.
+        // An HTTP/2 connection is already in the pool.
         let keep = move |late: Connection| {
             if let Connection::Own(sender) = late {
                 keeper.rest(sender);
@@ -270,13 +272,13 @@ impl Inner {
         self.dials.make(dial, keep).await
     }
 
-    /// The proxy, if it reads requests and passes them on: without TLS they need no tunnel.
+    /// The proxy, if it forwards plain HTTP requests, which need no tunnel.
     fn reader(&self) -> Option<&Proxy> {
         self.proxy.as_ref().filter(|proxy| proxy.speaks_http() && self.scheme != Scheme::HTTPS)
     }
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
-        // Boxed, or the future of every request would have room for a proxy's handshake.
+        // Boxed, so that the proxy handshake does not enlarge every request's future.
         let stream = match (&self.way, &self.proxy) {
             (Some(way), _) => Link::Right(way(self.host.clone(), self.port).await?),
             (None, None) => Link::Left(linux::tcp::connect(&self.host, self.port).await?),
@@ -298,7 +300,8 @@ impl Inner {
                 .timer(TokioTimer::new())
                 .keep_alive_interval(Duration::from_secs(30))
                 .keep_alive_timeout(Duration::from_secs(15))
-                // For hyper a connection is idle, too, if it takes no more requests and has one watch left.
+                // hyper also considers a connection idle if it accepts no new requests and has one watch
+                // left.
                 .keep_alive_while_idle(true)
                 .initial_stream_window_size(1 << 20)
                 .initial_connection_window_size(4 << 20);
@@ -316,7 +319,7 @@ impl Inner {
         match connection {
             Connection::Shared(seat) => {
                 let response = seat.send(request).await.inspect_err(|failure| {
-                    // The next try is not to meet the same connection.
+                    // The retry must not use the same connection.
                     if failure.is_turned_away() {
                         self.state().shared.forget(&seat);
                     }
@@ -332,7 +335,7 @@ impl Inner {
         }
     }
 
-    /// The request as it goes on the wire: with server, prefix, token, and as whom it is made.
+    /// Completes a request with the server address, path prefix, token and impersonation headers.
     fn address(&self, request: &Request<Bytes>, absolute: bool) -> Request<Full<Bytes>> {
         let mut parts = request.clone().into_parts();
         let path = parts.0.uri.path_and_query().map_or("/", PathAndQuery::as_str);
@@ -371,7 +374,7 @@ enum End {
     Own(Option<(Http1<Full<Bytes>>, Arc<Inner>)>),
 }
 
-/// A body that gives its connection back when it has been read to its end.
+/// A response body that returns its connection to the pool once it is fully read.
 struct Held {
     body: hyper::body::Incoming,
     end: End,

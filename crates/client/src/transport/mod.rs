@@ -1,4 +1,4 @@
-//! What carries a request to an API server.
+//! The [`Transport`] trait, which sends requests to an API server, and its HTTP implementation.
 
 mod http_transport;
 pub(crate) mod proxy;
@@ -13,60 +13,60 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use http_transport::HttpTransport;
 
-/// Any error of a body or of what lies beneath a transport.
+/// Any error from a body or from the layers beneath a transport.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The body of an answer.
+/// A response body.
 pub type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, BoxError>;
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
-/// Connects to a host and a port by a way of its own.
+/// A custom dialer, which connects to a host and port.
 pub type Dial = Arc<dyn Fn(String, u16) -> BoxFuture<'static, Result<Box<dyn Wire>, BoxError>> + Send + Sync>;
 
-/// Carries requests. The URI of a request is path and query; the transport knows the server and who asks.
-/// Implemented over HTTP by [`HttpTransport`] and in process by the binary.
+/// Sends requests. A request's URI is only the path and query; the transport adds the server and the
+/// credentials. Implemented over HTTP by [`HttpTransport`], and in process by the API server.
 pub trait Transport: Send + Sync {
-    /// Sends one request and answers once the head of the response is there. Dropping the future, or the
-    /// body of the response, ends the request.
+    /// Sends one request, and resolves when the response headers arrive. Dropping the future or the response
+    /// body cancels the request.
     fn send(
         &self,
         request: http::Request<Bytes>,
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>>;
 }
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
-    /// The configuration cannot be used: files that do not read, certificates that do not parse.
+    /// The configuration is unusable: an unreadable file or an invalid certificate.
     #[error("{what}")]
     Config {
-        /// What cannot be used.
+        /// The step that failed.
         what: String,
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
-    /// No connection.
+    /// Connecting failed.
     #[error("connecting to {address}")]
     Connect {
         /// Host and port.
         address: String,
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
     /// The connection broke, or the peer does not speak HTTP.
     #[error("exchanging messages with the server")]
     Exchange {
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
-    /// The body of the answer broke off.
-    #[error("reading the answer")]
+    /// Reading the response body failed.
+    #[error("reading the response")]
     Body {
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
 }
@@ -85,12 +85,12 @@ impl TransportError {
     }
 }
 
-/// A body with nothing in it.
+/// An empty body.
 pub fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A body of known bytes.
+/// A body that holds these bytes.
 pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

@@ -1,4 +1,4 @@
-//! Proxies: which one the environment names for a server, by Go's rules, and the way through it.
+//! HTTP and SOCKS proxies: selects one from the environment by Go's rules, and connects through it.
 
 use std::io;
 use std::net::IpAddr;
@@ -19,10 +19,10 @@ use tower::Service as _;
 use super::{BoxError, Wire, tls};
 use crate::Access;
 
-/// Of a proxy's answer to CONNECT.
+/// The maximum size of a proxy's response to CONNECT.
 const LARGEST_HEAD: usize = 16 << 10;
 
-/// A connection as the server's own TLS finds it: bare, or within something else.
+/// The stream beneath the server's TLS: plain TCP, or a wrapped connection.
 pub(super) type Link = Either<TcpStream, Box<dyn Wire>>;
 
 pub(super) struct Proxy {
@@ -36,12 +36,12 @@ pub(super) struct Proxy {
 enum Protocol {
     Http,
     Https,
-    /// With a name and a password, or without.
+    /// With an optional user name and password.
     Socks(Option<(String, String)>),
 }
 
 impl Proxy {
-    /// No error shows the URL: a password may be in it.
+    /// Errors never include the URL, which may contain a password.
     pub fn parse(url: &str) -> Result<Proxy, BoxError> {
         let url: Uri = if url.contains("://") { url.parse()? } else { format!("http://{url}").parse()? };
         let authority = url.authority().ok_or("it has no host")?;
@@ -72,20 +72,21 @@ impl Proxy {
         })
     }
 
-    /// Whether it reads plain requests and passes them on, so that they need no tunnel.
+    /// Whether it forwards plain HTTP requests, which then need no tunnel.
     pub fn speaks_http(&self) -> bool {
         !matches!(self.protocol, Protocol::Socks(_))
     }
 
-    /// A connection to the proxy itself. Go has one configuration of TLS for proxy and server: the same authorities or none,
-    /// the same certificate of the client, and `tls-server-name`, if there is one, in place of either's host.
+    /// Connects to the proxy itself. Go uses one TLS configuration for proxy and server: the same CAs (or no
+    /// verification), the same client certificate, and `tls-server-name`, if set, instead of either host
+    /// name.
     pub async fn connect(&self, access: &Access) -> Result<Link, BoxError> {
         let stream = self.dial().await?;
         if !matches!(self.protocol, Protocol::Https) {
             return Ok(Either::Left(stream));
         }
         let mut config = tls::client_config(access)?;
-        // Go offers HTTP/2 as well, and then asks for the tunnel in HTTP/1 whatever was agreed.
+        // Go also offers HTTP/2, but then sends CONNECT in HTTP/1 whatever was negotiated.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let name = tls::server_name(access, &self.host)?;
         let connector = TlsConnector::from(Arc::new(config));
@@ -111,11 +112,11 @@ impl Proxy {
         let mut stream = self.connect(access).await?;
         stream.write_all(request.as_bytes()).await.map_err(|error| self.failed(&error))?;
         stream.flush().await.map_err(|error| self.failed(&error))?;
-        // Byte by byte: what follows the head is the server's.
+        // Read byte by byte, because the data after the headers comes from the server.
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             if head.len() == LARGEST_HEAD {
-                return Err(self.failed(&"its answer is too long"));
+                return Err(self.failed(&"its response is too long"));
             }
             let byte = stream.read_u8().await.map_err(|error| self.failed(&error))?;
             head.push(byte);
@@ -123,14 +124,14 @@ impl Proxy {
         let head = String::from_utf8_lossy(&head);
         let line = head.lines().next().unwrap_or_default();
         if !line.starts_with("HTTP/1.") || line.split(' ').nth(1) != Some("200") {
-            return Err(self.failed(&format!("it answers {line:?}")));
+            return Err(self.failed(&format!("it responded with {line:?}")));
         }
         Ok(stream)
     }
 
-    /// A name is resolved by the proxy, as with Go.
+    /// The proxy resolves host names, as with Go.
     async fn by_socks(&self, login: Option<(String, String)>, to: Uri) -> Result<TcpStream, BoxError> {
-        // Dialled here, because the library does not say why it got no connection.
+        // Dial here, because the library hides the cause of a connection error.
         let mut stream = Some(TokioIo::new(self.dial().await?));
         let dialled = tower::service_fn(move |_: Uri| {
             std::future::ready(stream.take().ok_or(io::ErrorKind::NotConnected))
@@ -143,11 +144,11 @@ impl Proxy {
     }
 
     fn failed(&self, why: &dyn std::fmt::Display) -> BoxError {
-        format!("by the proxy {}:{}: {why}", self.host, self.port).into()
+        format!("through the proxy {}:{}: {why}", self.host, self.port).into()
     }
 }
 
-/// The URL of the proxy that the variables name for a server. There is none for loopback.
+/// The proxy URL that the environment variables select for a server. Loopback servers use no proxy.
 pub(crate) fn of_environment(server: &str, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     let given = |names: [&str; 2]| names.into_iter().filter_map(&variable).find(|value| !value.is_empty());
     let server: Uri = server.parse().ok()?;
@@ -162,7 +163,8 @@ pub(crate) fn of_environment(server: &str, variable: impl Fn(&str) -> Option<Str
     (!direct).then_some(url)
 }
 
-/// Whether an entry of `NO_PROXY` is about this server: `*`, a range, or an address or a domain with or without a port.
+/// Whether a `NO_PROXY` entry matches this server: `*`, a CIDR, or an IP address or domain with an optional
+/// port.
 fn excepts(entry: &str, host: &str, port: u16) -> bool {
     if entry == "*" {
         return true;
@@ -170,7 +172,7 @@ fn excepts(entry: &str, host: &str, port: u16) -> bool {
     if let Some((network, length)) = entry.split_once('/') {
         return within(host, network, length) == Some(true);
     }
-    // The colons of a bare IPv6 address begin no port.
+    // The colons of a bare IPv6 address do not introduce a port.
     let name = match entry.rsplit_once(':').filter(|_| address(entry).is_none()) {
         Some((name, only)) if only.parse::<u16>() == Ok(port) => bare(name),
         Some(_) => return false,
@@ -179,7 +181,7 @@ fn excepts(entry: &str, host: &str, port: u16) -> bool {
     if let Some(own) = address(host) {
         return address(name) == Some(own);
     }
-    // With a dot at its beginning it is only about the names below.
+    // With a leading dot, the entry matches only subdomains.
     match name.strip_prefix("*.").or(name.strip_prefix('.')) {
         Some(domain) => host.ends_with(&format!(".{domain}")),
         None => !name.is_empty() && (host == name || host.ends_with(&format!(".{name}"))),

@@ -1,4 +1,4 @@
-//! The TLS side of a connection: which server is believed, and how the client proves itself.
+//! The client's TLS configuration: server verification and the client certificate.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use super::TransportError;
 use crate::Access;
 use tls::{AnyServer, believing, machines_authorities, showing};
 
-/// Who names no authority believes those that the machine believes.
+/// The configured CAs, or the system's if there are none.
 fn authorities(access: &Access) -> Result<Vec<CertificateDer<'static>>, TransportError> {
     const DOING: &str = "reading the certificate authority";
     let Some(authority) = &access.certificate_authority else { return Ok(machines_authorities()) };
     let pem = authority.read("the certificate authority")?;
     let read = CertificateDer::pem_slice_iter(&pem).map(|certificate| {
         let certificate = certificate.map_err(|error| TransportError::config(DOING, error))?;
-        // Only to say what cannot be read.
+        // Only to report invalid certificates.
         RootCertStore::empty()
             .add(certificate.clone())
             .map_err(|error| TransportError::config(DOING, error))?;
@@ -27,13 +27,13 @@ fn authorities(access: &Access) -> Result<Vec<CertificateDer<'static>>, Transpor
     read.collect()
 }
 
-/// Whom the certificate of this host must name.
+/// The name that this host's certificate must have.
 pub(super) fn server_name(access: &Access, host: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
     let name = if access.tls_server_name.is_empty() { host } else { access.tls_server_name.as_str() };
     ServerName::try_from(name.to_owned())
 }
 
-/// What a client shows, of a chain and its key in PEM.
+/// The client certificate resolver for a PEM chain and its key.
 pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClientCert>, TransportError> {
     let chain = CertificateDer::pem_slice_iter(chain)
         .collect::<Result<Vec<_>, _>>()
@@ -45,7 +45,7 @@ pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClien
     Ok(shown)
 }
 
-/// Builds the TLS configuration from certificates as they are now in their files.
+/// Builds the TLS configuration from the current contents of the certificate files.
 pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportError> {
     let provider = Arc::new(tls::provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(believed, [own.der().clone()]);
     }
 
-    /// A certificate that vouches for itself, as `openssl req -x509` makes it, and its key.
+    /// A self-signed CA certificate, as `openssl req -x509` creates it, and its key.
     fn own_authority(name: &str, from: i32, until: i32) -> (rcgen::Certificate, rcgen::KeyPair) {
         let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

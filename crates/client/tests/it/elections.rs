@@ -1,4 +1,5 @@
-//! Contenders for one lease over a server in memory, on virtual time, with connections that break in both directions.
+//! Leader election tests against an in-memory server, on virtual time, with connections that fail in either
+//! direction.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,14 +12,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-/// What becomes of a request.
+/// What the network does to a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Line {
     #[default]
     Good,
-    /// It does not arrive, and nobody says so.
+    /// It is dropped silently.
     Cut,
-    /// It arrives and is carried out, but the answer does not come back.
+    /// It is executed, but the response is lost.
     Deaf,
     /// It is refused at once.
     Refused,
@@ -54,7 +55,7 @@ impl Server {
     }
 }
 
-/// One process's way to the server.
+/// One candidate's connection to the server.
 #[derive(Clone, Default)]
 struct Wire {
     server: Arc<Mutex<Server>>,
@@ -102,7 +103,7 @@ impl Transport for Wire {
     }
 }
 
-/// A clock that is wrong by so many seconds.
+/// A clock that is off by this many seconds.
 struct Skewed(Instant, i64);
 
 impl Clock for Skewed {
@@ -112,7 +113,7 @@ impl Clock for Skewed {
     }
 }
 
-/// Numbers from a seed.
+/// A seeded random number generator.
 struct Random(Mutex<u64>);
 
 impl Random {
@@ -162,7 +163,7 @@ async fn a_free_lease_is_taken_renewed_and_given_back() {
     assert_eq!((&spec["holderIdentity"], &spec["leaseDurationSeconds"]), (&json!(""), &json!(1)));
 }
 
-/// The API server refuses a negative count, so nobody could lead again.
+/// The API server rejects a negative count, so after an overflow no candidate could lead again.
 #[tokio::test(start_paused = true)]
 async fn the_largest_count_of_transitions_stays() {
     let wire = Wire::default();
@@ -185,7 +186,7 @@ async fn another_one_follows_at_once_or_after_the_lease_has_run_out() {
         let (one, two) = (Wire::default(), Wire::default());
         let two = Wire { server: one.server.clone(), ..two };
         let shutdown = CancellationToken::new();
-        // Hours apart: only who sees what change when counts.
+        // The clocks are hours apart: only the local time at which a change is seen matters.
         let leader = tokio::spawn(elector(&one, "one", -7200).run(shutdown.clone(), until_cancelled));
         tokio::time::sleep(Duration::from_secs(1)).await;
         let (led, leads) = tokio::sync::oneshot::channel();
@@ -218,7 +219,7 @@ async fn a_leader_that_cannot_renew_stops() {
     }
 }
 
-/// Notes when somebody ceases to lead, however that comes.
+/// Records when a candidate stops leading, for any reason.
 struct Leads(Arc<Mutex<Vec<&'static str>>>, &'static str);
 
 impl Drop for Leads {
@@ -242,7 +243,7 @@ async fn two_never_lead_at_once() {
             wires.push(wire.clone());
             let (leading, over) = (leading.clone(), over.clone());
             runs.push(tokio::spawn(async move {
-                // As a process that is started again when it has lost the lease.
+                // Like a process that is restarted after it has lost the lease.
                 while !over.is_cancelled() {
                     let leading = leading.clone();
                     let lead = |token: CancellationToken| {

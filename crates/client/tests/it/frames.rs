@@ -1,21 +1,22 @@
-//! A server of HTTP/2 that turns requests away. The API server's tests have this file too.
+//! An HTTP/2 server that refuses requests. The API server's tests also use this file.
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub const INTERNAL_ERROR: u8 = 2;
 pub const REFUSED_STREAM: u8 = 7;
 
-/// The frame that turns away all requests after the stream `last`.
+/// A GOAWAY frame, which refuses all requests after the stream `last`.
 pub fn goaway(last: u8) -> Vec<u8> {
     vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last, 0, 0, 0, 0]
 }
 
-/// The frame that ends the first request.
+/// An RST_STREAM frame for the first request.
 pub fn reset(code: u8) -> Vec<u8> {
     vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code]
 }
 
-/// Says one frame to the first request, and no more. Unless it `hangs_up`, the client has only that frame to go by.
+/// Replies to the first request with one frame only. Unless it `hangs_up`, that frame is the client's only
+/// signal.
 pub async fn say_only(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     frame: Vec<u8>,

@@ -42,7 +42,7 @@ impl Authority {
     }
 }
 
-/// Answers every request with what it was, and how many connections there have been. `/refused` is a 401.
+/// Echoes every request, with the number of connections so far. `/refused` returns 401.
 async fn echo(
     request: Request<Incoming>,
     client: String,
@@ -192,7 +192,7 @@ async fn watches_get_more_connections_where_a_server_allows_few_streams() {
         }
     });
     let mut watches = Vec::new();
-    // At once, before the server has said what it allows; then behind answers that have begun.
+    // First all at once, before the server has sent its stream limit; then while responses are in progress.
     for (more, expect) in [(7, 4), (1, 4), (1, 5)] {
         let asked = (0..more).map(|_| client.raw(Request::get("/").body(Bytes::new()).unwrap()));
         watches.extend(join_all(asked).await);
@@ -245,7 +245,7 @@ async fn a_server_that_never_answers_is_given_up() {
     stream.readable().await.unwrap();
     tokio::time::pause();
     let error = format!("{:?}", asked.await.unwrap().unwrap_err());
-    assert!(error.contains("no answer within 120 s"), "{error}");
+    assert!(error.contains("no response within 120 s"), "{error}");
 }
 
 #[tokio::test]
@@ -317,7 +317,7 @@ async fn a_connection_that_came_too_late_for_its_request_serves_the_next() {
         let server = serve(Some(server_config(&authority, &[protocol]))).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = client(access_to(&listener, &authority));
-        // The request is given up before the handshake.
+        // The request is cancelled before the handshake.
         let mut near = tokio::select! {
             accepted = listener.accept() => accepted.unwrap().0,
             answer = client.get_path::<Value>("/") => panic!("{answer:?}"),
@@ -341,7 +341,7 @@ async fn a_connection_that_has_died_while_idle_is_not_used() {
     let server = serve(Some(server_config(&authority, &["h2"]))).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = client(access_to(&listener, &authority));
-    // Each connection is passed on for one request, and then stays open and silent.
+    // Each connection forwards one request, and then stays open and silent.
     let mut silent = Vec::new();
     for expect in [1, 2] {
         let relay = async {
@@ -388,7 +388,7 @@ async fn proxy(to: SocketAddr) -> SocketAddr {
     proxy_that(move |near| pass_on(near, to)).await
 }
 
-/// Leads to `to` if it is asked for `api.invalid` with the password.
+/// Tunnels to `to` if the client requests `api.invalid` with the password.
 async fn pass_on<S: AsyncRead + AsyncWrite + Unpin>(mut near: S, to: SocketAddr) {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -409,7 +409,7 @@ async fn pass_on<S: AsyncRead + AsyncWrite + Unpin>(mut near: S, to: SocketAddr)
     let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
 }
 
-/// The same by SOCKS 5.
+/// The same over SOCKS 5.
 async fn pass_on_by_socks(mut near: TcpStream, port: u16, to: SocketAddr) {
     let mut request = b"\x05\x01\x00\x03\x0bapi.invalid".to_vec();
     request.extend(port.to_be_bytes());
@@ -440,7 +440,7 @@ async fn a_proxy_may_speak_tls_or_socks() {
         })
         .await;
         let socks = proxy_that(move |near| pass_on_by_socks(near, port, to)).await;
-        // The certificate names no address: the proxy too is known by `tls_server_name`.
+        // The certificate has no IP address: the proxy is also verified against `tls_server_name`.
         for proxy_url in [format!("https://u:p@{tls}"), format!("socks5://u:p@{socks}")] {
             let through = client(Access {
                 server: format!("{scheme}://api.invalid"),

@@ -21,7 +21,7 @@ fn frame(kind: &str, object: &str) -> String {
     format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n")
 }
 
-/// Of a server whose watches cannot begin with what is there.
+/// As `check_stream`, against a server without streaming lists.
 async fn check(answers: Vec<Answer>, seen: &[&str], asked: &[&str]) {
     let refusal = Answer::Full(422, r#"{"kind":"Status","code":422,"reason":"Invalid"}"#.into());
     let answers = [refusal].into_iter().chain(answers).collect();
@@ -30,7 +30,7 @@ async fn check(answers: Vec<Answer>, seen: &[&str], asked: &[&str]) {
     check_stream(answers, seen, &asked).await;
 }
 
-/// Runs an informer over a script until the script hangs; answers what the handler saw and what was asked.
+/// Runs an informer until the script hangs, and checks the handler's events and the requests.
 async fn check_stream(answers: Vec<Answer>, seen: &[&str], asked: &[&str]) {
     let script = Script::new(answers);
     let informer = Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
@@ -69,7 +69,7 @@ fn watch(rv: &str) -> String {
     format!("{WATCH}{rv}&timeoutSeconds=300")
 }
 
-/// What asks for a watch that begins with what is there.
+/// The request for a streaming list.
 fn stream(rv: &str) -> String {
     let rv = if rv.is_empty() { String::new() } else { format!("&resourceVersion={rv}") };
     let initial = "&resourceVersionMatch=NotOlderThan&sendInitialEvents=true&timeoutSeconds=300";
@@ -86,7 +86,7 @@ async fn a_watch_begins_with_what_is_there() {
     };
     check_stream(
         vec![
-            // It breaks off before all has come.
+            // The stream ends before the initial events are complete.
             chunks(&[("ADDED", &item("x", "1"))]),
             chunks(&[
                 ("ADDED", &item("a", "3")),
@@ -124,7 +124,7 @@ async fn list_then_watch_then_resume() {
     .await;
 }
 
-/// As a server that has stopped answers those in its process.
+/// This is how a stopped server responds to in-process clients.
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_ends_at_once_with_a_bookmark_is_followed_by_a_pause() {
     let refusal = Answer::Full(422, r#"{"kind":"Status","code":422,"reason":"Invalid"}"#.into());
@@ -250,7 +250,7 @@ async fn a_server_that_has_too_much_to_do_is_not_asked_for_a_list() {
     .await;
 }
 
-/// What an informer asks for within so many seconds.
+/// The requests that an informer sends within this many seconds.
 async fn asked_within(seconds: u64, answers: Vec<Answer>) -> Vec<String> {
     let script = Script::new(answers);
     let informer = Informer::<ConfigMap>::new(script.client(), "", ListParams::default(), Arc::new(Zeros));
@@ -305,7 +305,8 @@ async fn a_watch_that_the_server_never_ends_is_given_up() {
     assert_eq!(asked_within(1500, answers).await, [stream("0"), stream("0"), watch("5")]);
 }
 
-/// What the garbage collector and the controllers of namespaces and quotas ask beside their informers.
+/// The garbage collector and the namespace and quota controllers send these requests in addition to their
+/// informers'.
 #[tokio::test]
 async fn deep_managed_fields_fail_no_request_for_metadata() {
     let deep = r#"{"f:a":"#.repeat(150) + "{}" + &"}".repeat(150);
@@ -330,7 +331,7 @@ async fn a_deep_object_is_read_whole() {
 
 #[tokio::test]
 async fn a_brief_answer_is_the_metadata_without_managed_fields() {
-    // With what no ConfigMap has: that is not read.
+    // It has content that is invalid for a ConfigMap, which is not decoded.
     let whole =
         r#"{"metadata":{"name":"a","resourceVersion":"7","managedFields":[{"manager":"m"}]},"data":3}"#;
     let script = Script::new([ok(whole), ok(whole), ok(whole)]);

@@ -1,5 +1,5 @@
-//! The client against servers of the tests' own: a scripted transport for what must happen in a certain
-//! order, and real HTTP and TLS on loopback for the transport.
+//! Integration tests of the client: a scripted transport where the order of events matters, and real HTTP and
+//! TLS on loopback for the transport.
 
 mod elections;
 mod frames;

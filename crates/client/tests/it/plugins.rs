@@ -1,4 +1,4 @@
-//! Credential plugins: scripts, and a server that says what it was shown.
+//! Tests of credential plugins, with shell scripts and a server that echoes the credentials.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tree::{Value, json};
 use crate::http::{Authority, client, serve, server_config};
 
 const V1: &str = "client.authentication.k8s.io/v1";
-/// Its token says how often it has run; its argument is more of its status.
+/// A plugin whose token is its run count. Its argument adds fields to the status.
 const COUNTING: &str = r#"echo >> runs; printf '{"apiVersion":"client.authentication.k8s.io/v1","status":{"token":"t%d"%s}}' $(wc -l < runs) "$1""#;
 
 struct Bed {
@@ -26,7 +26,7 @@ struct Bed {
 impl Bed {
     async fn new() -> Bed {
         let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
-        // A link: a file that was just written may be too busy to be run.
+        // A symlink, because executing a file that was just written can fail with ETXTBSY.
         std::os::unix::fs::symlink("/bin/sh", directory.path().join("sh")).unwrap();
         let server = format!("https://{}", serve(Some(server_config(&authority, &["h2"]))).await);
         Bed { directory, authority, server }
@@ -54,7 +54,7 @@ impl Bed {
         Access::from_kubeconfig_text(&text, self.directory.path(), None).unwrap()
     }
 
-    /// A file of the script's, once it ends in a whole line.
+    /// Reads a file that the script writes, once it ends with a complete line.
     async fn written(&self, name: &str) -> String {
         loop {
             match std::fs::read_to_string(self.directory.path().join(name)) {
@@ -182,7 +182,7 @@ async fn a_plugin_that_hangs_is_ended_with_what_it_has_started() {
     let sleeper = Pidfd::open(bed.written("pid").await.trim().parse().unwrap()).unwrap();
     tokio::time::pause();
     let why = asked.await.unwrap().unwrap_err().chain();
-    assert!(why.ends_with("did not end within 60 s"), "{why}");
+    assert!(why.ends_with("did not exit within 60 s"), "{why}");
     tokio::time::resume();
     tokio::time::timeout(Duration::from_secs(60), sleeper.ended()).await.unwrap().unwrap();
 }

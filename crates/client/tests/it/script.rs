@@ -1,4 +1,4 @@
-//! A transport that answers from a script and remembers what it was asked.
+//! A transport that returns scripted responses, and records the requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -9,13 +9,13 @@ use client::{Body, Client, Transport, TransportError};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, StreamBody};
 
-/// One answer.
+/// One scripted response.
 pub enum Answer {
     /// A code and a body.
     Full(u16, String),
     /// Chunks, then the end of the body; with `hang` the body stays open instead.
     Stream { chunks: Vec<String>, hang: bool },
-    /// No connection.
+    /// A connection error.
     Broken,
 }
 

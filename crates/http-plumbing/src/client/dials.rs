@@ -1,5 +1,5 @@
-//! A connection that is being made outlasts the request that it was begun for, as in Go. Else, where a lookup or a
-//! handshake takes longer than requests wait, each would begin anew and none would ever get through.
+//! Lets a dial outlive the request that started it, as in Go. Otherwise, if a DNS lookup or handshake takes
+//! longer than the request timeout, every request would start a new dial and none would ever succeed.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
-/// The dials to one server. One at a time goes on alone, so that who hangs up cannot heap them up.
+/// The dials to one server. At most one continues in the background, so cancelled requests cannot accumulate
+/// them.
 #[derive(Default)]
 pub struct Dials(Arc<Mutex<()>>);
 
@@ -20,7 +21,8 @@ struct Begun<'a, T: Send + 'static, E: Send + 'static> {
 }
 
 impl Dials {
-    /// What comes of `dial`, which has to have a deadline. If this is dropped before, the connection goes to `keep`.
+    /// Awaits `dial`, which must have a deadline. If this future is dropped first, the connection is passed
+    /// to `keep`.
     pub async fn make<T: Send + 'static, E: Send + 'static>(
         &self,
         dial: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -37,7 +39,7 @@ impl<T: Send + 'static, E: Send + 'static> Drop for Begun<'_, T, E> {
     fn drop(&mut self) {
         let Some(keep) = self.keep.take() else { return };
         let Ok(alone) = Arc::clone(&self.dials.0).try_lock_owned() else { return };
-        // At the end of the process nobody needs it.
+        // Without a runtime the process is exiting, and the connection is not needed.
         let Ok(runtime) = Handle::try_current() else { return };
         let dial = std::mem::replace(&mut self.dial, Box::pin(pending::<Result<T, E>>()));
         runtime.spawn(async move {

@@ -1,10 +1,16 @@
-//! Requests on a connection of hyper's, each of which ends when the connection does.
+//! Wrappers around hyper's client connections, with which a request always fails when its connection ends.
 //!
-//! A request that is queued just as its connection ends stays in hyper's queue until the last sender has gone
-//! (hyperium/hyper#4122): who holds a sender and waits for the answer waits for ever. So hyper's sender is kept in one
-//! place, and dropped when the connection ends. Then hyper gives the request back.
+//! A request that is queued just as its connection ends stays in hyper's queue until the last sender is
+//! dropped (hyperium/hyper#4122), so a caller that holds a sender would wait for the response for ever. These
+//! wrappers keep hyper's sender in one place, and drop it when the connection ends. hyper then returns the
+//! request. Code that does not use them must have a deadline, drive the connection in the sending task, or
+//! use a tonic channel.
 //!
-//! A [`Pool`] shares connections of HTTP/2 among requests. It does not dial. [`Dials`] lets a dial outlast its request.
+//! **Invariant:** a request is returned only if none of it was sent, and counts as refused only if the server
+//! says that it did not act on it.
+//!
+//! A [`Pool`] shares HTTP/2 connections among requests, but does not dial. [`Dials`] lets a dial outlive its
+//! request.
 
 mod dials;
 mod pool;
@@ -22,18 +28,19 @@ use hyper::{Request, Response};
 pub use dials::Dials;
 pub use pool::{Opening, Pool, Seat, Spawner};
 
-/// How often a request that was turned away is sent again.
+/// How many times a request that the server refused is retried.
 pub const RETRIES: usize = 10;
 
 pub type Http1<B> = Sender<http1::SendRequest<B>>;
 pub type Http2<B> = Sender<http2::SendRequest<B>>;
 
-/// A handle on a connection. When the last one has gone, the connection ends after the requests that it carries.
+/// A handle on a connection. After the last handle is dropped, the connection closes once its requests have
+/// finished.
 pub struct Sender<S>(Arc<Mutex<Option<S>>>);
 
-/// Why there is no answer.
+/// Why a request got no response.
 pub struct Failure<B> {
-    /// The request, if nothing of it has left. Else the server may have acted on it.
+    /// The request, if none of it was sent. Otherwise the server may have acted on it.
     pub unsent: Option<Box<Request<B>>>,
     pub error: Box<dyn std::error::Error + Send + Sync>,
 }
@@ -45,7 +52,7 @@ impl<S: Send + 'static> Sender<S> {
         let weak = Arc::downgrade(&kept);
         tokio::spawn(async move {
             let _ = connection.await;
-            // It is dropped outside the lock, for bodies of requests may go with it.
+            // Drop it outside the lock, because that may also drop request bodies.
             let sender = weak.upgrade().and_then(|kept| lock(&kept).take());
             drop(sender);
         });
@@ -66,7 +73,7 @@ impl<B: Body + 'static> Http1<B> {
         lock(&self.0).as_ref().is_some_and(|sender| sender.is_ready())
     }
 
-    /// Waits until the connection is done with the request before, or has ended.
+    /// Waits until the connection has finished the previous request, or has closed.
     pub async fn ready(&self) {
         poll_fn(|context| match lock(&self.0).as_mut() {
             Some(sender) => sender.poll_ready(context).map(|_| ()),
@@ -75,7 +82,7 @@ impl<B: Body + 'static> Http1<B> {
         .await;
     }
 
-    /// Gives the answer when its head is there. Every request but the first has to wait for `ready`.
+    /// Returns the response once its headers arrive. Every request but the first must wait for `ready`.
     pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Failure<B>> {
         let answer = match lock(&self.0).as_mut() {
             Some(sender) => sender.try_send_request(request),
@@ -96,7 +103,7 @@ impl<B: Body + 'static> Http2<B> {
         lock(&self.0).as_ref().is_none_or(|sender| sender.is_closed())
     }
 
-    /// Gives the answer when its head is there.
+    /// Returns the response once its headers arrive.
     pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Failure<B>> {
         let answer = match lock(&self.0).as_mut() {
             Some(sender) => sender.try_send_request(request),
@@ -106,8 +113,8 @@ impl<B: Body + 'static> Http2<B> {
     }
 }
 
-/// Whether the text of a failure's innermost cause says that the server has not acted on the request: its GOAWAY left the
-/// request out, or it refused the stream (RFC 9113, 8.7). hyper tells that only in words.
+/// Whether the message of an error's root cause says that the server has not acted on the request: its GOAWAY
+/// excluded the request, or it refused the stream (RFC 9113, 8.7). hyper exposes that only as text.
 pub fn is_turned_away(why: &str) -> bool {
     why.starts_with("connection error received: ") || why.starts_with("stream error received: refused stream")
 }

@@ -1,7 +1,8 @@
-//! Connections of HTTP/2 to one server, and which of them takes a request.
+//! A pool of HTTP/2 connections to one server.
 //!
-//! hyper lets a request wait when its connection has no stream left: behind watches, for ever. So requests are counted
-//! here against what the server allows, and the caller opens another connection when all are full.
+//! hyper queues a request when its connection has no free stream, and behind watches it would wait for ever.
+//! So the pool counts requests against the server's stream limit, and the caller opens another connection
+//! when all are full.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -18,27 +19,30 @@ use tokio::sync::Notify;
 
 use super::{Failure, Http2, Sender, lock};
 
-/// Requests on one connection, however many the server allows.
+/// The maximum number of requests per connection, even if the server allows more.
 pub(crate) const STREAMS: usize = 100;
-/// So many connections make up for a server that allows few streams. Then requests wait, up to [`STREAMS`] on each.
+/// The number of connections up to which the pool compensates for a server's low stream limit. Beyond it
+/// requests queue, up to [`STREAMS`] per connection.
 pub(crate) const CONNECTIONS: usize = 128;
-/// A further connection is closed when it has got no request from one look to the next, and carries none.
+/// The idle check interval. An additional connection is closed if it has no request, and got none since the
+/// last check.
 const LOOK: Duration = Duration::from_secs(45);
 
-/// The open connections, oldest first. Requests go to the first with room, so that the last fall idle.
+/// The open connections, oldest first. Requests go to the first with a free stream, so that the newest become
+/// idle.
 pub struct Pool<B>(Vec<Seat<B>>);
 
-/// A request's place on a connection. It is to be held until the answer has gone.
+/// A request's slot on a connection. Hold it until the response is dropped.
 pub struct Seat<B>(Arc<Shared<B>>);
 
-/// A connection whose server has yet to say how many streams it allows. It has no deadline.
+/// A connection that is waiting for the server's stream limit. This future has no deadline.
 pub type Opening<B> = Pin<Box<dyn Future<Output = hyper::Result<Seat<B>>> + Send>>;
 
 struct Shared<B> {
     sender: Http2<B>,
-    /// By the server's first settings.
+    /// The stream limit, from the server's first SETTINGS.
     streams: usize,
-    /// Since the last look.
+    /// Since the last idle check.
     was_used: AtomicBool,
 }
 
@@ -53,7 +57,7 @@ impl<B: Body + Send + 'static> Pool<B> {
         self.0.is_empty()
     }
 
-    /// None: another connection is to be opened.
+    /// Reserves a slot. `None` means that the caller must open another connection.
     pub fn seat(&mut self) -> Option<Seat<B>> {
         self.0.retain(|kept| !kept.0.sender.is_closed());
         let free = self.0.iter().find(|kept| kept.requests() < kept.0.streams);
@@ -69,7 +73,7 @@ impl<B: Body + Send + 'static> Pool<B> {
         self.0.iter().min_by_key(|kept| kept.requests()).filter(|kept| kept.requests() < STREAMS)
     }
 
-    /// Takes in a new connection, unless there are enough by now. Gives the seat of the request that it was opened for.
+    /// Adds a new connection, unless the pool is full by now. Returns a slot for the request that opened it.
     pub fn keep(&mut self, new: Seat<B>) -> Seat<B> {
         self.0.retain(|kept| !kept.0.sender.is_closed());
         if self.0.len() >= CONNECTIONS
@@ -84,7 +88,7 @@ impl<B: Body + Send + 'static> Pool<B> {
         new
     }
 
-    /// The connection of this seat gets no more requests.
+    /// Removes this slot's connection from the pool.
     pub fn forget(&mut self, seat: &Seat<B>) {
         self.0.retain(|kept| !Arc::ptr_eq(&kept.0, &seat.0));
     }
@@ -97,7 +101,7 @@ async fn close_when_idle<B>(weak: Weak<Shared<B>>) {
         let Some(shared) = weak.upgrade() else { return };
         let was_used = shared.was_used.swap(false, Ordering::Relaxed);
         if !was_used && !is_busy {
-            // Who takes a seat in this moment gets their request back.
+            // A caller that reserves a slot at this moment gets its request back.
             let sender = lock(&shared.sender.0).take();
             drop(sender);
             return;
@@ -110,14 +114,14 @@ impl<B> Seat<B> {
         Seat(Arc::new(Shared { sender, streams: allowed.min(STREAMS), was_used: AtomicBool::new(true) }))
     }
 
-    /// How many seats there are beside the pool's own.
+    /// The number of slots in use, not counting the pool's own reference.
     fn requests(&self) -> usize {
         Arc::strong_count(&self.0) - 1
     }
 }
 
 impl<B: Body + 'static> Seat<B> {
-    /// Gives the answer when its head is there.
+    /// Returns the response once its headers arrive.
     pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Failure<B>> {
         self.0.sender.send(request).await
     }
@@ -129,7 +133,7 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    /// The first seat on a new connection, for [`Pool::keep`].
+    /// Opens a connection and returns its first slot, for [`Pool::keep`].
     pub fn open<T>(wire: T, configure: impl FnOnce(&mut Builder<Spawner>)) -> Opening<B>
     where
         T: Read + Write + Send + Unpin + 'static,
@@ -137,7 +141,7 @@ where
         let stirred = Arc::new(Notify::new());
         let mut builder = Builder::new(Spawner(Arc::downgrade(&stirred)));
         configure(&mut builder);
-        // Any other number is then the server's.
+        // Any nonzero limit then comes from the server.
         builder.initial_max_send_streams(Some(0));
         Box::pin(async move {
             let (sender, mut connection) = builder.handshake::<T, B>(wire).await?;
@@ -145,7 +149,8 @@ where
                 tokio::select! {
                     biased;
                     ended = &mut connection => {
-                        // Without a fault it is a connection like any that has ended: it gives requests back.
+                        // After a clean close it acts like any closed connection, and returns requests
+                        // unsent.
                         return ended.map(|()| Self::first(Sender(Arc::default()), 0));
                     }
                     () = stirred.notified() => {}
@@ -157,8 +162,8 @@ where
     }
 }
 
-/// Runs hyper's tasks. hyper tells nobody when the server's settings have come, so while a connection is being opened,
-/// each turn of the task that reads it has the opener look again.
+/// Runs hyper's tasks. hyper does not signal the arrival of the server's SETTINGS, so while a connection is
+/// opening, each poll of its reading task wakes the opener to check again.
 #[derive(Clone)]
 pub struct Spawner(Weak<Notify>);
 

@@ -39,7 +39,8 @@ async fn hear(mut far: DuplexStream) {
     }
 }
 
-/// The race cannot be brought about at will, so this stands for what it leaves: an answer that only the sender's end brings.
+/// The race cannot be forced, so this simulates its result: a response future that resolves only when the
+/// sender is dropped.
 #[tokio::test(start_paused = true)]
 async fn a_request_that_is_left_in_the_queue_ends_with_the_connection() {
     let (queue, mut answer) = oneshot::channel::<()>();
@@ -80,7 +81,7 @@ async fn answer(_: Request<Incoming>) -> Result<Response<String>, Infallible> {
     Ok(Response::new(String::new()))
 }
 
-/// A new connection in the pool, to a server that allows so many streams and ends with it.
+/// Adds a connection to the pool, to a server that allows this many streams and stops when it closes.
 async fn add(pool: &mut Pool<String>, streams: u32) -> (Seat<String>, JoinHandle<hyper::Result<()>>) {
     let (near, far) = duplex(4096);
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
@@ -143,7 +144,7 @@ async fn settings_are_not_waited_for_when_the_server_has_hung_up() {
     assert!(has_read && opened.is_err());
 }
 
-/// Waits so many seconds for a dial that takes ten. Whether that was enough.
+/// Waits this many seconds for a dial that takes ten. Returns whether it completed.
 async fn dial(dials: &Dials, kept: &Arc<Mutex<Vec<u64>>>, patience: u64) -> bool {
     let slow = async move {
         tokio::time::sleep(Duration::from_secs(10)).await;

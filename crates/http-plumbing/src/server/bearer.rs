@@ -1,8 +1,9 @@
-//! Bearer tokens, for the servers' side.
+//! Parses bearer tokens, for servers.
 
 use http::{HeaderMap, header};
 
-/// The token in `Authorization: Bearer …` (RFC 6750), with the scheme in any case. As upstream, it ends at a blank.
+/// The token in `Authorization: Bearer …` (RFC 6750). The scheme is case-insensitive. As upstream, the token
+/// ends at a space.
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut parts = headers.get(header::AUTHORIZATION)?.to_str().ok()?.trim().split(' ');
     let (scheme, token) = (parts.next()?, parts.next()?);

@@ -1,7 +1,7 @@
-//! What makes answering over HTTP/2 cheap, for this crate's server and whoever else serves with hyper.
+//! Reduces the cost of serving HTTP/2 with hyper, for the etcd server and the API server.
 //!
-//! [`Turns`] is the task of a connection and all its streams, [`Wire`] gathers what one turn has to say, [`ReadAhead`] takes in
-//! a request with one call, `Pool` keeps the memory of requests in flight.
+//! [`Turns`] runs a connection and all its streams in one task, [`Wire`] coalesces the writes of one turn,
+//! [`ReadAhead`] reads a request in one system call, and `Pool` reuses the allocations of request futures.
 
 mod bearer;
 mod head;

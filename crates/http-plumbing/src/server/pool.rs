@@ -1,8 +1,8 @@
-//! Memory of requests in flight, used again.
+//! A pool of allocations for the futures of in-flight requests.
 //!
-//! The future of a request is some kilobytes, whatever it does. Asking the allocator for that much, and moving it
-//! from hand to hand, costs as much as reading an object; so it stays in one place, and the place is used by one
-//! request after the other.
+//! A request's future is several kilobytes, whatever the request does. Allocating that much and moving it
+//! around costs as much as reading an object. So the future stays in one slot, and successive requests reuse
+//! the slot.
 
 use std::{
     future::Future,
@@ -11,12 +11,12 @@ use std::{
     task::{Context, Poll},
 };
 
-/// So many places wait for the next request at most; more are given back to the allocator.
+/// The maximum number of free slots. Further ones are deallocated.
 const KEPT: usize = 128;
 
 type Place<F> = Pin<Box<Option<F>>>;
 
-/// Places for futures of one type. A clone is the same pool.
+/// Slots for futures of one type. Clones share the pool.
 pub struct Pool<F>(Arc<Mutex<Vec<Place<F>>>>);
 
 impl<F> Clone for Pool<F> {
@@ -36,7 +36,7 @@ impl<F> Pool<F> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same future, in a place of the pool.
+    /// Moves the future into a slot of the pool.
     pub fn put(&self, future: F) -> Placed<F> {
         let free = self.lock().pop();
         let mut place = free.unwrap_or_else(|| Box::pin(None));
@@ -45,7 +45,7 @@ impl<F> Pool<F> {
     }
 }
 
-/// A future in a place of a [`Pool`]; the place goes back when this is dropped.
+/// A future in a slot of a [`Pool`]. Dropping it returns the slot.
 pub struct Placed<F> {
     place: Option<Place<F>>,
     pool: Pool<F>,
@@ -57,7 +57,7 @@ impl<F: Future> Future for Placed<F> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         match self.place.as_mut().and_then(|place| place.as_mut().as_pin_mut()) {
             Some(future) => future.poll(cx),
-            // Only its drop takes the place away.
+            // Only `drop` takes the slot.
             None => Poll::Pending,
         }
     }
@@ -66,7 +66,7 @@ impl<F: Future> Future for Placed<F> {
 impl<F> Drop for Placed<F> {
     fn drop(&mut self) {
         let Some(mut place) = self.place.take() else { return };
-        // Before the lock: what it holds may take its time to go.
+        // Before locking, because dropping the future may be slow.
         place.set(None);
         let mut free = self.pool.lock();
         if free.len() < KEPT {
@@ -91,7 +91,7 @@ mod tests {
             assert_eq!(pool.put(work(number, held.clone())).await, number + 2);
             assert_eq!(pool.lock().len(), 1);
         }
-        // One that never ends, and more than are kept.
+        // One future that never completes, and more futures than the pool retains.
         let many: Vec<_> = (0..KEPT + 5).map(|number| pool.put(work(number, held.clone()))).collect();
         assert_eq!((pool.lock().len(), Arc::strong_count(&held)), (0, KEPT + 6));
         drop(many);

@@ -1,6 +1,7 @@
-//! A connection's bytes on their way in, below TLS.
+//! Read buffering beneath TLS.
 //!
-//! rustls reads 4 KiB at a time. A request of ten takes three system calls so, and the kernel acknowledges in between.
+//! rustls reads 4 KiB at a time, so a 10 KiB request takes three system calls, and the kernel sends ACKs in
+//! between.
 
 use std::{
     cell::Cell,
@@ -12,7 +13,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Two records of TLS.
+/// Two TLS records.
 const ROOM: usize = 32 << 10;
 
 thread_local! {
@@ -20,7 +21,8 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// A stream that reads all that has come, up to 32 KiB. Unlike a `BufReader` it holds memory only while something is unread.
+/// A stream that reads all available bytes, up to 32 KiB. Unlike a `BufReader`, it holds a buffer only while
+/// data is unread.
 pub struct ReadAhead<S> {
     stream: S,
     buffer: Vec<u8>,

@@ -1,10 +1,11 @@
-//! A connection and all its HTTP/2 streams in one task.
+//! Runs a connection and all its HTTP/2 streams in one task.
 //!
-//! With a task for each stream an event that a hundred watches of a connection wait for wakes a hundred tasks,
-//! on any thread, and each wakes the connection again. Here it wakes one task, once; that takes a turn: every
-//! stream with something to do, then the connection, and then the bytes go out together. What a stream computes
-//! keeps its neighbours waiting, so long work is to be spawned. And a turn has a [`SLICE`] of time: else a client
-//! with a thousand requests under way would get a thousand times the share of one with a single request.
+//! With a task per stream, an event for a hundred watches of one connection wakes a hundred tasks, on any
+//! thread, and each wakes the connection again. Here it wakes one task, once. That task takes a turn: it
+//! polls every ready stream, then the connection, and then flushes all output together. A stream's
+//! computation delays the other streams, so long work must be spawned. A turn is limited to a [`SLICE`] of
+//! time; otherwise a client with a thousand requests in flight would get a thousand times the share of a
+//! client with one.
 
 use std::{
     future::Future,
@@ -26,20 +27,20 @@ use tokio::{
 
 use super::{BoxError, Wire};
 
-/// After so many rounds in one turn the bytes go out and others get the thread.
+/// After this many rounds in one turn, the task flushes and yields the thread.
 const ROUNDS: usize = 8;
-/// Likewise after so long. The streams that are left are the first in the next turn.
+/// The time limit of a turn. The remaining streams run first in the next turn.
 const SLICE: Duration = Duration::from_millis(2);
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// hyper's executor: keeps the streams that hyper begins until the connection's task takes them.
+/// The executor given to hyper: it queues new streams until the connection's task takes them.
 #[derive(Clone, Default)]
 pub struct Begun(Arc<Mutex<Vec<Work>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Begun {
     fn execute(&self, future: F) {
-        // As in a task of its own, a panic ends the request and not its neighbours.
+        // As with a task per stream, a panic aborts only this request.
         let caught = AssertUnwindSafe(future).catch_unwind().map(|ended| {
             if ended.is_err() {
                 tracing::error!("a request panicked");
@@ -55,8 +56,8 @@ impl Begun {
     }
 }
 
-/// Says that a part has something to do. While the task is taking its turn it looks by itself, so nobody wakes
-/// it.
+/// A waker that flags one part (the connection, the streams or shutdown) as ready. During a turn the task
+/// checks the flags itself, so it is not woken.
 struct Bell {
     rung: AtomicBool,
     task: Arc<Task>,
@@ -66,7 +67,7 @@ struct Bell {
 struct Task {
     in_turn: AtomicBool,
     waker: AtomicWaker,
-    /// Of the present turn.
+    /// The deadline of the current turn.
     end: Mutex<Option<Instant>>,
 }
 
@@ -81,8 +82,8 @@ impl Task {
     }
 }
 
-/// A stream among the others. Their set stops only for one that is ready, so the one that has used up the turn says that it
-/// is, and gives back what it has left to do.
+/// A stream in the `FuturesUnordered`. That set returns only when a future is ready, so the stream that
+/// exhausts the turn reports itself ready and returns its unfinished work.
 struct Sliced {
     work: Option<Work>,
     task: Arc<Task>,
@@ -136,7 +137,7 @@ pub struct Turns<C, S> {
     task: Arc<Task>,
     connection_bell: Arc<Bell>,
     streams_bell: Arc<Bell>,
-    /// The connection has ended so; its last bytes are on their way.
+    /// The connection's result, held while its last bytes are flushed.
     ended: Option<Result<(), BoxError>>,
 }
 
@@ -159,13 +160,14 @@ where
         }
     }
 
-    /// Takes turns until the connection ends. Once `ending` is ready, `end` tells the connection to end in order.
+    /// Runs until the connection ends. Once `ending` is ready, `end` is called to start a graceful shutdown.
     pub async fn until(
         mut self,
         ending: impl Future<Output = ()>,
         end: impl FnOnce(Pin<&mut C>),
     ) -> Result<(), BoxError> {
-        // With a bell of its own: asking it at every turn takes locks that all connections share.
+        // `ending` has its own waker, because polling it at every turn takes locks that all connections
+        // share.
         let bell = Bell::new(&self.task);
         let (waker, mut ending, mut end) = (Waker::from(bell.clone()), std::pin::pin!(ending), Some(end));
         std::future::poll_fn(|cx| {
@@ -188,7 +190,7 @@ where
         self.streams.push(Sliced { work: Some(work), task: self.task.clone() });
     }
 
-    /// Runs the streams that have something to do. Whether the time was over first.
+    /// Polls the ready streams. Returns whether the time slice ran out first.
     fn run_streams(&mut self, waker: &Waker) -> bool {
         let cx = &mut Context::from_waker(waker);
         while let Poll::Ready(Some(left)) = Pin::new(&mut self.streams).poll_next(cx) {
@@ -203,7 +205,7 @@ where
         false
     }
 
-    /// Whether its time was over before its work.
+    /// Runs one turn. Returns whether the time slice ran out before the work did.
     fn turn(&mut self, connection_waker: &Waker) -> bool {
         let streams_waker = Waker::from(self.streams_bell.clone());
         for _ in 0..ROUNDS {
@@ -251,16 +253,16 @@ where
         if let Poll::Ready(Err(error)) = sent {
             return Poll::Ready(Err(error.into()));
         }
-        // After a fault nobody waits for a peer that may be gone.
+        // After an error, do not wait to flush to a peer that may be gone.
         if let Some(ended) = this.ended.take_if(|ended| ended.is_err() || sent.is_ready()) {
             return Poll::Ready(ended);
         }
         if is_late {
-            // It is woken when the runtime has looked for what has arrived. Woken at once, it would keep that from
-            // happening for sixty turns.
+            // `yield_now` wakes the task only after the runtime has polled for I/O. An immediate wake would
+            // delay that poll by sixty turns.
             let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
         } else if this.streams_bell.rings() || this.connection_bell.rings() {
-            // Rung too late for this turn, or in more rounds than one turn has.
+            // A part became ready too late for this turn, or the turn ran out of rounds.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -273,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    /// Half of the streams end with their work, as reads do; the others wait after it, as writes do.
+    /// Half of the streams finish after their work, as reads do; the others then wait, as writes do.
     #[tokio::test(start_paused = true)]
     async fn a_turn_ends_with_its_time_and_the_next_goes_on_in_order() {
         let (begun, done) = (Begun::default(), Arc::new(Mutex::new(Vec::new())));

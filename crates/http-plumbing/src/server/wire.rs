@@ -1,11 +1,12 @@
-//! A connection's bytes on their way out, gathered while the connection is at work.
+//! Write coalescing for a connection.
 //!
-//! `h2` writes and flushes each frame of more than 256 bytes by itself, which is a TLS record and a system call
-//! for every event of every watch. A [`Wire`] takes frames into one buffer; [`Wire::poll_send`] sends what has
-//! gathered once the connection has nothing more to say for now.
+//! `h2` writes and flushes each frame of more than 256 bytes separately, which costs a TLS record and a
+//! system call for every event of every watch. A [`Wire`] collects frames in one buffer, and
+//! [`Wire::poll_send`] sends them once the connection has no more output for now.
 //!
-//! In HTTP/1 a flush is a flush. hyper gathers by itself there, and after a flush it takes the connection for idle: it would
-//! close it with the end of a slow client's answer still here. And who takes it over (an upgrade) knows nothing of us.
+//! In HTTP/1 a flush is never deferred. hyper does its own buffering there, and considers the connection idle
+//! after a flush: it would close it while the end of a slow client's response is still buffered here. Code
+//! that takes over an upgraded connection does not know of this buffer either.
 
 use std::{
     cell::Cell,
@@ -17,28 +18,31 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// More than this is sent at once: four TLS records, and as much as rustls takes in one go.
+/// The buffer is sent as soon as it exceeds this: four TLS records, and as much as rustls accepts in one
+/// write.
 const LIMIT: usize = 64 << 10;
-/// A buffer of this size stays with an idle connection.
+/// An idle connection keeps a buffer of up to this size.
 const KEEP: usize = 4 << 10;
 
 thread_local! {
-    /// The buffer of the last long answer, for the next one of any connection. The allocator keeps none of this size at hand.
+    /// The buffer of the last long response, for reuse by any connection. The allocator does not cache blocks
+    /// of this size.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// A stream whose writes gather. A clone is the same stream: one is with hyper, one with the task that
-/// drives hyper.
+/// A stream that coalesces writes. Clones share the stream: hyper has one, and the task that drives hyper has
+/// the other.
 pub struct Wire<S>(Arc<Mutex<State<S>>>);
 
 struct State<S> {
     stream: S,
-    /// Not sent yet, from `sent` on.
+    /// The bytes from `sent` on are unsent.
     buffer: Vec<u8>,
     sent: usize,
-    /// Something went to the stream that it may not have flushed.
+    /// Whether the inner stream may hold unflushed data.
     unflushed: bool,
-    /// Known by the first byte that goes out: an answer begins with `HTTP/1`, and HTTP/2 with `PRI` or a zero.
+    /// Detected from the first byte written: an HTTP/1 response begins with `HTTP/1`, and HTTP/2 with `PRI`
+    /// or a zero.
     is_http1: Option<bool>,
 }
 
@@ -58,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends what has gathered.
+    /// Sends the buffered bytes.
     pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.lock().poll_flush(cx)
     }
@@ -107,8 +111,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
     }
 
-    /// Takes up to [`LIMIT`] bytes, or nothing while the buffer is full. HTTP/1.1 offers an event of any length at once, and
-    /// all who are slow to read it would hold a copy.
+    /// Accepts up to [`LIMIT`] bytes, or none while the buffer is full. HTTP/1.1 offers an event of any
+    /// length in one write, and without the limit every slow client would hold a copy.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -120,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
         }
         let length = LIMIT.min(parts.iter().map(|part| part.len()).sum());
         if state.buffer.len() + length > state.buffer.capacity().max(KEEP) {
-            // One allocation for a long answer, or for many short ones.
+            // One allocation for a long response, or for many short ones.
             if state.buffer.capacity() <= KEEP {
                 let short = std::mem::replace(&mut state.buffer, SPARE.take());
                 state.buffer.extend_from_slice(&short);
@@ -135,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             left -= taken.len();
         }
         state.is_http1 = state.is_http1.or_else(|| Some(*state.buffer.first()? == b'H'));
-        // Nobody promises a flush behind the last word of a tunnel.
+        // A tunnel's last write may not be followed by a flush.
         if state.is_http1 == Some(true)
             && let Poll::Ready(sent) = state.poll_flush(cx)
         {
@@ -182,7 +186,7 @@ mod tests {
         poll_fn(|cx| wire.poll_send(cx)).await.unwrap();
         assert_eq!(far.read(&mut got).await.unwrap(), 4);
         assert_eq!(&got[..4], b"abcd");
-        // What passes the limit goes at once.
+        // Data beyond the limit is sent at once.
         writer.write_all(&vec![7; LIMIT]).await.unwrap();
         writer.write_all(b"x").await.unwrap();
         let mut all = vec![0; LIMIT];

@@ -1,7 +1,8 @@
-//! Removing what the `portmap` plugin leaves in the iptables table `nat`.
+//! Removes the rules that the `portmap` plugin leaves in the iptables `nat` table.
 //!
-//! The plugin creates a chain `CNI-DN-…` for each pod with a host port, and three chains that all its users on the machine
-//! share. It never removes the shared ones, and removes a pod's only if the runtime deletes the sandbox's network.
+//! The plugin creates a chain `CNI-DN-…` for each pod with a host port, and three chains that all its users
+//! on the machine share. It never removes the shared ones, and removes a pod's only if the runtime deletes
+//! the sandbox's network.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
-//! Keeps the bridge, for whichever ranges the Node has and whatever others do to it.
+//! Reconciles the pod bridge: follows the Node's pod CIDRs, and repairs changes by other programs.
+//!
+//! The kubelet does not check pod addresses. It relies on this loop to report the sandboxes that are cut off.
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
@@ -12,10 +14,10 @@ use tokio::sync::watch;
 use super::{Config, Error, Leases, Setup, repair, setup};
 use crate::status::{Failure, Part, Status};
 
-/// How often it is looked whether others have changed the bridge, as the proxy does for its rules.
+/// How often the bridge is checked for changes by other programs, as the proxy does for its rules.
 const CHECK: Duration = Duration::from_secs(30);
 
-/// A network that pods can begin in.
+/// The state of a pod network that is ready for pods.
 #[derive(Debug)]
 pub struct Laid {
     /// See [`Setup::gateways`].
@@ -24,11 +26,11 @@ pub struct Laid {
     pub cut_off: BTreeSet<String>,
 }
 
-/// Goes on until it is dropped, and calls `tell` after each look that has gone well. The pod ranges are the Node's, not those
-/// of `config`.
+/// Runs until it is dropped, and calls `tell` after each successful pass. The pod CIDRs come from the Node,
+/// not from `config`.
 ///
 /// # Errors
-/// When the first ranges cannot be set up. Later failures are reported and tried again.
+/// The first setup fails. Later failures are reported and retried.
 pub async fn keep(
     mut config: Config,
     node_name: &str,
@@ -73,7 +75,7 @@ pub async fn keep(
     Ok(())
 }
 
-/// What is created for new ranges is no repair.
+/// Reports the result of a pass. Changes for new CIDRs are not logged as repairs.
 fn report(done: &Setup, is_new: bool, status: &Status) {
     if !is_new && !done.made.is_empty() {
         tracing::warn!("another program changed the pod network; restored {}", done.made.join(", "));
@@ -84,7 +86,7 @@ fn report(done: &Setup, is_new: bool, status: &Status) {
     }
 }
 
-/// What node IPAM has said last. A Node that is made again may get other ranges.
+/// The pod CIDRs that node IPAM assigned last. A recreated Node may get different ones.
 fn pod_cidrs(node_name: &str, nodes: &Informer<Node>) -> watch::Receiver<Vec<String>> {
     let (told, known) = watch::channel(Vec::new());
     let name = Some(node_name.to_owned());

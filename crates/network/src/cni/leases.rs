@@ -1,5 +1,5 @@
-//! Which sandboxes have an address that leads nowhere any more. Only `host-local`'s own books are asked, so a pod that
-//! another plugin has connected is never among them.
+//! Finds the sandboxes whose IP address is no longer reachable. Only `host-local`'s lease files are read, so
+//! pods that another plugin has connected are never reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,20 +10,20 @@ use linux::netlink::{IpNet, Netlink};
 
 use super::Config;
 
-/// The addresses that were given out, from look to look.
+/// Tracks `host-local`'s address leases across checks.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// The bridge's index at the last look.
+    /// The bridge's interface index at the last check.
     bridge: Option<u32>,
-    /// The sandboxes of that time, and whether each was cut off.
+    /// The sandboxes at the last check, and whether each was cut off.
     sandboxes: BTreeMap<String, bool>,
 }
 
 impl Leases {
-    /// The ids of sandboxes whose address is outside the node's ranges, or whose bridge was deleted. To be asked before the
-    /// bridge is made again.
+    /// The IDs of sandboxes whose address is outside the node's pod CIDRs, or whose bridge was deleted. Call
+    /// it before the bridge is recreated.
     pub async fn cut_off(&mut self, config: &Config) -> linux::Result<BTreeSet<String>> {
-        // In this order: the plugin makes a missing bridge before it takes an address.
+        // The order matters: the plugin creates a missing bridge before it allocates an address.
         let given = read(config);
         let bridge = Netlink::connect()?.link(&config.bridge).await?.map(|link| link.index);
         Ok(self.judge(given, &config.pod_cidrs, bridge))
@@ -68,7 +68,7 @@ mod tests {
         for (sandboxes, range, bridge, expect) in [
             ("a", "10.0.1.0/24", Some(1), ""),
             ("ab", "10.0.1.0/24", Some(1), ""),
-            // The plugin has made another bridge for `c`.
+            // The plugin has created another bridge for `c`.
             ("abc", "10.0.1.0/24", Some(2), "ab"),
             ("bc", "10.0.1.0/24", Some(2), "b"),
             ("cd", "10.0.1.0/24", None, "cd"),

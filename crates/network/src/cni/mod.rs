@@ -1,16 +1,16 @@
-//! What pods' interfaces need from the node: a bridge with the pods' gateway address, forwarding, a route for
-//! cluster IPs, and the configuration that tells the container runtime to use them.
+//! Sets up the node's pod network: a bridge with the pods' gateway address, IP forwarding, a route for
+//! cluster IPs, and the CNI configuration for the container runtime.
 //!
-//! The interfaces themselves are made by the reference plugins (`bridge`, `host-local`, `portmap`), which are
-//! told everything: they neither masquerade (`ipMasq` would rewrite the source of traffic between nodes; the
-//! [`proxy`](crate::proxy) does it for what leaves the cluster) nor invent names or ranges.
+//! The reference plugins (`bridge`, `host-local`, `portmap`) create the pods' interfaces, and are configured
+//! explicitly. They choose no names or CIDRs, and do not masquerade: `ipMasq` would rewrite the source of
+//! traffic between nodes, so the [`proxy`](crate::proxy) masquerades the traffic that leaves the cluster.
 //!
 //! Every name derives from the data directory ([`names`]), so several clusters can run on one machine as long
-//! as their pod ranges differ.
+//! as their pod CIDRs differ.
 //!
-//! How a packet from a pod to a Service on the same bridge comes back: the kernel must show bridged packets to
-//! netfilter (`bridge-nf-call-iptables`, which counts for nftables too), or the answer would go straight to
-//! the pod, under an address that it never talked to.
+//! The kernel must pass bridged packets to netfilter (`bridge-nf-call-iptables`, which applies to nftables
+//! too). Otherwise the reply from a Service's endpoint on the same bridge would go straight to the client
+//! pod, from an address that the client never connected to.
 
 mod host_ports;
 mod keep;
@@ -31,21 +31,21 @@ use tree::{Value, json};
 
 use crate::status::{Failure, Part};
 
-/// What a node's pod network is told.
+/// The configuration of a node's pod network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Name of the network, which `host-local` keeps its addresses under.
+    /// The CNI network name, under which `host-local` stores its leases.
     pub network: String,
     /// The bridge, at most 15 bytes.
     pub bridge: String,
-    /// The node's pod ranges, at most one of each family.
+    /// The node's pod CIDRs, at most one per IP family.
     pub pod_cidrs: Vec<IpNet>,
-    /// Ranges of cluster IPs; they get a route into the bridge, so that the host reaches Services even
-    /// without a default route, and from an address that pods can answer.
+    /// The Service CIDRs. They are routed to the bridge, so that the host reaches Services even without a
+    /// default route, and from a source address that pods can reply to.
     pub service_cidrs: Vec<IpNet>,
     /// Where the container runtime looks for network configurations. Must be this cluster's alone.
     pub conf_dir: PathBuf,
-    /// Where `host-local` writes down the addresses in use.
+    /// Where `host-local` records the addresses in use.
     pub state_dir: PathBuf,
     /// `None` for the kernel's 1500.
     pub mtu: Option<u32>,
@@ -64,7 +64,7 @@ pub struct Names {
 
 /// A pure function of the data directory's path, which should be absolute.
 pub fn names(data_dir: &Path) -> Names {
-    // FNV-1a: short, stable for ever, and no secret.
+    // FNV-1a: short and stable. The hash need not be cryptographic.
     let hash = data_dir
         .as_os_str()
         .as_encoded_bytes()
@@ -79,24 +79,25 @@ pub enum Error {
     Kernel(#[from] linux::Error),
     #[error("writing {path}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("the pod range {0} has no room for a gateway address")]
+    #[error("the pod CIDR {0} is too small for a gateway address")]
     Range(IpNet),
-    #[error("the pod range {0:?} is not a CIDR")]
+    #[error("the pod CIDR {0:?} is invalid")]
     NoRange(String),
 }
 
-/// What [`setup`] leaves behind.
+/// The result of [`setup`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Setup {
-    /// The node's addresses on the bridge, one per pod range: pods reach the node under them.
+    /// The node's addresses on the bridge, one per pod CIDR. Pods reach the node at them.
     pub gateways: Vec<IpAddr>,
-    /// What does not work, although pods can start.
+    /// Failures that do not prevent pods from starting.
     pub failures: Vec<(Part, Failure)>,
-    /// What was not as it should be, for the log.
+    /// The things that had to be created or changed, for the log.
     pub made: Vec<String>,
 }
 
-/// The first address of a pod range, which is the node's own; `None` when the range has less than two.
+/// The first address of a pod CIDR, which belongs to the node; `None` if the CIDR has fewer than two
+/// addresses.
 pub fn gateway(pod_cidr: &IpNet) -> Option<IpAddr> {
     pod_cidr.nth(1)
 }
@@ -133,22 +134,23 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
     }))
 }
 
-/// For [`Config::mtu`]: that of the machine's way out, if it is narrower than usual. Many such links drop longer packets in silence.
+/// The MTU of the machine's primary link, if it is below 1500, for [`Config::mtu`]. Many such links silently
+/// drop larger packets.
 pub async fn narrow_mtu(ipv4: bool) -> Result<Option<u32>, Error> {
     Ok(Netlink::connect()?.primary_link(ipv4).await?.map(|link| link.mtu).filter(|mtu| *mtu < 1500))
 }
 
-/// Makes everything that pods need, and changes nothing that is already so. Works in the calling thread's
-/// network namespace, within a tokio runtime.
+/// Creates everything that pods need. It is idempotent, works in the calling thread's network namespace, and
+/// needs a tokio runtime.
 pub async fn setup(config: &Config) -> Result<Setup, Error> {
     if !sysctl::exists("net/bridge/bridge-nf-call-iptables") {
-        // No use of it loads it. If this fails, `repair` says what is missing.
+        // The module is never loaded on demand. If this fails, `repair` reports what is missing.
         let _ = linux::program::command("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
     }
     repair(config).await
 }
 
-/// [`setup`] but for the kernel's module. It starts no program, so it can be done often.
+/// [`setup`] without loading the kernel module. It starts no process, so it can run often.
 pub async fn repair(config: &Config) -> Result<Setup, Error> {
     let text = conflist(config)?;
     let mut done = Setup::default();
@@ -161,7 +163,8 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
     for cidr in &config.pod_cidrs {
         let gateway = gateway(cidr).ok_or(Error::Range(*cidr))?;
         if let IpAddr::V4(v4) = gateway {
-            // Else the bridge takes the lowest address among its ports, and changes it under the pods' feet.
+            // Otherwise the bridge takes the lowest MAC address of its ports, which changes while pods are
+            // running.
             let [a, b, c, d] = v4.octets();
             netlink.ensure_mac(bridge.index, [0x0a, 0x58, a, b, c, d]).await?;
         } else {
@@ -207,8 +210,8 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
     Ok(done)
 }
 
-/// A Node that is made again gets another range, and the bridge is still there. With an address of the old range on it,
-/// the plugin refuses every pod.
+/// A recreated Node gets another CIDR while the bridge still exists. As long as the bridge has an address in
+/// the old CIDR, the plugin rejects every pod.
 fn is_outdated(found: IpNet, own: IpNet) -> bool {
     let link_local = matches!(found.addr(), IpAddr::V6(v6) if v6.is_unicast_link_local());
     found != own && found.is_ipv4() == own.is_ipv4() && !link_local
@@ -243,7 +246,7 @@ fn conflist_path(config: &Config) -> PathBuf {
     config.conf_dir.join("10-corten.conflist")
 }
 
-/// The container runtime watches the directory, and knows its files by their endings.
+/// The container runtime watches the directory, and recognizes its files by their extensions.
 fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
     let path = conflist_path(config);
     fs::create_dir_all(&config.conf_dir)
@@ -251,9 +254,9 @@ fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
         .map_err(|source| Error::Write { path, source })
 }
 
-/// Takes away the bridge (with its addresses and routes), the configuration, the list of used addresses,
-/// the host ports and the plugins' cached results.
-/// To be called when no pod is left. IP forwarding stays on: others may rely on it by now.
+/// Removes the bridge (with its addresses and routes), the CNI configuration, the address leases, the host
+/// ports and the plugins' cached results. Call it when no pod is left. IP forwarding stays on, because other
+/// programs may rely on it by now.
 pub async fn cleanup(config: &Config) -> Result<(), Error> {
     Netlink::connect()?.delete_link(&config.bridge).await?;
     let gone = |path: PathBuf, result: io::Result<()>| match result {
@@ -304,7 +307,7 @@ mod tests {
         c.pod_cidrs = vec!["10.0.0.1/32".parse().unwrap()];
         assert_eq!(
             conflist(&c).unwrap_err().to_string(),
-            "the pod range 10.0.0.1/32 has no room for a gateway address"
+            "the pod CIDR 10.0.0.1/32 is too small for a gateway address"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! What a power cut leaves of the plugins' books: empty files. Such a lease holds its address for ever, and with such a result
-//! containerd 1.6 cannot remove the sandbox.
+//! Removes the empty CNI state files that a power cut leaves. An empty lease holds its address for ever, and
+//! with an empty result containerd 1.6 cannot remove the sandbox.
 
 use std::fs;
 use std::net::IpAddr;
@@ -7,18 +7,19 @@ use std::path::Path;
 
 use super::{Config, leases};
 
-/// Where CNI's library keeps what plugins have answered, as `NETWORK-SANDBOX-INTERFACE`, for all runtimes of the machine.
+/// Where libcni caches plugin results, as `NETWORK-SANDBOX-INTERFACE`, for all runtimes on the machine.
 const RESULTS: &str = "/var/lib/cni/results";
 
-/// Removes them. To be called while the cluster makes no sandbox.
+/// Removes the empty files. Call it only while the cluster is not creating sandboxes.
 pub fn sweep(config: &Config) {
     remove_empty(&leases::directory(config), |name| name.parse::<IpAddr>().is_ok());
-    // Those of the loopback do not say whose they are, and nobody misses one.
+    // Loopback results do not name their network, and removing another network's is harmless.
     let starts = [config.network.as_str(), "cni-loopback"].map(|network| format!("{network}-"));
     remove_empty(Path::new(RESULTS), |name| starts.iter().any(|start| name.starts_with(start)));
 }
 
-/// Removes the results of a network that has no pods any more. The runtime leaves those of sandboxes that a reboot has ended.
+/// Removes the results of a network that has no pods left. The runtime leaves those of sandboxes that a
+/// reboot stopped.
 pub(super) fn remove_results(network: &str) {
     for file in fs::read_dir(RESULTS).into_iter().flatten().flatten() {
         let name = file.file_name();

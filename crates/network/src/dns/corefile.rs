@@ -1,4 +1,5 @@
-//! The syntax of CoreDNS's configuration: a directive is the words of a line, and may have a block of further directives.
+//! Parses the Corefile syntax of CoreDNS: a directive is the words of a line, and may have a block of nested
+//! directives.
 
 /// Server block, plugin, option, and one to spare.
 const MAX_DEPTH: usize = 4;

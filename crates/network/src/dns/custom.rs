@@ -1,7 +1,8 @@
-//! The ConfigMap `kube-system/coredns-custom`, by which users of k3s and AKS add names and name servers. Pure.
+//! Parses the ConfigMap `kube-system/coredns-custom`, with which users of k3s and AKS add names and name
+//! servers. Pure.
 //!
-//! A key `*.server` holds server blocks of CoreDNS, a key `*.override` plugins for all names. The plugins `hosts` and
-//! `forward` are supported; everything else yields a warning.
+//! A key `*.server` holds CoreDNS server blocks, and a key `*.override` plugins for all names. The plugins
+//! `hosts` and `forward` are supported; everything else yields a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +15,7 @@ pub const CUSTOM_NAME: &str = "coredns-custom";
 /// Where CoreDNS would find the ConfigMap's keys as files.
 const MOUNT: &str = "/etc/coredns/custom/";
 
-/// Who answers for a name that is not among the hosts.
+/// Where queries go for names that have no `hosts` entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Upstream {
     /// The name servers of the node.
@@ -24,12 +25,12 @@ pub enum Upstream {
     Servers(Vec<SocketAddr>),
 }
 
-/// What the ConfigMap says. Names are in lower case, without the last dot; the root zone is empty.
+/// The parsed ConfigMap. Names are in lower case, without the trailing dot; the root zone is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CustomConfig {
     pub hosts: BTreeMap<String, BTreeSet<IpAddr>>,
     pub zones: BTreeMap<String, Upstream>,
-    /// What has no effect, and why.
+    /// The settings that are ignored, and why.
     pub warnings: Vec<String>,
 }
 
@@ -77,7 +78,7 @@ struct Parser<'a> {
     data: &'a BTreeMap<String, String>,
     domain: String,
     own: &'a [IpAddr],
-    /// The one that is being read.
+    /// The key being parsed.
     key: &'a str,
     /// The keys that a `hosts` plugin names.
     hosts_files: BTreeSet<&'a str>,
@@ -140,7 +141,7 @@ impl Parser<'_> {
                 [name, ..] => self.warn(plugin, format!("the plugin {name} is not supported")),
             }
         }
-        // Not for the root zone: one forgotten `fallthrough` would hide every name of the world.
+        // Not for the root zone: one forgotten `fallthrough` would hide every external name.
         if ends_at_hosts && !zone.is_empty() {
             self.config.zones.insert(zone.to_owned(), Upstream::None);
         }

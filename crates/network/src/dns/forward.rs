@@ -1,4 +1,4 @@
-//! Asking other servers what is not ours.
+//! Forwards queries for external names to upstream resolvers.
 
 use apimachinery::clock::Entropy;
 use hickory_proto::op::{Message, ResponseCode};
@@ -12,29 +12,30 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
-/// How long one server may take.
+/// The timeout of a query to one server.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a server that did not answer is asked last.
+/// How long a server that failed is tried last.
 const REST: Duration = Duration::from_secs(10);
-/// How long what was read of a resolv.conf is taken for true.
+/// How long the contents of a resolv.conf are cached.
 const FRESH: Duration = Duration::from_secs(5);
-/// The longest datagram that we read, and so the longest that a server is told to send.
+/// The largest datagram that we read, and so the largest EDNS size that we advertise upstream.
 const MAX_UDP: u16 = 4096;
 
-/// The node's resolvers, in order. One that does not answer rests for a while, so that only the first of many
-/// questions waits for it. It is still asked when no other answers: it may have been slow for one name only.
+/// The node's resolvers, in order. One that fails is tried last for a while, so that only the first of many
+/// queries waits for it. It is still tried when all others fail, because it may have been slow for one name
+/// only.
 pub struct Resolvers {
     servers: Mutex<Arc<[Server]>>,
-    /// With the time from which it is to be read again.
+    /// With the time at which it must be read again.
     file: Option<(ResolvConf, Mutex<Instant>)>,
     entropy: Arc<dyn Entropy>,
 }
 
-/// Where the machine names its name servers. It gets others with another network, and may have none when it starts.
+/// The machine's resolv.conf. Its name servers change with the network, and there may be none at boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvConf {
     pub path: PathBuf,
-    /// Addresses that lead back to ourselves.
+    /// Addresses that lead back to this server.
     pub own: Vec<IpAddr>,
 }
 
@@ -43,29 +44,29 @@ struct Server {
     resting_until: Mutex<Option<Instant>>,
 }
 
-/// Why there is no answer from anybody.
+/// Why forwarding produced no response.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// Nobody to ask.
+    /// No resolver is configured.
     NoServers,
-    /// All failed.
+    /// All resolvers failed.
     AllFailed,
 }
 
-/// The `nameserver` lines of a resolv.conf (resolv.conf(5)), without those that lead back to ourselves.
-/// Whatever does not parse is passed over.
+/// The `nameserver` lines of a resolv.conf (resolv.conf(5)), without those that lead back to this server.
+/// Lines that do not parse are skipped.
 pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = text.trim_start_matches('\u{feff}').lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = (words.next()? == "nameserver").then(|| words.next())??;
-        // A zone index (fe80::1%eth0) names an interface; such servers cannot be told apart without it.
+        // Servers with a zone index (fe80::1%eth0) are skipped: the address alone is ambiguous.
         address.parse::<IpAddr>().ok()
     });
     servers.filter(|a| !own.contains(a)).map(|a| SocketAddr::new(a, 53)).collect()
 }
 
 impl Resolvers {
-    /// Those that `file` names take the place of `servers`.
+    /// The name servers in `file` replace `servers`.
     pub fn new(servers: Vec<SocketAddr>, file: Option<ResolvConf>, entropy: Arc<dyn Entropy>) -> Self {
         let file = file.map(|file| (file, Mutex::new(Instant::now())));
         let resolvers = Resolvers { servers: Mutex::new(Vec::new().into()), file, entropy };
@@ -74,10 +75,10 @@ impl Resolvers {
         resolvers
     }
 
-    /// Reads the file, unless that was done lately.
+    /// Reads the file, unless it was read recently.
     fn refresh(&self) {
         let Some((file, due)) = &self.file else { return };
-        // Held while it is read: a question that comes meanwhile must not go to the servers of long ago.
+        // Locked while reading, so that a concurrent query does not go to outdated servers.
         let mut due = due.lock().unwrap_or_else(|e| e.into_inner());
         let now = Instant::now();
         if now >= *due {
@@ -86,8 +87,8 @@ impl Resolvers {
         }
     }
 
-    /// Asks these from now on. None at all changes nothing: a resolv.conf is empty while it is written, and a wrong
-    /// "no such name" would be remembered.
+    /// Replaces the servers. An empty list is ignored: a resolv.conf is empty while it is being written, and
+    /// clients would cache a wrong NXDOMAIN.
     fn set(&self, addresses: Vec<SocketAddr>) {
         let mut servers = self.servers.lock().unwrap_or_else(|e| e.into_inner());
         if !addresses.is_empty() && !servers.iter().map(|server| &server.address).eq(&addresses) {
@@ -103,7 +104,7 @@ impl Resolvers {
         self.servers.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// Asks one server after the other. The answer has the identifier of `query`.
+    /// Tries the servers in turn. The response has the ID of `query`.
     pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, Unanswered> {
         let servers = self.servers();
         if servers.is_empty() {
@@ -115,7 +116,7 @@ impl Resolvers {
                 turns.push_back((server, true));
                 continue;
             }
-            // An identifier of our own: the client's could be guessed by whoever forges answers.
+            // Use our own random ID: an attacker who forges responses could guess the client's.
             let mut id = [0; 2];
             self.entropy.fill(&mut id);
             let mut question = query.clone();
@@ -138,7 +139,7 @@ impl Resolvers {
                     return Ok(answer);
                 }
                 Ok(Err(error)) => tracing::debug!(server = %server.address, %error, "a resolver failed"),
-                Err(_) => tracing::debug!(server = %server.address, "a resolver did not answer"),
+                Err(_) => tracing::debug!(server = %server.address, "a resolver timed out"),
             }
             server.rest();
         }
@@ -147,7 +148,7 @@ impl Resolvers {
 }
 
 impl Server {
-    /// When a rest is over, one question tries the server; the others go on without it until that is answered.
+    /// After the backoff, one query probes the server. Other queries avoid it until that one succeeds.
     fn may_be_asked(&self) -> bool {
         let now = Instant::now();
         let mut until = self.resting_until.lock().unwrap_or_else(|e| e.into_inner());
@@ -170,8 +171,8 @@ impl Server {
     }
 }
 
-/// Whether `answer` belongs to `question`: anybody can send datagrams. A server that could not read the question
-/// cannot repeat it.
+/// Whether `answer` is the response to `question`, since datagrams can be forged. A server that could not
+/// parse the question cannot echo it.
 fn fits(question: &Message, answer: &Message) -> bool {
     let unread = answer.metadata.response_code == ResponseCode::FormErr && answer.queries.is_empty();
     answer.metadata.id == question.metadata.id
@@ -186,7 +187,7 @@ fn encode(message: &Message) -> io::Result<Vec<u8>> {
 pub(super) async fn ask_udp(server: SocketAddr, question: &Message) -> io::Result<Message> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // A socket, and so a source port, per question; connected, so that refusals are heard at once.
+    // One socket, and so one source port, per query. It is connected, so that ICMP errors arrive at once.
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&encode(question)?).await?;
@@ -209,7 +210,11 @@ async fn ask_tcp(server: SocketAddr, question: &Message) -> io::Result<Message> 
     let mut buffer = vec![0; usize::from(length)];
     stream.read_exact(&mut buffer).await?;
     let answer = Message::from_vec(&buffer).map_err(io::Error::other)?;
-    if fits(question, &answer) { Ok(answer) } else { Err(io::Error::other("an answer to another question")) }
+    if fits(question, &answer) {
+        Ok(answer)
+    } else {
+        Err(io::Error::other("the response does not match the query"))
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! What a name server leaves for its next start. Pods and the proxy's rules outlive the process, and the API server may be
-//! away when that comes back.
+//! Persists the DNS server's ports and records for its next start. Pods and the proxy's rules outlive the
+//! process, and the API server may be unreachable when the process restarts.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,20 +12,21 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The least time between two writes, and so what a crash can lose. Small machines have flash that wears.
+/// The minimum interval between writes, and so the most that a crash can lose. It limits flash wear on small
+/// machines.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// The content of [`Config::memory`](super::Config::memory).
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Memory {
-    /// Where the server listened, and the rules still lead.
+    /// The addresses that the server listened on, to which the proxy's rules still point.
     pub addresses: Vec<SocketAddr>,
     pub(super) services: Vec<Service>,
     pub(super) slices: Vec<EndpointSlice>,
 }
 
 impl Memory {
-    /// `None` if the file is missing or damaged: all of it comes from the API again.
+    /// `None` if the file is missing or corrupt; all its data can be read from the API again.
     pub fn read(path: &Path) -> Option<Memory> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
@@ -35,7 +36,7 @@ impl Memory {
     }
 }
 
-/// Writes what `now` gives: at once, after changes, and at `shutdown`.
+/// Writes the result of `now` at once, after changes, and at `shutdown`.
 pub(super) async fn keep(
     path: &Path,
     now: impl Fn() -> Memory,
@@ -45,7 +46,7 @@ pub(super) async fn keep(
     loop {
         let is_last = shutdown.is_cancelled();
         if let Err(error) = now().write(path) {
-            tracing::warn!(file = %path.display(), %error, "the cluster's names could not be kept for the next start");
+            tracing::warn!(file = %path.display(), %error, "failed to save the DNS records for the next start");
             changed.notify_one();
         }
         if is_last {

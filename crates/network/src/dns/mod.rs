@@ -1,19 +1,20 @@
-//! The cluster's DNS, after the Kubernetes DNS specification 1.1.0: A, AAAA, SRV and PTR for Services and the
-//! endpoints of headless ones, CNAME for ExternalName; other names are asked of the node's own resolvers.
+//! The cluster DNS server, in place of CoreDNS. It follows the Kubernetes DNS specification 1.1.0: A, AAAA,
+//! SRV and PTR for Services and the endpoints of headless ones, and CNAME for ExternalName. Other names are
+//! forwarded to the node's resolvers.
 //!
 //! ```text
-//! Zone      the informers' stores, with indexes     no state of its own
-//! answer    answer(zone, question) -> Answer        pure; all rules are there
-//! Site      Nodes, and `coredns-custom`             names outside the cluster domain
-//! Server    UDP and TCP, truncation, forwarding     I/O, thin
-//! Memory    the port and the names, in a file       for a start without the API server
+//! Zone           the informers' stores, with indexes     no state of its own
+//! answer         answer(zone, question) -> Answer        pure; has all the rules
+//! ExternalNames  Nodes, and `coredns-custom`             names outside the cluster domain
+//! Server         UDP and TCP, truncation, forwarding     I/O, thin
+//! Checkpoint     the port and the names, in a file       for a start without the API server
 //! ```
 //!
-//! It runs inside the node's process and listens on an address that pods reach (the bridge's gateway). Pods
-//! ask the cluster IP of `kube-system/kube-dns`, which the proxy's rules lead here: [`service_objects`] gives
-//! the two objects for it.
+//! It runs inside the node's process, and listens on an address that pods can reach (the bridge's gateway).
+//! Pods query the cluster IP of `kube-system/kube-dns`, which the proxy's rules forward here.
+//! [`service_objects`] builds that Service and its EndpointSlice.
 //!
-//! Not here: caching of foreign answers, DNSSEC, zone transfers.
+//! Caching of forwarded responses, DNSSEC and zone transfers are not supported.
 
 mod corefile;
 mod custom;

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
 
-/// The Service `kube-system/kube-dns` under `cluster_ip`, and the EndpointSlice that leads it to `server`.
+/// The Service `kube-system/kube-dns` with `cluster_ip`, and the EndpointSlice that points it to `server`.
 ///
 /// Names and labels are those that clients and tests look for in every cluster. The Service has no selector,
 /// so no controller touches the slice.
@@ -86,7 +86,7 @@ pub fn service_objects(cluster_ip: IpAddr, server: SocketAddr) -> (Service, Endp
 mod tests {
     use super::*;
 
-    /// The proxy must lead the cluster IP to the server, over both protocols.
+    /// The proxy must forward the cluster IP to the server, over both protocols.
     #[test]
     fn the_proxy_understands_them() {
         let (service, slice) =

@@ -1,4 +1,4 @@
-//! Asking a name server as a client does, to find out whether it works.
+//! Queries a name server as a client would, to check that it works.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Sockets around [`answer`](super::answer).
+//! The DNS server's UDP and TCP listeners, around [`answer`](super::answer).
 
 use super::custom::CustomConfig;
 use super::forward::{ResolvConf, Resolvers, Unanswered};
@@ -27,20 +27,21 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What we send at most in one datagram, and what we say so to others: fits every path without fragments.
+/// The largest datagram that we send, and the EDNS size that we advertise. It fits every path without
+/// fragmentation.
 const MAX_UDP: u16 = 1232;
 /// Without EDNS (RFC 1035).
 const MIN_UDP: u16 = 512;
-/// Questions that wait for other servers, and TCP connections, at a time.
+/// The limit on concurrent forwarded queries, and on TCP connections.
 const LIMIT: usize = 512;
 const TCP_IDLE: Duration = Duration::from_secs(10);
-/// How long the first lists are waited for before the memory answers. Resolvers wait for longer.
+/// How long to wait for the informers before serving from the checkpoint. Resolvers time out later than this.
 const LISTS_WITHIN: Duration = Duration::from_secs(1);
-/// How often a port is picked: one that is free for TCP may be taken for UDP.
+/// The attempts to pick a port: one that is free for TCP may be taken for UDP.
 const PICKS: usize = 8;
-/// Aliases that are followed before we give up: they may go in a circle.
+/// The maximum length of a CNAME chain, which may be circular.
 const MAX_ALIASES: usize = 8;
-/// The questions, answers, authorities and additional records that a query may have, as with CoreDNS.
+/// The maximum numbers of questions, answers, authorities and additional records in a query, as in CoreDNS.
 const MAX_RECORDS: [u8; 4] = [1, 1, 1, 2];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,16 +50,16 @@ pub struct Config {
     pub listen: Vec<SocketAddr>,
     /// `cluster.local` by default.
     pub domain: String,
-    /// Who to ask for other names. With nobody to ask, such names do not exist (NXDOMAIN), at once.
+    /// The resolvers for external names. Without any, such names get NXDOMAIN at once.
     pub resolvers: Vec<SocketAddr>,
-    /// A file whose name servers are asked instead, from the moment that it has any.
+    /// A resolv.conf whose name servers are used instead, as soon as it has any.
     pub resolv_conf: Option<ResolvConf>,
-    /// Ranges of pods and Services, whose reverse names are never asked of others.
+    /// The pod and Service CIDRs, whose reverse lookups are never forwarded.
     pub reverse: Vec<IpNet>,
     /// Seconds; 5 to 30 is sensible.
     pub ttl: u32,
-    /// A file for the ports and the names. The next server takes the same ports in place of 0 if they are free, and answers
-    /// with these names until it has reached the API server.
+    /// The checkpoint file for ports and records. After a restart, the server reuses these ports instead of
+    /// port 0 if they are free, and serves these records until it reaches the API server.
     pub memory: Option<PathBuf>,
 }
 
@@ -76,7 +77,7 @@ impl Config {
     }
 }
 
-/// A name server that holds its sockets.
+/// A DNS server with bound sockets.
 pub struct Server {
     core: Arc<Core>,
     sockets: Vec<(UdpSocket, TcpListener)>,
@@ -86,9 +87,9 @@ pub struct Server {
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
     domain: String,
-    /// Over the informers.
+    /// The zone backed by the informers.
     live: Zone,
-    /// Whether the core begins with the names of the last run.
+    /// Whether the core starts with the checkpoint's records.
     recalls: bool,
     memory: Option<PathBuf>,
 }
@@ -96,7 +97,7 @@ pub struct Server {
 struct Core {
     zone: RwLock<Zone>,
     site: Site,
-    /// Turns the order of several addresses from answer to answer: most clients take the first.
+    /// Rotates the order of addresses between responses, because most clients use the first.
     turn: AtomicUsize,
     waiting: Semaphore,
     stats: Arc<Stats>,
@@ -109,7 +110,7 @@ struct Stats {
     failed: AtomicU64,
 }
 
-/// Numbers of a running server. Cheap to clone.
+/// The metrics of a running server. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     stats: Arc<Stats>,
@@ -205,8 +206,8 @@ impl Server {
         });
     }
 
-    /// Runs until `shutdown`. Questions that come while no names are known wait in the sockets: a wrong
-    /// "no such name" would be remembered.
+    /// Runs until `shutdown`. Queries that arrive before any records are known wait in the socket buffers,
+    /// because clients would cache a wrong NXDOMAIN.
     pub async fn run(mut self, shutdown: CancellationToken) {
         self.informers.start(&shutdown);
         let sockets = std::mem::take(&mut self.sockets);
@@ -222,7 +223,9 @@ impl Server {
         };
         let follow = async {
             if self.recalls && timeout(LISTS_WITHIN, self.catch_up(&shutdown)).await.is_err() {
-                tracing::warn!("DNS answers with the names of its last run until the API server is reached");
+                tracing::warn!(
+                    "DNS serves the records saved by its last run until it reaches the API server"
+                );
                 may_answer.cancel();
             }
             let is_live = self.catch_up(&shutdown).await;
@@ -234,7 +237,8 @@ impl Server {
         tokio::join!(serve, follow);
     }
 
-    /// Waits for the first lists, and answers from the informers from then on. False if `shutdown` came first.
+    /// Waits for the informers to sync, and serves from them from then on. Returns false if `shutdown` came
+    /// first.
     async fn catch_up(&self, shutdown: &CancellationToken) -> bool {
         let synced = self.services.wait_for_sync(shutdown).await
             && self.slices.wait_for_sync(shutdown).await
@@ -260,7 +264,7 @@ impl Server {
     }
 }
 
-/// Both protocols on one port. In place of port 0, `former` is tried first.
+/// Binds UDP and TCP on one port. For port 0, `former` is tried first.
 async fn bind(address: SocketAddr, former: Option<SocketAddr>) -> io::Result<(UdpSocket, TcpListener)> {
     let both = |at| async move {
         let tcp = TcpListener::bind(at).await?;
@@ -286,7 +290,7 @@ async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: Cancellati
             received = socket.recv_from(&mut buffer) => received,
         };
         while asking.try_join_next().is_some() {}
-        // An error here is about an earlier answer that could not be delivered.
+        // An error here refers to an earlier response that could not be delivered.
         let Ok((length, from)) = received else { continue };
         let Some(Ok(query)) = buffer.get(..length).map(parse) else { continue };
         match core.local(&query) {
@@ -306,25 +310,27 @@ async fn send(socket: &UdpSocket, to: SocketAddr, query: &Message, reply: &Messa
     if let Some(bytes) = fit(query, reply)
         && let Err(error) = socket.send_to(&bytes, to).await
     {
-        tracing::debug!(%to, %error, "a DNS answer could not be sent");
+        tracing::debug!(%to, %error, "failed to send a DNS response");
     }
 }
 
-/// Encodes for a datagram: what is too long is left out and marked, and the client asks again over TCP.
+/// Encodes a UDP response. One that is too long is truncated and flagged, so that the client retries over
+/// TCP.
 fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
     let limit = query.edns.as_ref().map_or(MIN_UDP, |e| e.max_payload().clamp(MIN_UDP, MAX_UDP));
     let bytes = reply.to_vec().ok()?;
     if bytes.len() <= usize::from(limit) {
         return Some(bytes);
     }
-    // The additional records are a courtesy; without them it may fit.
+    // The additional records are optional; the response may fit without them.
     let mut shorter = reply.clone();
     shorter.additionals.clear();
     let fitting = |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(limit));
     if let Some(bytes) = fitting(&shorter) {
         return Some(bytes);
     }
-    // As many answers as fit, for clients that never turn to TCP: musl before 1.2.4. A record has twelve bytes or more.
+    // Include as many answers as fit, for clients that never retry over TCP (musl before 1.2.4). A record has
+    // at least twelve bytes.
     let first = |count: usize| {
         let mut cut = reply.truncate();
         cut.add_answers(reply.answers.iter().take(count).cloned());
@@ -344,7 +350,7 @@ async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: Cancellatio
         };
         match accepted {
             Ok((stream, _)) => {
-                // The oldest gives way: if new ones waited, one pod could keep all others out.
+                // Close the oldest connection: if new ones had to wait, one pod could lock out all others.
                 open.retain(|task| !task.is_finished());
                 if open.len() >= LIMIT {
                     open.pop_front();
@@ -361,7 +367,7 @@ async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: Cancellatio
     }
 }
 
-/// One question after the other, until the client closes or is silent for too long.
+/// Serves queries in sequence, until the client closes or the idle timeout passes.
 async fn serve_connection(core: &Core, mut stream: TcpStream) {
     loop {
         let read = timeout(TCP_IDLE, async {
@@ -387,27 +393,28 @@ async fn serve_connection(core: &Core, mut stream: TcpStream) {
     }
 }
 
-/// A message, or when it is none, one that stands for it if it can be answered at all: with FORMERR.
+/// Parses a query. A malformed one that can still get a response becomes an empty query, which gets FORMERR.
 fn parse(bytes: &[u8]) -> Result<Message, ()> {
     let Some(&[a, b, flags, _, ref counts @ ..]) = bytes.first_chunk::<12>() else { return Err(()) };
-    // Answering an answer could go on for ever.
+    // Replying to a response could loop for ever.
     let is_response = flags & 0x80 != 0;
     if is_response {
         return Err(());
     }
-    // Before anything is read: a name of two bytes can stand for a long one, by way of thousands of pointers.
+    // Check before parsing: a two-byte name can expand to a long one through thousands of compression
+    // pointers.
     let is_small =
         counts.chunks(2).zip(MAX_RECORDS).all(|(count, most)| matches!(*count, [0, n] if n <= most));
     if is_small && let Ok(message) = Message::from_vec(bytes) {
         return Ok(message);
     }
-    // No question: that is answered with FORMERR.
+    // A query without a question gets FORMERR.
     Ok(Message::new(u16::from_be_bytes([a, b]), MessageType::Query, OpCode::Query))
 }
 
 enum Reply {
     Done(Box<Message>),
-    /// Ask others for `next`, and add it to what is there.
+    /// Forward `next`, and add the result to `reply`.
     Ask {
         reply: Box<Message>,
         next: Question,
@@ -416,7 +423,7 @@ enum Reply {
 }
 
 impl Core {
-    /// What can be said without asking anybody.
+    /// Resolves as much of a query as possible without forwarding.
     fn local(&self, query: &Message) -> Reply {
         self.stats.questions.fetch_add(1, Ordering::Relaxed);
         let mut reply = Message::response(query.metadata.id, query.metadata.op_code);
@@ -492,7 +499,7 @@ impl Core {
         Reply::Done(Box::new(reply))
     }
 
-    /// Adds what other servers say about `next`.
+    /// Forwards `next`, and adds the result to the reply.
     async fn complete(
         &self,
         query: &Message,
@@ -512,7 +519,7 @@ impl Core {
         }
         match resolvers.ask(&onward, tcp).await {
             Ok(answer) => {
-                // By this a client knows that it should ask again without EDNS (RFC 6891, section 7).
+                // This tells the client to retry without EDNS (RFC 6891, section 7).
                 if answer.metadata.response_code == ResponseCode::FormErr && answer.edns.is_none() {
                     reply.edns = None;
                 }

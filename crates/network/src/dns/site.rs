@@ -1,5 +1,5 @@
-//! The names outside the cluster domain that are not left to the node's name servers: those of Nodes, as in k3s, and those of
-//! the [custom configuration](super::CustomConfig).
+//! Resolves names outside the cluster domain: Node names, as in k3s, and the names of the [custom
+//! configuration](super::CustomConfig). All others go to the node's name servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What names there are, and what they stand for.
+//! The cluster domain's DNS records, computed from Services and EndpointSlices.
 
 use super::Memory;
 use api::core::v1::Service;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 const BY_SERVICE: &str = "dns-service";
 const BY_ADDRESS: &str = "dns-address";
 const BY_CLUSTER_IP: &str = "dns-cluster-ip";
-/// Pairs of address and port in one answer: more than a message can hold.
+/// The maximum number of address and port pairs in one answer: more than a message can hold.
 const MAX_TARGETS: usize = 4096;
 
 /// The cluster's names, read straight from the informers' stores.
@@ -26,7 +26,7 @@ pub struct Zone {
     domain: Vec<String>,
     services: Store<Service>,
     slices: Store<EndpointSlice>,
-    /// Ranges whose reverse names are ours, also where nothing is known.
+    /// The CIDRs for whose reverse names we are authoritative, even for unknown addresses.
     reverse: Vec<IpNet>,
     ttl: u32,
 }
@@ -43,7 +43,8 @@ pub enum Answer {
         answers: Vec<Record>,
         additionals: Vec<Record>,
     },
-    /// An alias. Stub resolvers want the whole chain in one answer: the asker goes on with the target.
+    /// A CNAME. Stub resolvers expect the whole chain in one response, so the caller continues with the
+    /// target.
     Alias {
         record: Box<Record>,
         target: Name,
@@ -52,12 +53,13 @@ pub enum Answer {
     NoData(Box<Record>),
     /// There is no such name.
     NoSuchName(Box<Record>),
-    /// Not a name of the cluster: ask somebody else.
+    /// The name is outside the cluster's zones, and must be resolved elsewhere.
     Foreign,
 }
 
 impl Zone {
-    /// `domain` such as `cluster.local`; `ttl` in seconds for every record, also for "no such name".
+    /// `domain` is for example `cluster.local`. `ttl` is in seconds, and applies to all records and to
+    /// NXDOMAIN.
     pub fn new(
         domain: &str,
         ttl: u32,
@@ -77,20 +79,22 @@ impl Zone {
         Zone { domain, services, slices, reverse, ttl }
     }
 
-    /// Over the shared informers' stores.
+    /// A zone over the shared informers' stores.
     pub fn of(domain: &str, ttl: u32, reverse: Vec<IpNet>, informers: &SharedInformers) -> Self {
         let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
         Zone::new(domain, ttl, reverse, services.store().clone(), slices.store().clone())
     }
 
-    /// Only the endpoints of headless Services are: the others change all the time, and hardly anybody asks for them.
+    /// Whether a slice is checkpointed. Only those of headless Services are: the others change all the time,
+    /// and are rarely queried.
     pub(super) fn is_remembered(&self, slice: &EndpointSlice) -> bool {
         let key = service_of(slice).unwrap_or_default();
         let service = key.split_once('/').and_then(|(namespace, name)| self.services.get(namespace, name));
         service.is_some_and(|service| cluster_ips(&service).is_empty())
     }
 
-    /// Without versions, annotations and status, which change when no name does.
+    /// The checkpoint. It omits resource versions, annotations and status, which change without affecting any
+    /// record.
     pub(super) fn memory(&self, addresses: Vec<SocketAddr>) -> Memory {
         let brief = |all: &ObjectMeta| ObjectMeta {
             namespace: all.namespace.clone(),
@@ -108,7 +112,7 @@ impl Zone {
         }
     }
 
-    /// The same domain with the names that it had then.
+    /// The same domain with the checkpoint's records.
     pub(super) fn recall(&self, memory: Memory) -> Zone {
         let (services, slices) = (Store::new(), Store::new());
         memory.services.into_iter().for_each(|service| drop(services.put(Arc::new(service))));
@@ -127,8 +131,8 @@ impl Zone {
         Record::from_rdata(name.clone(), self.ttl, data)
     }
 
-    /// The record that says how long "no" may be remembered (RFC 2308). The serial does not change: there are
-    /// no secondary servers that would compare it.
+    /// The SOA record, which sets the negative caching TTL (RFC 2308). The serial is constant, because no
+    /// secondary server compares it.
     fn authority(&self) -> Box<Record> {
         let apex = self.name(&[]).unwrap_or_else(Name::root);
         let (server, contact) = (self.name(&["ns", "dns"]), self.name(&["hostmaster"]));
@@ -160,7 +164,7 @@ impl Zone {
         self.slices.by_index(BY_SERVICE, &format!("{namespace}/{service}"))
     }
 
-    /// Address records of the type asked for.
+    /// The address records of the requested type.
     pub(super) fn address_records(
         &self,
         name: &Name,
@@ -183,7 +187,7 @@ impl Zone {
     }
 }
 
-/// What the cluster says to a question. Pure.
+/// Answers a question from the cluster's records. Pure.
 pub fn answer(zone: &Zone, question: &Question) -> Answer {
     let labels: Vec<String> =
         question.name.iter().map(|l| String::from_utf8_lossy(l).to_lowercase()).collect();
@@ -239,15 +243,15 @@ fn apex(zone: &Zone, question: &Question) -> Answer {
     }
 }
 
-/// `SERVICE.NAMESPACE.svc`: the cluster IPs; of a headless Service the ready endpoints, and without any of
-/// those the name does not exist (specification, 2.4.1).
+/// `SERVICE.NAMESPACE.svc`: the cluster IPs, or a headless Service's ready endpoints. Without any, the name
+/// does not exist (specification, 2.4.1).
 fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -> Answer {
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
     if let Some(target) = external_name(&service) {
         let alias = zone.record(&question.name, RData::CNAME(CNAME(target.clone())));
         return match question.kind {
             RecordType::CNAME | RecordType::ANY => zone.records(vec![alias]),
-            // As CoreDNS: it has no port to tell.
+            // As in CoreDNS, with port 0.
             RecordType::SRV => {
                 zone.records(vec![zone.record(&question.name, RData::SRV(SRV::new(0, 100, 0, target)))])
             }
@@ -269,8 +273,9 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
     zone.records(zone.address_records(&question.name, ips, question.kind))
 }
 
-/// `HOSTNAME.SERVICE.NAMESPACE.svc`, as with CoreDNS also of a Service that is not headless; and the empty
-/// `_PROTOCOL.SERVICE.…` names. To a resolver, "no such name" would deny the ports' names below them too (RFC 8020).
+/// `HOSTNAME.SERVICE.NAMESPACE.svc`, as in CoreDNS even for a Service that is not headless, and the empty
+/// non-terminal `_PROTOCOL.SERVICE.…` names. NXDOMAIN for those would also deny the port names below them
+/// (RFC 8020).
 fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, label: &str) -> Answer {
     let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
     if external_name(&service).is_some() {
@@ -291,9 +296,9 @@ fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, 
     zone.records(zone.address_records(&question.name, found, question.kind))
 }
 
-/// `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc`: SRV records to the Service itself, or of a headless one to each of
-/// its endpoints; the targets' addresses come along. As with CoreDNS, the underscores may be missing, and the name has
-/// those addresses too.
+/// `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc`: SRV records for the Service, or for each endpoint of a headless
+/// one, with the targets' addresses as additional records. As in CoreDNS, the underscores are optional, and
+/// the name also resolves to those addresses.
 fn port_name(
     zone: &Zone,
     question: &Question,
@@ -318,10 +323,10 @@ fn port_name(
     srv_records(zone, question, &service, targets)
 }
 
-/// Addresses by an endpoint's label, which is empty for the Service itself, and port.
+/// Addresses by endpoint label (empty for the Service itself) and port.
 type Targets = BTreeMap<(String, u16), BTreeSet<IpAddr>>;
 
-/// Where the ports lead whose name and protocol are `wanted`.
+/// The targets of the ports whose name and protocol match `wanted`.
 fn targets(zone: &Zone, service: &Service, wanted: impl Fn(Option<&str>, Option<&str>) -> bool) -> Targets {
     if external_name(service).is_some() {
         return Targets::new();
@@ -335,7 +340,7 @@ fn targets(zone: &Zone, service: &Service, wanted: impl Fn(Option<&str>, Option<
     numbers.map(|number| ((String::new(), number), ips.clone())).collect()
 }
 
-/// The same of all ready endpoints, or of those with one label.
+/// As [`targets`], for all ready endpoints, or only those with one label.
 fn endpoint_targets(
     zone: &Zone,
     service: &Service,
@@ -367,7 +372,7 @@ fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Tar
         return zone.no_data();
     }
     let (namespace, name) = key_of(&service.metadata);
-    // A target of several ports has its addresses told once.
+    // A target with several ports has its addresses listed once.
     let mut told = BTreeSet::new();
     let weight = u16::try_from(100 / targets.len()).unwrap_or(1).max(1);
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
@@ -385,7 +390,8 @@ fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Tar
     Answer::Records { answers, additionals }
 }
 
-/// PTR of a cluster IP or of an endpoint of a headless Service; else, as with CoreDNS, of any other.
+/// The PTR records of a cluster IP or of a headless Service's endpoint; failing that, as in CoreDNS, of any
+/// other endpoint.
 fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Answer {
     let key = address.to_string();
     let (mut names, mut others) = (BTreeSet::<Name>::new(), BTreeSet::new());
@@ -457,8 +463,8 @@ fn protocol_of(name: Option<&str>) -> String {
     name.unwrap_or("TCP").to_lowercase()
 }
 
-/// Ready unless somebody says otherwise. Services that publish addresses that are not ready have them marked
-/// ready by the controller.
+/// An unset `ready` means ready. For Services with `publishNotReadyAddresses`, the controller marks all
+/// endpoints ready.
 fn is_ready(endpoint: &Endpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
 }

@@ -1,8 +1,8 @@
-//! firewalld rejects what pods send, unless their CIDR is a source of its zone `trusted`. That is what k3s asks its users to
-//! configure; we add it to the runtime configuration, which a reload forgets.
+//! Opens firewalld for pods. It rejects their traffic unless their CIDR is a source of its `trusted` zone.
+//! k3s asks its users to configure that; we add it to the runtime configuration, which a reload discards.
 //!
-//! The state is read from firewalld's nftables table: `firewall-cmd` takes long to start, and reaches the machine's daemon from
-//! any network namespace.
+//! The state is read from firewalld's nftables table, because `firewall-cmd` is slow to start, and reaches
+//! the machine's daemon from any network namespace.
 
 use linux::netlink::IpNet;
 
@@ -23,7 +23,7 @@ pub fn without_zone(table: &Table, cidrs: &[IpNet]) -> Vec<IpNet> {
     cidrs.iter().copied().filter(|cidr| !has_zone(cidr)).collect()
 }
 
-/// The commands that open firewalld for good.
+/// The commands that open firewalld permanently.
 pub fn commands(cidrs: &[IpNet]) -> String {
     let add = |cidr| format!("sudo firewall-cmd --permanent {ZONE} --add-source={cidr}\n");
     cidrs.iter().map(add).collect::<String>() + "sudo firewall-cmd --reload"
@@ -46,7 +46,7 @@ pub async fn open(table: &Table, cidrs: &[IpNet]) -> Option<Failure> {
 pub async fn close(table: &Table, cidrs: &[IpNet]) -> linux::Result<()> {
     let closed = without_zone(table, cidrs);
     for cidr in cidrs.iter().filter(|cidr| !closed.contains(cidr)) {
-        // A query fails to say "no".
+        // A query exits with an error to say "no".
         let query = format!("--query-source={cidr}");
         if firewall_cmd(&[ZONE, &query]).await.is_ok()
             && firewall_cmd(&["--permanent", ZONE, &query]).await.is_err()

@@ -1,4 +1,4 @@
-//! The nftables tables of other programs, as `nft list` prints them.
+//! Parses the nftables tables of other programs from the output of `nft list`.
 
 use crate::program;
 
@@ -12,7 +12,7 @@ pub struct Table {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Chain {
     pub name: String,
-    /// Of a base chain of the type `filter`: `input`, `forward` and so on.
+    /// The hook, for a base chain of type `filter`: `input`, `forward` and so on.
     pub hook: Option<String>,
     pub has_drop_policy: bool,
     pub rules: Vec<String>,
@@ -35,7 +35,7 @@ impl Table {
 /// The tables that have [`Table::filters`], with their rules.
 pub async fn firewalls() -> linux::Result<Vec<Table>> {
     let mut tables = Vec::new();
-    // Without rules, which our own table may have by the thousand.
+    // List without rules first, because our own table may have thousands.
     for table in parse(&program::output("nft", &["list", "chains"], "").await?) {
         if table.filters().next().is_some() {
             let args = Vec::from_iter(["--terse", "list", "table"].into_iter().chain(table.name.split(' ')));
@@ -45,7 +45,7 @@ pub async fn firewalls() -> linux::Result<Vec<Table>> {
     Ok(tables)
 }
 
-/// Goes by the indentation, which is one tab for each level.
+/// Parses by indentation, which is one tab per level.
 pub fn parse(text: &str) -> Vec<Table> {
     let (mut tables, mut is_in_chain) = (Vec::<Table>::new(), false);
     let name = |rest: &str| rest.split(" {").next().unwrap_or_default().to_owned();

@@ -1,10 +1,11 @@
-//! The pods' way through the machine's firewall. Accepting in a table of ours would not help: every table has to accept.
+//! Opens the machine's firewall for pod traffic. An accept rule in our own table would not help, because
+//! every table must accept a packet.
 //!
-//! | the firewall | what is done |
+//! | firewall | action |
 //! | --- | --- |
-//! | iptables' own chains refuse by default, as with Docker and ufw | rules of ours are inserted (`plan`, `native`) |
+//! | iptables chains that deny by default, as with Docker and ufw | our rules are inserted (`plan`, `native_nft`) |
 //! | firewalld | the pod CIDR becomes a source of the zone `trusted` (`firewalld`) |
-//! | any other nftables table | it is reported with the rules that it needs (`other_tables`) |
+//! | any other nftables table | it is reported, with the rules that it needs (`other_tables`) |
 
 mod firewalld;
 mod listing;
@@ -21,28 +22,29 @@ use tokio::time::{sleep, timeout};
 
 use crate::status::{Failure, Part, Status};
 
-/// How often it is looked whether the firewall was loaded anew.
+/// How often to check whether the firewall was reloaded.
 const CHECK: Duration = Duration::from_secs(30);
-/// The same while firewalld runs: each of its reloads cuts the pods off until then.
+/// The check interval while firewalld runs: each reload cuts the pods off until the next check.
 const CHECK_FIREWALLD: Duration = Duration::from_secs(5);
-/// How long a node's start waits for the first round: longer than `iptables` waits for its lock, twice.
+/// How long node startup waits for the first pass: more than twice as long as `iptables` waits for its lock.
 const FIRST: Duration = Duration::from_secs(15);
 
-/// What has to pass. All of it is of IPv4.
+/// The traffic to allow. IPv4 only.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What comes from it or goes to it is forwarded.
+    /// Forwarding from and to this bridge is allowed.
     pub bridge: String,
-    /// So is what a Service leads to a pod of these ranges, and the answer.
+    /// Service traffic to pods in these CIDRs is allowed too, as are its replies.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Cluster IPs that lead to the machine itself. Pods reach it by these, and no other port is opened.
+    /// Cluster IPs whose endpoint is the machine itself. Pods reach it through these, and no other port is
+    /// opened.
     pub own_services: Vec<IpAddr>,
 }
 
-/// Puts our rules in their place in iptables, if a chain needs them, and answers whether that has changed anything.
+/// Inserts our iptables rules into the chains that need them, and returns whether anything changed.
 ///
 /// # Errors
-/// Also if the table cannot be listed; the bridge is let through all the same.
+/// Also if the table cannot be listed, although the bridge's traffic is then still allowed.
 pub async fn open(config: &Config) -> linux::Result<bool> {
     match iptables::list().await {
         Ok(listing) => apply(&plan::plan(config, &listing)).await,
@@ -50,7 +52,8 @@ pub async fn open(config: &Config) -> linux::Result<bool> {
     }
 }
 
-/// Opens every firewall once, for fifteen seconds at most. The returned future does so again and again, until it is dropped.
+/// Opens every firewall once, within fifteen seconds. The returned future repeats that periodically until it
+/// is dropped.
 pub async fn keep(config: Config, status: Status) -> impl Future<Output = ()> {
     let mut tables = TablesState::default();
     let (first, _) = tokio::join!(
@@ -67,7 +70,7 @@ pub async fn keep(config: Config, status: Status) -> impl Future<Output = ()> {
     async move {
         let mut waited = Duration::ZERO;
         loop {
-            // Only while all is well: a failure is not worth a call of `firewall-cmd` every few seconds.
+            // Poll quickly only while there is no failure, to avoid running `firewall-cmd` every few seconds.
             let pause =
                 if tables.has_firewalld && tables.generation.is_some() { CHECK_FIREWALLD } else { CHECK };
             sleep(pause).await;
@@ -84,7 +87,7 @@ pub async fn keep(config: Config, status: Status) -> impl Future<Output = ()> {
 async fn open_iptables(config: &Config, status: &Status) {
     let opened = open(config).await;
     if let Ok(true) = opened {
-        tracing::info!("the pods' rules in iptables now follow the firewall");
+        tracing::info!("updated the iptables rules for pod traffic");
     }
     status.report(Part::Iptables, opened.err().map(|error| iptables_failure(config, &error)));
 }
@@ -93,16 +96,16 @@ fn iptables_failure(Config { bridge, .. }: &Config, error: &linux::Error) -> Fai
     Failure::warning(
         format!("a firewall may stop the traffic of pods: {}", error.chain()),
         format!(
-            "if `sudo iptables -S` fails, repair it or switch between its variants nft and legacy; or make the firewall \
-             accept what comes from the interface {bridge} and what is forwarded to it"
+            "if `sudo iptables -S` fails, repair it or switch between its nft and legacy variants; or \
+             make the firewall accept traffic from the interface {bridge} and traffic forwarded to it"
         ),
     )
 }
 
-/// What the last look at the nftables tables has found.
+/// The result of the last check of the nftables tables.
 #[derive(Default)]
 struct TablesState {
-    /// The kernel's generation of the ruleset; `None` to look again even if that is unchanged.
+    /// The kernel's ruleset generation; `None` forces another check even if that is unchanged.
     generation: Option<u32>,
     has_firewalld: bool,
 }
@@ -136,19 +139,19 @@ fn listing_failure(error: &linux::Error) -> Failure {
     )
 }
 
-/// The machine's firewalls as they are.
+/// The current state of the machine's firewalls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
     /// Whether iptables lacks rules that [`open`] would insert.
     pub iptables_is_closed: bool,
     pub has_firewalld: bool,
-    /// If firewalld rejects the traffic of pods: the commands that open it for good.
+    /// If firewalld rejects pod traffic: the commands that open it permanently.
     pub firewalld_commands: Option<String>,
-    /// What a start does not fix.
+    /// Failures that starting the node does not fix.
     pub failures: Vec<(Part, Failure)>,
 }
 
-/// Looks at the firewalls and changes nothing. Needs root.
+/// Inspects the firewalls without changing them. Needs root.
 pub async fn inspect(config: &Config) -> Inspection {
     let mut found = Inspection::default();
     let (rules, tables) = tokio::join!(iptables::list(), listing::firewalls());
@@ -184,7 +187,7 @@ pub async fn cleanup(config: &Config) -> linux::Result<()> {
     removed
 }
 
-/// By which our rules are known.
+/// The comment that identifies our rules.
 fn comment(bridge: &str) -> String {
     format!("corten {bridge}")
 }

@@ -1,5 +1,5 @@
-//! A table `ip filter` that was written with `nft`, and which `iptables` cannot read. Only its policy is understood: if that forbids
-//! forwarding, the bridge is let through before all other rules.
+//! Handles an `ip filter` table that was written with `nft`, and that `iptables` cannot read. Only its policy
+//! is inspected: if that drops forwarded packets, rules that accept the bridge's traffic are inserted first.
 
 use linux::nftables::{self, Family};
 

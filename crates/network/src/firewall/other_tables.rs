@@ -32,7 +32,7 @@ pub fn examine(config: &Config, tables: &[Table]) -> Option<Failure> {
     })
 }
 
-/// The same traffic as in iptables.
+/// The rules for the same traffic that is allowed in iptables.
 fn wanted(config: &Config, is_input: bool) -> Vec<String> {
     let bridge = &config.bridge;
     if is_input {
@@ -118,7 +118,7 @@ mod tests {
             own_services: Vec::new(),
         };
         const ESTABLISHED: &str = "ct state established,related accept";
-        // The last is whether it is an error; `None` if there is no finding.
+        // The last column is whether the finding is an error; `None` if there is no finding.
         let table: [(_, _, _, &[&str], _); 16] = [
             ("inet filter", "forward", "accept", &[], None),
             ("inet filter", "forward", "drop", &[], Some(true)),

@@ -1,13 +1,15 @@
-//! Where our rules belong: behind what the firewall's owner refuses in particular, and before what refuses all the rest.
+//! Plans our iptables rules. They go after the administrator's specific deny rules, and before the rule or
+//! policy that denies everything else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, comment};
 
-/// The lines for `iptables-restore` that make a `listing` of `iptables -S` as it should be; none if it is.
+/// The `iptables-restore` lines that bring a `listing` of `iptables -S` to the desired state; empty if
+/// nothing must change.
 pub fn plan(config: &Config, listing: &str) -> String {
     let (table, bridge) = (Table::read(listing), &config.bridge);
-    // In the words in which they are listed.
+    // Spelled as `iptables -S` prints it.
     const TRANSLATED: &str = "-m conntrack --ctstate DNAT";
     let input = config.own_services.iter().map(|ip| format!("-i {bridge} {TRANSLATED} --ctorigdst {ip}"));
     let mut forward = vec![format!("-i {bridge}"), format!("-o {bridge}")];
@@ -30,7 +32,7 @@ struct Table<'a> {
     chains: BTreeMap<&'a str, Vec<&'a str>>,
 }
 
-/// How much of what comes to it a rule refuses.
+/// How much of the traffic that reaches a rule it denies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Refuses {
     Nothing,
@@ -67,7 +69,8 @@ impl<'a> Table<'a> {
         let first = before.copied().rposition(|it| it == Refuses::Part).map_or(0, |at| at + 1);
         let wanted =
             Vec::from_iter(matches.iter().filter(|_| last.is_some()).map(|it| format!("{it} {mark}")));
-        // Anywhere between the two will do, or two clusters would take the place from each other.
+        // Any position in that range is fine. Otherwise two clusters would keep displacing each other's
+        // rules.
         let places = self.rules(chain).iter().enumerate().filter(|(_, rule)| is_ours(rule));
         let mut behind = places.enumerate().map(|(own, (all, _))| all - own);
         if ours == wanted && behind.all(|count| first <= count && Some(count) <= last) {
@@ -77,7 +80,7 @@ impl<'a> Table<'a> {
         ours.iter().map(|rule| format!("-D {chain} {rule}\n")).chain(inserted).collect()
     }
 
-    /// The kernel allows no loop of chains.
+    /// The recursion ends, because the kernel allows no loops of chains.
     fn refuses(&self, rule: &str) -> Refuses {
         let (is_for_all, name) = target(rule);
         let mut most = if is_for_all { Refuses::All } else { Refuses::Part };
@@ -85,18 +88,18 @@ impl<'a> Table<'a> {
             return most;
         }
         let mut within = self.rules(name).iter().map(|rule| {
-            // What is spared there is still to be judged, so that chain is no default.
+            // Returned packets reach later rules, so this chain is not a default deny.
             if target(rule).1 == "RETURN" {
                 most = Refuses::Part;
             }
             self.refuses(rule).min(most)
         });
-        // Nor is one that begins with particulars: they must not be passed by.
+        // Nor is a chain that begins with specific deny rules, which we must not bypass.
         within.find(|it| *it != Refuses::Nothing).unwrap_or(Refuses::Nothing)
     }
 }
 
-/// Whether a rule is for all packets, and where it sends them.
+/// Whether a rule matches all packets, and its target.
 fn target(rule: &str) -> (bool, &str) {
     let (mut words, mut is_for_all) = (words(rule), true);
     while let Some(word) = words.next() {
@@ -110,7 +113,7 @@ fn target(rule: &str) -> (bool, &str) {
     (false, "")
 }
 
-/// What is in quotes is one word.
+/// Splits a rule into words. A quoted string is one word.
 fn words(rule: &str) -> impl Iterator<Item = &str> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     rule.split(move |c| {

@@ -1,4 +1,4 @@
-//! Sharing the machine's rules with others: their nftables tables, and their use of the plugin `portmap`.
+//! Tests of coexistence with other programs' nftables tables, and with their use of the `portmap` plugin.
 
 use linux::nftables;
 use network::{cni, firewall};
@@ -8,7 +8,7 @@ use tree::json;
 
 use crate::world::{PLUGINS, World, ask, root_or_skip};
 
-/// Gives the first pod a host port in the name of a network, as a container runtime does.
+/// Adds a host port for the first pod under a network name, as a container runtime does.
 fn add_host_port(world: &World, network: &str, port: u16) {
     let config = json!({
         "cniVersion": "0.4.0", "name": network, "type": "portmap",

@@ -1,4 +1,4 @@
-//! The rules that guard the machine's loopback addresses.
+//! Tests of the rules that guard the machine's loopback addresses.
 
 use linux::netns::Namespace;
 use linux::sysctl;

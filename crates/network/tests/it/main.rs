@@ -1,6 +1,6 @@
-//! The node's network with real sockets. What needs a kernel of its own runs in network namespaces that each
-//! test makes: one for the "host", one per "pod". That needs root; without it such tests are skipped, but fail
-//! under `CI`.
+//! Integration tests of node networking, with real sockets. Tests that change kernel state create their own
+//! network namespaces: one for the "host", and one per "pod". That needs root; without it such tests are
+//! skipped, but fail under `CI`.
 
 mod host;
 mod loopback;

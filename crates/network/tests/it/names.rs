@@ -1,4 +1,4 @@
-//! The name server over real sockets on loopback.
+//! Tests of the DNS server, over real sockets on loopback.
 
 use crate::world::{Api, service, slice};
 use client::SharedInformers;
@@ -91,7 +91,7 @@ async fn own_names() {
     let alias = ["in.n.svc.cluster.local. web.n.svc.cluster.local.", "web.n.svc.cluster.local. 10.96.0.9"];
     assert_eq!(ask(server, "in.n.svc.cluster.local.").await, alias);
     assert_eq!(ask(server, "loop.n.svc.cluster.local.").await[0], "ServFail");
-    // Nobody to ask: a name that does not exist, at once.
+    // Without resolvers, an external name gets NXDOMAIN at once.
     assert_eq!(ask(server, "www.example.").await, ["NXDomain"]);
 
     let no_data =
@@ -111,7 +111,7 @@ async fn what_does_not_fit_is_asked_over_tcp() {
     // The header and the question have 42 bytes, a record has 16.
     assert_eq!((short.answers.len(), short.metadata.truncation), (29, true));
     assert!(short.to_vec().unwrap().len() <= 512);
-    // With EDNS it fits; and the order turns, so that clients spread.
+    // With EDNS it fits. The order rotates, which spreads the clients.
     let mut edns = Edns::new();
     edns.set_max_payload(4096);
     query.set_edns(edns);
@@ -132,7 +132,7 @@ async fn what_does_not_fit_is_asked_over_tcp() {
 #[tokio::test]
 async fn foreign_names_are_asked_of_others() {
     let shutdown = CancellationToken::new();
-    // The first resolver refuses at once, since nobody listens; the second knows two names.
+    // The first resolver's port is closed, so it fails at once. The second knows two names.
     let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let resolvers = vec![closed, other.local_addr().unwrap()];
@@ -152,7 +152,7 @@ async fn foreign_names_are_asked_of_others() {
                 }
                 _ => reply.metadata.response_code = ResponseCode::NXDomain,
             }
-            // A forged answer first: it must be passed over.
+            // A forged response comes first, and must be ignored.
             let mut forged = reply.clone();
             forged.metadata.id = forged.metadata.id.wrapping_add(1);
             forged.answers.clear();
@@ -184,7 +184,7 @@ async fn bad_questions() {
     let shutdown = CancellationToken::new();
     let server = server(vec![], &shutdown).await;
     let good = question("web.n.svc.cluster.local.", RecordType::A);
-    // A name that runs out of the message.
+    // A name that extends past the end of the message.
     let mut cut = good.to_vec().unwrap();
     cut.truncate(20);
     assert_eq!(show(&udp(server, &cut).await), ["FormErr"]);
@@ -196,7 +196,7 @@ async fn bad_questions() {
     assert_eq!(show(&udp(server, &status.to_vec().unwrap()).await), ["NotImp"]);
     let transfer = question("cluster.local.", RecordType::AXFR);
     assert_eq!(show(&udp(server, &transfer.to_vec().unwrap()).await), ["Refused"]);
-    // Rubbish and answers are passed over in silence; the server goes on.
+    // Garbage and responses are silently ignored, and the server keeps running.
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut answer = good.clone();
     answer.metadata.message_type = MessageType::Response;
@@ -252,7 +252,7 @@ async fn the_oldest_connection_gives_way() {
     let query = question("web.n.svc.cluster.local.", RecordType::A);
     let mut open: Vec<TcpStream> = Vec::new();
     for round in 0..=512 {
-        // The oldest is not the one that has been silent for longest.
+        // The oldest connection is not the one that has been idle longest.
         if round == 512 {
             tcp(&mut open[0], &query).await;
         }
@@ -265,7 +265,7 @@ async fn the_oldest_connection_gives_way() {
     shutdown.cancel();
 }
 
-/// A resolver that answers as `reply` says.
+/// A resolver whose responses come from `reply`.
 async fn resolver(reply: fn(Message) -> Message) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -280,7 +280,7 @@ async fn resolver(reply: fn(Message) -> Message) -> SocketAddr {
     address
 }
 
-/// Asks for a foreign name with EDNS and the largest size.
+/// Queries an external name with EDNS and the largest payload size.
 async fn ask_large(server: SocketAddr) -> Message {
     let mut query = question("www.example.", RecordType::A);
     let mut edns = Edns::new();
@@ -320,7 +320,7 @@ async fn the_next_server_has_the_port_and_the_names_until_the_api_answers() {
     let start = async || {
         let entropy = Arc::new(SystemEntropy::new());
         let informers = SharedInformers::new(api.client(), entropy.clone());
-        // An address at which no other test takes the port in between.
+        // An address on which no other test can take the port in the meantime.
         let config =
             Config { memory: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
         let server = Server::build(config, &informers, entropy).await.unwrap();

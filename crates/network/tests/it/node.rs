@@ -1,4 +1,4 @@
-//! What the machine keeps of the network, when the Node or the machine changes under it.
+//! Tests that the node's network recovers when the Node or the machine changes.
 
 use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};
 use linux::{iptables, nftables};
@@ -57,7 +57,7 @@ fn a_lost_route_comes_back() {
         let netlink = Netlink::connect().unwrap();
         let bridge = netlink.expect_link(&world.network.bridge).await.unwrap().index;
         let range: IpNet = "10.244.4.0/24".parse().unwrap();
-        // More often than the start alone could make up for.
+        // More rounds than the initial sync alone could repair.
         for round in 0..4 {
             let mut tries = 0;
             while !netlink.routes().await.unwrap().iter().any(|route| route.destination == range) {
@@ -136,7 +136,7 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
         let native =
             "flush chain ip filter FORWARD\nadd rule ip filter FORWARD ct state established accept\n";
         nftables::apply(native).await.unwrap();
-        // Whether it says that it has done less depends on the version of iptables.
+        // Whether this reports an error depends on the iptables version.
         let _ = firewall::open(&config).await;
         assert!(ask(&world.pods[0].namespace, &pod).is_ok());
         firewall::cleanup(&config).await.unwrap();
@@ -174,7 +174,7 @@ fn damage_is_noticed_while_changes_never_pause() {
     let world = World::new(0);
     let run = async || {
         let api = Api::default();
-        // No change of the rules: that would be refused, and bring the table back.
+        // A change that affects no rule: a rule change would be rejected, and would restore the table.
         let headless = service("n", "web", json!({"clusterIP": "None"}));
         let config = proxy::Config {
             sync_period: Duration::from_millis(100),
@@ -229,7 +229,7 @@ fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
         let config = proxy::Config { sync_period: Duration::from_secs(1), ..proxy::Config::new("here") };
         let table = config.table.clone();
         start_proxy(&api, config).await;
-        // Somebody else's, by which the kernel goes on following flows.
+        // Another program's table, which keeps conntrack active.
         let other = "add table ip other\nadd chain ip other out { type nat hook output priority 0; }\n\
             add rule ip other out ip daddr 192.0.2.1 dnat to 192.0.2.2\n";
         nftables::apply(other).await.unwrap();
@@ -239,7 +239,7 @@ fn a_udp_flow_that_began_without_rules_works_after_their_repair() {
             let socket = tokio::net::UdpSocket::bind("10.244.3.1:0").await.unwrap();
             nftables::apply(&damage).await.unwrap();
             let answered = async || {
-                // Refused in the moment in which the rules are back and the old flow is not yet forgotten.
+                // This fails in the moment when the rules are back but the old flow is not yet deleted.
                 if socket.send_to(b"who", "10.96.0.9:53").await.is_err() {
                     return false;
                 }

@@ -1,4 +1,4 @@
-//! Service rules and the pods' bridge, in network namespaces.
+//! Tests of Service rules and the pod bridge, in network namespaces.
 
 use linux::netlink::Netlink;
 use linux::nftables::{self, Family};
@@ -42,7 +42,7 @@ fn node(world: &World) -> Node {
     Node { pod_cidrs: world.network.pod_cidrs.clone(), ..Node::default() }
 }
 
-/// Asks often enough that an even spread over two leaves one out only once in 10^12 runs.
+/// Sends enough requests that an even spread over two endpoints misses one only once in 10^12 runs.
 fn all_answers(mut ask: impl FnMut() -> std::io::Result<String>) -> BTreeSet<String> {
     (0..40).map(|_| ask().unwrap()).collect()
 }
@@ -92,7 +92,7 @@ fn services_reach_pods() {
     }
     assert_eq!(ask(host, "10.96.7.7:80").unwrap_err().kind(), ErrorKind::TimedOut);
 
-    // Loopback services of the node are not opened to pods by what node ports on loopback need.
+    // Loopback node ports do not expose the node's loopback services to pods.
     let door = Answers::serve(host, "127.0.0.1:0", "host");
     assert_eq!(ask(host, &door.to_string()).unwrap(), "host");
     assert!(ask_via_gateway(&world, &door.to_string()).is_err());
@@ -143,24 +143,24 @@ fn clients_come_back() {
     let from = |pod: usize| number(all_answers(|| ask(&pods[pod].namespace, VIP)));
     sync(&[0, 1, 2], 60);
     let first = from(3);
-    // The node port leads to the same one, and others come and go without moving it.
+    // The node port leads to the same endpoint, and changes to other endpoints do not move the client.
     assert_eq!(number(all_answers(|| ask(&pods[3].namespace, "10.244.3.1:30080"))), first);
     let other = (first + 1) % 3;
     sync(&[first, other], 60);
     assert_eq!(from(3), first);
     sync(&[0, 1, 2], 60);
     assert_eq!(from(3), first);
-    // Nor does a proxy that starts again.
+    // Nor does a restart of the proxy.
     for _ in 0..8 {
         world.host.run_async(async || Tables::new().sync(wanted(&[0, 1, 2], 60)).await.unwrap()).unwrap();
         assert_eq!(from(3), first);
     }
-    // Until it goes itself, with its clients.
+    // Until the endpoint itself is removed, with its set of clients.
     sync(&[other], 60);
     assert_eq!(from(3), other);
     sync(&[first, other], 60);
     assert_eq!(from(3), other);
-    // Another timeout begins anew; and when it has passed, chance decides again.
+    // A new timeout starts an empty set. After it expires, the choice is random again.
     sync(&[0, 1, 2], 1);
     let mut seen = BTreeSet::new();
     for _ in 0..20 {
@@ -174,7 +174,7 @@ fn clients_come_back() {
     world
         .host
         .run_async(async || {
-            // What the kernel has written into the sets is no damage.
+            // Elements that the kernel has added to the sets do not count as damage.
             nftables::apply("add table ip other\n").await.unwrap();
             assert_eq!(tables.check().await.unwrap(), Check::Intact);
             tables.sweep(Duration::ZERO).await.unwrap();
@@ -225,17 +225,17 @@ fn damage_is_noticed_and_repaired() {
         .unwrap();
         assert_eq!(ask(host, VIP).unwrap(), "pod0", "{damage}");
     }
-    // Other people's tables are no damage, and stay.
+    // Other programs' tables do not count as damage, and are left alone.
     host.run_async(async || {
         nftables::apply("add table ip other").await.unwrap();
         assert_eq!(tables.check().await.unwrap(), Check::Intact);
-        // A proxy that starts anew knows nothing and replaces its own table only.
+        // A restarted proxy has no state, and replaces only its own table.
         assert!(Tables::new().sync(wanted()).await.unwrap());
-        // A small change on top of a deletion that nobody noticed.
+        // An incremental change after an undetected deletion.
         nftables::apply("delete table ip corten-test").await.unwrap();
         let fewer = plan(&config(&world), &node(&world), &[]);
         assert!(tables.sync(fewer).await.unwrap());
-        // Whoever did that may have changed the firewall too.
+        // The program that did that may have changed the firewall too.
         assert_eq!(tables.check().await.unwrap(), Check::Intact);
         proxy::cleanup(&config(&world)).await.unwrap();
         let left = nftables::list_tables().await.unwrap();
@@ -244,7 +244,7 @@ fn damage_is_noticed_and_repaired() {
     .unwrap();
 }
 
-/// Every sort of rule that there is, in both families: the kernel takes it and lists it as we know it.
+/// The kernel accepts every kind of rule in both families, and lists it as expected.
 #[test]
 fn every_rule_is_accepted() {
     if !root_or_skip("rules of both families") {
@@ -377,7 +377,7 @@ fn setup_twice_and_cleanup() {
             }
             let bridge = Netlink::connect().unwrap().expect_link(&world.network.bridge).await.unwrap();
             assert_eq!(bridge.mac, [0x0a, 0x58, 10, 244, 3, 1]);
-            // The plugin has seen to it that no pod becomes the node's router.
+            // The plugin disables router advertisements, so that no pod can become the node's router.
             let listens = format!("net/ipv6/conf/{}/accept_ra", world.network.bridge);
             assert!(!sysctl::exists(&listens) || sysctl::read(&listens).unwrap() == "0");
             network::cni::cleanup(&world.network).await.unwrap();
@@ -467,7 +467,8 @@ fn proxy_follows_the_api() {
         api.set("endpointslices", &*slice("n", "web", &addresses[1..]));
         until("second endpoint", &http, Some("pod1")).await;
         until("second endpoint, UDP", &udp, Some("pod1")).await;
-        // An update that changes no rule makes no transaction: one per change of endpoint, one for the end.
+        // An update that changes no rule causes no transaction: there is one per endpoint change, and one at
+        // the end.
         api.set("endpointslices", &*slice("n", "web", &addresses[1..]));
         api.remove("services", "n", "web");
         until("no service", &http, None).await;
@@ -479,7 +480,7 @@ fn proxy_follows_the_api() {
     .unwrap();
 }
 
-/// A pod asks the cluster's DNS under its cluster IP, as every pod does.
+/// A pod queries the cluster DNS at its cluster IP, as every pod does.
 #[test]
 fn names_through_the_service() {
     if !root_or_skip("DNS through its Service") {
@@ -506,7 +507,7 @@ fn names_through_the_service() {
             while !handle.has_synced() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            // Kept on its own thread: the name server needs this one.
+            // The client runs on its own thread, because the DNS server needs this one.
             let pod = world.pods[0].namespace.try_clone().unwrap();
             let (send, answered) = tokio::sync::oneshot::channel();
             let asking = std::thread::Builder::new()

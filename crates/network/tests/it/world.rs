@@ -1,4 +1,4 @@
-//! A "host" with the pods' bridge and pods with servers, and an API server that is a map.
+//! The test environment: a "host" with the pod bridge, pods with servers, and an in-memory API server.
 
 #![allow(
     clippy::disallowed_methods,
@@ -49,8 +49,8 @@ pub struct Pod {
 }
 
 impl World {
-    /// `pods` pods, each of which answers with its name on TCP 8080 and UDP 5353. Their interfaces are made by
-    /// the real `bridge` plugin, from the configuration that the node would write.
+    /// Creates `pods` pods, each of which replies with its name on TCP 8080 and UDP 5353. The real `bridge`
+    /// plugin creates their interfaces, from the configuration that the node would write.
     pub fn new(pods: usize) -> World {
         let dir = tempfile::tempdir().unwrap();
         let network = cni::Config {
@@ -144,7 +144,7 @@ fn answer_udp(namespace: &Namespace, name: &str) {
     });
 }
 
-/// One connection, one answer.
+/// Opens one connection, and returns the reply.
 pub fn ask(from: &Namespace, to: &str) -> io::Result<String> {
     let to: SocketAddr = to.parse().unwrap();
     from.run(|| {
@@ -157,7 +157,7 @@ pub fn ask(from: &Namespace, to: &str) -> io::Result<String> {
     .unwrap()
 }
 
-/// One datagram from a socket of its own, one answer, which must come from where the question went.
+/// Sends one datagram from a new socket. The reply must come from the address that it was sent to.
 pub fn ask_udp(from: &Namespace, to: &str) -> io::Result<String> {
     from.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
@@ -171,7 +171,7 @@ pub fn ask_udp(from: &Namespace, to: &str) -> io::Result<String> {
     .unwrap()
 }
 
-/// The addresses of `name`, asked over UDP and then over TCP.
+/// The addresses of `name`, queried over UDP and then over TCP.
 pub fn look_up(server: &str, name: &str) -> Vec<String> {
     use hickory_proto::op::{Message, MessageType, OpCode, Query};
     use hickory_proto::rr::{Name, RecordType};
@@ -221,10 +221,10 @@ pub fn slice(namespace: &str, service: &str, addresses: &[String]) -> Arc<Endpoi
     Arc::new(tree::from_value(object).unwrap())
 }
 
-/// Lists and watches, for informers.
+/// A fake API server that serves lists and watches to informers.
 #[derive(Clone)]
 pub struct Api {
-    /// Every change so far; its place is its resourceVersion.
+    /// Every change so far. Its position is its resourceVersion.
     log: Arc<watch::Sender<Vec<Change>>>,
     objects: Arc<Mutex<BTreeMap<(String, String), Value>>>,
     gate: Arc<tokio::sync::Mutex<()>>,

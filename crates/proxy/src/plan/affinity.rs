@@ -1,9 +1,10 @@
-//! `sessionAffinity: ClientIP`: who has been sent to an endpoint comes back to it.
+//! Implements `sessionAffinity: ClientIP`: a client's connections keep going to the same endpoint.
 //!
-//! Each endpoint has a set of the clients that were sent there, which the kernel fills and empties by itself: a
-//! client leaves it some time after its last new connection. Each has a chain that writes down the client and
-//! translates. The Service's chain asks the sets first, then chance. A set goes with its endpoint, and its clients
-//! are free again. As upstream, affinity is per port and whatever address of the Service was used.
+//! Each endpoint has a set of its clients, which the kernel maintains: an entry expires some time after the
+//! client's last new connection. Each endpoint also has a chain that records the client and does the DNAT.
+//! The Service's chain checks the sets first, and otherwise picks at random. A set is deleted with its
+//! endpoint, which frees its clients. As upstream, affinity is per port, whichever address of the Service was
+//! used.
 
 use super::chain;
 use crate::ruleset::{Set, Table};
@@ -26,7 +27,7 @@ pub fn spread(
     let (mut rules, mut targets) = (Vec::new(), Vec::new());
     for (number, endpoint) in endpoints.iter().enumerate() {
         let name = format!("{service}/{}/{}", endpoint.address.to_string().replace(':', "."), endpoint.port);
-        // A set cannot get another timeout, so another one is another set.
+        // A set's timeout cannot be changed, so it is part of the name.
         let (to, clients) = (format!("endpoint/{name}"), format!("clients-{seconds}/{name}"));
         let declaration = format!("type {addresses}; flags dynamic,timeout; timeout {seconds}s").into();
         table.sets.insert(clients.clone(), Set { declaration, dynamic: true, ..Set::default() });

@@ -60,7 +60,7 @@ fn with(mut spec: Value, more: Value) -> Value {
     spec
 }
 
-/// What is particular to the Services: chains with a slash and elements.
+/// The Service-specific parts of a ruleset: chains with a slash in their name, and set elements.
 fn particulars(ruleset: &Ruleset) -> String {
     let mut out = String::new();
     for ((family, _), table) in &ruleset.tables {
@@ -103,7 +103,7 @@ ip service-ips: 10.96.0.9 . tcp . 80 goto cluster/n/web/tcp/80
 ip cluster/n/web/tcp/80: meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.244.3.5 . 8080, 1 : 10.244.4.6 . 8080 }
 ",
     );
-    // Nothing is ready: those that are on their way out serve.
+    // No endpoint is ready, so the terminating ones serve.
     check(
         cluster_ip(),
         &["10.244.3.7@here!ready", "10.244.3.8@here!draining"],
@@ -232,7 +232,8 @@ ip no-endpoint-ips: 203.0.113.7 . tcp . 80 goto refuse
 ip no-endpoint-nodeports: tcp . 30080 goto refuse
 ",
     );
-    // Endpoints elsewhere only: from outside nothing answers, from inside the policy does not apply.
+    // Only remote endpoints: external traffic gets no reply, and the policy does not apply to internal
+    // traffic.
     check(
         with(spec.clone(), json!({"externalTrafficPolicy": "Local", "externalIPs": null})),
         &["10.244.4.6@there"],
@@ -471,7 +472,7 @@ flush chain ip corten-0 cluster/n/web/tcp/80
     );
 }
 
-/// Those of some flows that are stale after a change.
+/// The sample flows that are stale after a change.
 fn forgotten(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> String {
     let Some(stale) = Stale::plan(old, new, replaced) else { return "no look".into() };
     let flows = [

@@ -1,20 +1,21 @@
-//! Which endpoints a node prefers, by the hints in EndpointSlices (KEP-2433, KEP-4444, KEP-3015). What a Service
-//! asks for is the controller's to read; the proxy goes by the hints alone.
+//! Topology-aware routing: selects the endpoints that a node prefers, by the hints in EndpointSlices
+//! (KEP-2433, KEP-4444, KEP-3015). The controller interprets a Service's settings; the proxy uses only the
+//! hints.
 
 use crate::services::Endpoint;
 
-/// Of the endpoints that the policy `Cluster` may use, those for this node, else those for its zone, else all.
-/// Never none of some.
+/// Of the endpoints that the `Cluster` policy may use: those hinted for this node, or else for its zone, or
+/// else all. The result is empty only if `usable` is.
 pub(super) fn preferred<'a>(mut usable: Vec<&'a Endpoint>, node: &str, zone: &str) -> Vec<&'a Endpoint> {
-    // Those that drain are the last resort, wherever they are.
+    // Terminating endpoints are the last resort, so their hints are ignored.
     if usable.iter().all(|e| e.ready) && !narrow(&mut usable, |e| &e.for_nodes, node) {
         narrow(&mut usable, |e| &e.for_zones, zone);
     }
     usable
 }
 
-/// Keeps those that are hinted for `name`, if the hints can be followed, and says whether they can. While some
-/// endpoints have none, the few that have would get all the traffic.
+/// Keeps the endpoints that are hinted for `name` if the hints are usable, and returns whether they are.
+/// While some endpoints have no hints, the few that do would get all the traffic.
 fn narrow(endpoints: &mut Vec<&Endpoint>, hints: fn(&Endpoint) -> &Vec<String>, name: &str) -> bool {
     let ours = |e: &Endpoint| hints(e).iter().any(|hint| hint == name);
     let follow = endpoints.iter().all(|e| !hints(e).is_empty()) && endpoints.iter().any(|e| ours(e));

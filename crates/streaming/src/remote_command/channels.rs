@@ -1,13 +1,13 @@
-//! The client's messages: a byte that names the channel, then its bytes.
+//! The client's WebSocket messages: one byte for the channel number, then the payload.
 
 use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::websocket::Message;
 
-/// Followed by a channel's number: that channel ends. New in v5.
+/// Followed by a channel number, this closes that channel. New in v5.
 const CLOSE: u8 = 255;
-/// As much of an unfinished terminal size is kept, and as long a message of them is read.
+/// The maximum length of a resize message, and of a buffered incomplete terminal size.
 const LONGEST_SIZE: usize = 4096;
 
 /// In the order of their numbers.
@@ -33,14 +33,14 @@ impl Channel {
     }
 }
 
-/// What a message says.
+/// A parsed client message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Said {
     Data(Channel, Bytes),
     Close(Channel),
-    /// Nothing that is known; upstream passes over it.
+    /// An empty message or an unknown channel, which upstream ignores.
     Nothing,
-    /// The connection is to end.
+    /// A malformed message, which ends the connection.
     Broken,
 }
 
@@ -64,19 +64,19 @@ struct Size {
     height: u16,
 }
 
-/// Sizes of the terminal, one JSON object after the other, however they are cut into messages.
+/// Decodes terminal sizes: a stream of JSON objects, regardless of message boundaries.
 #[derive(Default)]
 pub struct Sizes {
     rest: Vec<u8>,
-    /// After one that cannot be read nothing is, as in upstream's decoder.
+    /// After a decoding error all further input is ignored, as in upstream's decoder.
     broken: bool,
 }
 
 impl Sizes {
-    /// The sizes that are complete now, as Go writes them.
+    /// Adds input, and returns the completed sizes in Go's JSON encoding.
     pub fn take(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut out = Vec::new();
-        // Two bytes are a size, and each takes many times that here.
+        // `{}` is a valid size, and expands to many times its two bytes.
         self.broken |= bytes.len() > LONGEST_SIZE;
         if self.broken {
             return out;

@@ -1,8 +1,9 @@
-//! exec and attach for clients that speak `v5.channel.k8s.io` over WebSocket, with servers that speak SPDY/3.1.
+//! Translates exec and attach between clients that speak `v5.channel.k8s.io` over WebSocket and servers that
+//! speak SPDY/3.1.
 //!
-//! [`channels`] says what is in the client's messages, [`outcome`] what the server's error stream means, [`session`]
-//! is the SPDY side. Upstream's `streamtranslator.go` and `client-go/tools/remotecommand` are what clients and
-//! servers can tell this from.
+//! [`channels`] parses the client's messages, [`outcome`] interprets the server's error stream, and
+//! [`session`] is the SPDY side. The observable behaviour follows upstream's `streamtranslator.go` and
+//! `client-go/tools/remotecommand`.
 
 mod channels;
 mod outcome;
@@ -27,18 +28,18 @@ use super::Upgraded;
 use super::tail::DRAIN;
 use super::websocket::{self, Message};
 
-/// The one protocol that is translated. Older ones are spoken by the servers themselves.
+/// The only protocol that is translated. The servers handle older ones themselves.
 pub const WEBSOCKET_PROTOCOL: &str = "v5.channel.k8s.io";
-/// What a server is offered, best first.
+/// The protocols offered to a server, in order of preference.
 pub const PROTOCOLS: [&str; 5] =
     ["v5.channel.k8s.io", "v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
 
-/// A connection on which nothing was said for so long is given up, as by the kubelet.
+/// The idle timeout of a connection, as in the kubelet.
 const IDLE: Duration = Duration::from_secs(4 * 3600);
-/// Once the client has gone, what it said still goes to the server for this long.
+/// After the client disconnects, its pending input is still forwarded to the server for this long.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// Which streams a client asks for.
+/// The streams that a client requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Streams {
     pub stdin: bool,
@@ -47,17 +48,17 @@ pub struct Streams {
     pub tty: bool,
 }
 
-/// From the client to the server.
+/// Input from the client to the server.
 #[derive(Debug)]
 enum Input {
     Data(Bytes),
-    /// Of stdin only.
+    /// Closes stdin only.
     End,
-    /// One of the terminal, as the server reads it.
+    /// A terminal size, encoded for the server.
     Size(String),
 }
 
-/// When something was last said, and whether the client has gone.
+/// The time of the last traffic, and whether the client has disconnected.
 #[derive(Clone)]
 struct Activity {
     last: Arc<Mutex<Instant>>,
@@ -84,11 +85,11 @@ impl Activity {
     }
 }
 
-/// Serves a client whose handshake is done. `dial` opens the connection to the server; its failure is told on the
-/// error channel, since the client has its 101.
+/// Serves a client after its handshake. `dial` connects to the server. A dial failure is reported on the
+/// error channel, because the client has already received 101.
 ///
 /// # Returns
-/// The HTTP code for what became of it: 200 whatever the exit code, else the Status's.
+/// The HTTP status code of the outcome: 200 for any exit code, or else the code of the Status.
 pub async fn serve<C, B, D>(client: C, streams: Streams, dial: D) -> u16
 where
     C: AsyncRead + AsyncWrite + Unpin,
@@ -130,12 +131,12 @@ where
         sink.send(Channel::Error.message(&outcome::json(&outcome))).await?;
         websocket::finish(&mut sink).await
     };
-    // Together: a client may want to be rid of its input before it reads.
+    // Concurrently, because a client may finish sending its input before it reads.
     let _ = timeout(DRAIN, futures::future::join(last, reading)).await;
     outcome::code(&outcome)
 }
 
-/// Reads the client until it goes. Waits while the server does not take what it has said.
+/// Reads from the client until it disconnects. Blocks while the server does not accept input.
 async fn read<C: AsyncRead + AsyncWrite + Unpin>(
     mut source: SplitStream<websocket::Socket<C>>,
     streams: Streams,
@@ -156,7 +157,7 @@ async fn read<C: AsyncRead + AsyncWrite + Unpin>(
             Message::Text(text) => text.into(),
             _ => continue,
         };
-        // Nobody takes it once the session is over; then only the client's end is waited for.
+        // Once the session has ended, sends fail, and this loop only waits for the client to close.
         match channels::parse(bytes) {
             Said::Data(Channel::Stdin, bytes) if streams.stdin && !bytes.is_empty() => {
                 let _ = inputs.send(Input::Data(bytes)).await;

@@ -1,14 +1,14 @@
-//! How a command ended: what the server's error stream says, and what the client is told.
+//! A command's result: parsed from the server's error stream, and encoded for the client.
 
 use apimachinery::status::{Cause, Details, Status};
 
 const NON_ZERO: &str = "NonZeroExitCode";
 const EXIT_CODE: &str = "ExitCode";
 
-/// Ended well, or how not. An exit code other than 0 is a failure with the reason `NonZeroExitCode`.
+/// Success, or the failure's Status. A nonzero exit code is a failure with the reason `NonZeroExitCode`.
 pub type Outcome = Result<(), Box<Status>>;
 
-/// What the error stream says, of a server that speaks `protocol`. Nothing at all means well.
+/// Parses the error stream of a server that speaks `protocol`. An empty stream means success.
 pub fn of_error_stream(protocol: Option<&str>, message: &[u8]) -> Outcome {
     if message.is_empty() {
         return Ok(());
@@ -42,7 +42,7 @@ pub fn of_error_stream(protocol: Option<&str>, message: &[u8]) -> Outcome {
     }
 }
 
-/// From version 4 on the error stream carries a Status, and always does.
+/// From version 4 on, the error stream always carries a Status.
 pub fn has_status(protocol: Option<&str>) -> bool {
     matches!(protocol, Some("v5.channel.k8s.io" | "v4.channel.k8s.io"))
 }
@@ -66,7 +66,7 @@ pub fn json(outcome: &Outcome) -> Vec<u8> {
     serde_json::to_vec(&value).unwrap_or_default()
 }
 
-/// The code under which it is counted. A command that ran and failed is no failure of ours.
+/// The status code for metrics. A command that ran and failed is not a server error.
 pub fn code(outcome: &Outcome) -> u16 {
     outcome.as_ref().err().filter(|status| status.code != 0).map_or(200, |status| status.code)
 }

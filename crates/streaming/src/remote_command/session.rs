@@ -1,9 +1,9 @@
-//! The SPDY side: opens the streams and carries them.
+//! The SPDY side of a translated session: opens the streams and relays their data.
 //!
-//! Two directions run at the same time and never wait for each other: what the server sends goes to the client as it
-//! comes, so a slow client makes the server wait; what the client sends goes to the server through the one writer,
-//! which also answers pings. That is asked through a queue that is never waited for, else two peers that both
-//! wait for the other to read would wait for ever.
+//! The two directions run concurrently and never wait for each other. The server's output goes to the client
+//! as it arrives, so a slow client applies backpressure to the server. The client's input goes to the server
+//! through a single writer, which also replies to pings. The reader requests those replies through a queue on
+//! which it never blocks; otherwise two peers that each wait for the other to read would deadlock.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,22 +23,22 @@ use crate::spdy::{self, Decoder, Encoder, Frame};
 use crate::tail::Lull;
 use crate::websocket::Message;
 
-/// The server must accept the streams within this.
+/// The timeout for the server to accept the streams.
 const OPENING: Duration = Duration::from_secs(30);
-/// Keeps quiet connections through balancers alive, as upstream does.
+/// The ping interval, which keeps idle connections through load balancers alive, as upstream does.
 const PING: Duration = Duration::from_secs(5);
-/// The server is told of the end if it takes that within this.
+/// The timeout for sending the closing frames to the server.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Read at once, and the longest message that the client is sent.
+/// The read size, and the longest message sent to the client.
 const BLOCK: usize = 32 << 10;
-/// Written at once, so that a ping is not behind a whole file.
+/// The write size, limited so that a ping is not queued behind a whole file.
 const CHUNK: usize = 64 << 10;
-/// What the error stream may say.
+/// The maximum length of the error stream.
 const LONGEST_ERROR: usize = 1 << 20;
-/// Answers that wait for the writer. Beyond, pings are not answered.
+/// The capacity of the writer's queue. When it is full, pings get no reply.
 const ANSWERS: usize = 64;
 
-/// One of our streams.
+/// A stream that we opened.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     id: u32,
@@ -48,7 +48,7 @@ struct Open {
     receives: bool,
 }
 
-/// The streams that are opened: the error stream first.
+/// The streams to open, the error stream first.
 fn streams(wanted: Streams, protocol: Option<&str>) -> Vec<Open> {
     let resizes = !matches!(protocol, None | Some("" | "channel.k8s.io" | "v2.channel.k8s.io"));
     [
@@ -75,17 +75,17 @@ fn name(channel: Channel) -> &'static str {
     }
 }
 
-/// What the reading half wants written.
+/// A request from the reader to the writer.
 #[derive(Debug)]
 enum Answer {
     Pong(u32),
-    /// No streams are taken from a server.
+    /// Refuse a stream that the server tried to open.
     Refuse(u32),
     /// The server has accepted all streams.
     Opened,
     /// The server has closed stdin.
     StdinClosed,
-    /// It is over; these streams the server has not closed.
+    /// The session has ended; reset these streams, which the server has not closed.
     Bye(Vec<u32>),
 }
 
@@ -120,7 +120,7 @@ where
         tokio::select! {
             biased;
             outcome = &mut reading => (outcome, true),
-            // A server that takes nothing more may still have something to say.
+            // A server that has stopped reading may still send output.
             () = &mut writing => (reading.await, false),
         }
     };
@@ -136,10 +136,10 @@ struct Reader<'a, R, S> {
     from: R,
     open: Vec<Open>,
     answers: mpsc::Sender<Answer>,
-    /// `None` once it has gone; then what comes is dropped.
+    /// `None` once the client has disconnected; further output is dropped.
     client: Option<&'a mut S>,
     activity: &'a Activity,
-    /// The error stream's.
+    /// The contents of the error stream.
     message: Vec<u8>,
     protocol: Option<String>,
 }
@@ -177,13 +177,13 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
         outcome::of_error_stream(self.protocol.as_deref(), &self.message)
     }
 
-    /// All that tells of the command has ended.
+    /// Whether the output and error streams have all closed.
     fn over(&self) -> bool {
         let tells = |open: &&Open| !matches!(open.channel, Channel::Stdin | Channel::Resize);
         self.open.iter().filter(tells).all(|open| !open.receives)
     }
 
-    /// The connection has ended. If the outcome was told before, it stands.
+    /// The outcome after the connection has ended. A result that was already received still counts.
     fn lost(&self) -> Outcome {
         if self.open.iter().any(|open| !open.replied) {
             return Err(Status::internal("Stream reset").into());
@@ -196,7 +196,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
     }
 
     fn answer(&self, answer: Answer) {
-        // A peer that floods us with pings goes without answers.
+        // A peer that floods us with pings gets no replies.
         let _ = self.answers.try_send(answer);
     }
 
@@ -223,7 +223,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
                 self.close(stream);
             }
             Frame::Headers { stream, fin: true, .. } => self.close(stream),
-            // Ours, come back, are odd.
+            // Odd IDs are replies to our own pings.
             Frame::Ping { id } if id % 2 == 0 => self.answer(Answer::Pong(id)),
             Frame::SynStream { stream, .. } => self.answer(Answer::Refuse(stream)),
             Frame::Headers { .. } | Frame::Ping { .. } | Frame::GoAway { .. } => {}
@@ -270,7 +270,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
     }
 }
 
-/// Writes until the end is asked for or nothing can be written.
+/// Writes until the session ends or a write fails.
 async fn write<W: AsyncWrite + Unpin>(
     mut to: W,
     open: Vec<Open>,
@@ -288,7 +288,7 @@ async fn write<W: AsyncWrite + Unpin>(
         let headers = vec![("streamtype".to_owned(), name(open.channel).to_owned())];
         encoder.encode(&Frame::SynStream { stream: open.id, fin: false, headers }, &mut out);
     }
-    // Of stdin, and not written yet.
+    // Stdin data that is not written yet.
     let mut rest = Bytes::new();
     let (mut opened, mut ended, mut over) = (false, false, false);
     loop {

@@ -1,4 +1,4 @@
-//! A client on one side, a SPDY server on the other, and what each gets of the other's words.
+//! Tests of the translation between a WebSocket client and a SPDY server.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Client {
         }
     }
 
-    /// The Status on the error channel, behind which the connection ends.
+    /// The Status on the error channel, after which the connection closes.
     async fn outcome(&mut self) -> Value {
         let message = self.hear().await;
         let (channel, status) = message.split_first().unwrap();
@@ -52,7 +52,7 @@ impl Server {
         Self { io, decoder: Decoder::default(), encoder: Encoder::default() }
     }
 
-    /// The next frame but pings; `None` at the end.
+    /// The next frame other than a ping; `None` at the end.
     async fn hear(&mut self) -> Option<Frame> {
         loop {
             match self.decoder.next_frame().unwrap() {
@@ -79,7 +79,7 @@ impl Server {
         self.say(Frame::Data { stream, fin, bytes: Bytes::copy_from_slice(bytes) }).await;
     }
 
-    /// Takes the streams that are opened, by name.
+    /// Accepts the opened streams, which must have these names.
     async fn accept(&mut self, expect: &[&str]) {
         for (name, id) in expect.iter().zip((1..).step_by(2)) {
             match self.hear().await.unwrap() {
@@ -108,7 +108,7 @@ impl Server {
         }
     }
 
-    /// As Go's server ends: the streams are reset, then it goes.
+    /// Ends as Go's server does: resets the streams, then disconnects.
     async fn end(&mut self, status: &str) {
         self.data(1, status.as_bytes(), false).await;
         for stream in [1, 3, 5, 7] {
@@ -120,7 +120,7 @@ impl Server {
 
 const SUCCESS: &str = r#"{"metadata":{},"status":"Success"}"#;
 
-/// Buffers of a few kilobytes between the three.
+/// Connects client, translator and server with buffers of a few kilobytes.
 async fn start(streams: Streams, protocol: Option<&'static str>) -> (Client, Server, JoinHandle<u16>) {
     let (near, far) = tokio::io::duplex(4096);
     let (backend, server) = tokio::io::duplex(4096);
@@ -168,7 +168,7 @@ async fn outputs_and_exit_codes() {
         server.end(error).await;
         assert_eq!(client.outcome().await, expect, "{protocol:?}");
         assert_eq!(task.await.unwrap(), code);
-        // What the server closed is not closed again.
+        // Streams that the server closed are not closed again.
         let mut last = None;
         while let Some(frame) = server.hear().await {
             last = Some(frame);
@@ -239,7 +239,7 @@ async fn terminals_are_resized() {
     assert_eq!(sizes, b"{\"Width\":80,\"Height\":24}\n{\"Width\":100,\"Height\":0}\n");
 }
 
-/// What goes wrong at the server, and the message that the client gets.
+/// Server failures, and the message that the client gets for each.
 #[tokio::test(start_paused = true)]
 async fn servers_that_fail() {
     for (what, expect) in [
@@ -309,7 +309,7 @@ async fn clients_that_go() {
             _ => drop(client),
         }
         assert_eq!(server.all_of(3).await, b"last words", "{how}");
-        // Output that nobody reads holds nothing up; then it is over.
+        // Output that the client no longer reads blocks nothing, and the session then ends.
         for _ in 0..20 {
             server.data(5, &[0; 1000], false).await;
         }
@@ -318,8 +318,8 @@ async fn clients_that_go() {
     }
 }
 
-/// A client that does not read: the server can send no more than the buffers hold. A server that does not read: the
-/// client can send no more, but gets all output.
+/// If the client does not read, the server can send no more than the buffers hold. If the server does not
+/// read, the client cannot send more, but still gets all output.
 #[tokio::test(start_paused = true)]
 async fn nobody_is_overrun() {
     let (mut client, mut server, _task) = start(ALL, V4).await;
@@ -343,7 +343,7 @@ async fn nobody_is_overrun() {
         sent += 1000;
         assert!(sent < 200_000, "held in memory");
     }
-    // Pings on top of it are not waited for either.
+    // Additional pings do not block either.
     for id in 1..200 {
         server.say(Frame::Ping { id: id * 2 }).await;
     }
@@ -362,7 +362,7 @@ async fn pings_and_streams_of_the_server() {
     assert_eq!(server.hear().await, Some(Frame::Ping { id: 8 }));
     server.say(Frame::SynStream { stream: 2, fin: false, headers: vec![] }).await;
     assert_eq!(server.hear().await, Some(Frame::RstStream { stream: 2, status: 3 }));
-    // The server closes stdin: so do we, and what the client still says is dropped.
+    // When the server closes stdin, so do we, and further client input is dropped.
     server.data(3, b"", true).await;
     assert_eq!(server.hear().await, Some(Frame::Data { stream: 3, fin: true, bytes: Bytes::new() }));
     client.say(b"\0too late").await;
@@ -373,7 +373,7 @@ async fn pings_and_streams_of_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_client_that_still_talks_gets_the_outcome() {
-    // The outcome fits into the connection's buffer; it does not.
+    // One outcome fits into the connection's buffer, and the other does not.
     for length in [100, 4080] {
         let (mut client, mut server, _task) = start(ALL, V4).await;
         client.hear().await;
