@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: measures the cost of startup, requests, watches and pods. It prints numbers and
 //! asserts none. `docs/performance.md` has the current figures.
 
-pub mod bed;
 mod cluster;
 pub mod etcd;
 mod server;
+pub mod testbed;
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::packages;
 use crate::run::{command, run as execute, step};
-use bed::{Bed, cpu_seconds, memory_mib};
+use testbed::{Testbed, cpu_seconds, memory_mib};
 
 /// How long a process idles before its memory and CPU time are measured.
 const IDLE: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ pub fn run(words: &[String]) -> Result<()> {
         bail!("unknown flag {flag}; the flags are --no-build and --dist");
     }
     let has = |name: &str| flags.iter().any(|flag| *flag == name);
-    let program = if has("--dist") { crate::dist::program() } else { bed::PROGRAM.into() };
+    let program = if has("--dist") { crate::dist::program() } else { testbed::PROGRAM.into() };
     let known: Vec<&str> = NODE.iter().copied().chain(server::names()).chain(cluster::names()).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
         bail!("unknown benchmark {name}; the benchmarks are {}", known.join(" "));
@@ -73,7 +73,7 @@ pub fn run(words: &[String]) -> Result<()> {
     if !has("--no-build") {
         step("build (release)", build)?;
     }
-    println!("{}", bed::machine()?);
+    println!("{}", testbed::machine()?);
     if wanted("decision") {
         cluster::decision()?;
     }
@@ -81,7 +81,7 @@ pub fn run(words: &[String]) -> Result<()> {
         return Ok(());
     }
     let mut report = Report::default();
-    let mut bed = Bed::new(program)?;
+    let mut bed = Testbed::new(program)?;
     let measured = node(&mut bed, &wanted, &mut report).and_then(|()| {
         bed.down()?;
         server::measure(&mut bed, &wanted, &mut report)?;
@@ -89,13 +89,13 @@ pub fn run(words: &[String]) -> Result<()> {
     });
     let cleared = bed.clear();
     report.print();
-    println!("\n{}", bed::machine()?);
+    println!("\n{}", testbed::machine()?);
     measured.and(cleared)
 }
 
 /// The benchmarks of a whole cluster. The cluster is always started, because it creates the certificates for
 /// the other benchmarks.
-fn node(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
+fn node(bed: &mut Testbed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     let first = step("a cluster's first start", || bed.up())?;
     if wanted("ready") {
         let mut again = Vec::new();

@@ -5,7 +5,7 @@
 //!
 //! Each server starts with the same ports, and so with the same IDs, so most responses are byte-identical.
 
-mod bare;
+mod normalize;
 mod script;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -18,21 +18,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::run::{command, output, root};
-use bare::{bare, errors_of};
+use normalize::{errors_of, normalize};
 use script::{Step, read};
 
 const USAGE: &str = "cargo xtask compare-etcd [--part clients|servers] [--api 2|3] [--etcd FILE] [--etcdctl FILE] \
                      [--corten FILE]";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Expected differences: the end of the command, and the reason. `docs/compatibility/etcd.md` lists them all.
-type Known = &'static [(&'static str, &'static str)];
+type KnownDifferences = &'static [(&'static str, &'static str)];
 /// Between servers.
-const KNOWN: Known = &[
+const KNOWN: KnownDifferences = &[
     ("endpoint status", "version, size, Raft's indexes"),
     ("snapshot status a.db", "the data stored besides the keys"),
     ("--user u:p endpoint health", "only root may list alarms, as in 3.6"),
 ];
-const KNOWN_V2: Known = &[
+const KNOWN_V2: KnownDifferences = &[
     ("curl /version", "another version"),
     ("curl /health", "3.5 and later give a reason"),
     ("curl /v2/keys/%zz", "Go's HTTP server responds before etcd does"),
@@ -40,7 +40,7 @@ const KNOWN_V2: Known = &[
     ("curl /v2/members -XPOST -H Content-Type: application/json -d x", "the JSON parser's message"),
 ];
 /// Between any two runs of etcd 3.4.
-const CHANCE_V2: Known = &[
+const NONDETERMINISTIC_V2: KnownDifferences = &[
     ("ls", "random order"),
     ("curl /v2/keys", "random order"),
     ("curl /v2/stats/self", "times"),
@@ -56,8 +56,8 @@ enum Api {
 impl Api {
     fn known(self, servers: bool) -> Vec<(&'static str, &'static str)> {
         match (self, servers) {
-            (Api::V2, true) => [KNOWN_V2, CHANCE_V2].concat(),
-            (Api::V2, false) => CHANCE_V2.to_vec(),
+            (Api::V2, true) => [KNOWN_V2, NONDETERMINISTIC_V2].concat(),
+            (Api::V2, false) => NONDETERMINISTIC_V2.to_vec(),
             (Api::V3, true) => KNOWN.to_vec(),
             (Api::V3, false) => Vec::new(),
         }
@@ -196,7 +196,7 @@ fn play(
     let healthy: &[&str] = if api == Api::V2 { &["cluster-health"] } else { &["endpoint", "health"] };
     let begin = Instant::now();
     while output(ctl(&Step::default()).args(healthy).stderr(Stdio::null())).is_err() {
-        if begin.elapsed() > PATIENCE {
+        if begin.elapsed() > TIMEOUT {
             let log = std::fs::read_to_string(folder.join("log")).unwrap_or_default();
             bail!("{} did not become healthy:\n{log}", etcd[0].display());
         }
@@ -245,7 +245,7 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
     let (done, wait) = std::sync::mpsc::channel::<()>();
     let id = child.id().to_string();
     std::thread::spawn(move || {
-        if wait.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if wait.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             // It may have exited just now.
             let _ = command("kill", &["-KILL", &id]).status();
         }
@@ -280,5 +280,5 @@ fn one(mut ctl: Command, step: &Step, leases: &mut Vec<String>) -> Result<Outcom
     }
     // An interrupted command may exit with a code or by the signal.
     let code = if endless { None } else { code };
-    Ok(Outcome { code, out: bare(&out, leases), err: bare(&errors_of(&err), leases) })
+    Ok(Outcome { code, out: normalize(&out, leases), err: normalize(&errors_of(&err), leases) })
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use self::counts::Counts;
+use self::counts::ProfileCollector;
 use crate::packages;
 use crate::run::{command, output, run as execute, step, target};
 
@@ -59,7 +59,7 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// Builds the instrumented binary, runs the training, and merges the profiles.
 fn count(host: &str, llvm: &str) -> Result<()> {
-    let mut counts = Counts::new(host, llvm)?;
+    let mut counts = ProfileCollector::new(host, llvm)?;
     step("packages", || packages::install(&[packages::CLUSTER]))?;
     step("load generator", crate::bench::build)?;
     // Instrumentation happens before LTO, so that slow step would change no count. LTO is disabled with
@@ -68,7 +68,7 @@ fn count(host: &str, llvm: &str) -> Result<()> {
     let flags = [&generate, "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
     let program = step("the instrumented build", || build("counting", host, &flags))?;
     step("training", || training::train(&program, &mut counts))?;
-    counts.keep()
+    counts.write_profile()
 }
 
 /// Compiles `corten` with extra flags. The explicit target keeps them away from build scripts and macros.

@@ -15,7 +15,7 @@ const COUNTERS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-l
                         -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares";
 /// The maximum input length, unless the corpus has longer inputs. That keeps fuzzing fast; the replay test
 /// covers large inputs.
-const LONGEST: u64 = 8192;
+const MAX_INPUT_BYTES: u64 = 8192;
 /// The timeout per input in seconds, for a busy machine. CI, where nothing else runs, allows less.
 const TIMEOUT: &str = "-timeout=25";
 
@@ -92,7 +92,7 @@ fn fuzz(program: &Path, name: &str, corpus: &Path, seconds: u64) -> Result<()> {
 /// The maximum input length in bytes. libFuzzer silently truncates a longer seed, and a truncated database is
 /// rejected at once.
 fn longest(corpus: &Path) -> Result<u64> {
-    let mut longest = LONGEST;
+    let mut longest = MAX_INPUT_BYTES;
     for seed in std::fs::read_dir(corpus).with_context(|| format!("listing {}", corpus.display()))? {
         longest = longest.max(seed?.metadata()?.len());
     }

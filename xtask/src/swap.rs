@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::run::{command, root, run as execute, step};
-use side::{Make, Side};
+use side::{Implementation, Side};
 
 /// The part under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,22 +49,22 @@ impl Part {
     }
 
     /// Whether a side starts with Corten's version of this component.
-    fn is_ours(self, make: Make, component: &str) -> bool {
+    fn is_ours(self, make: Implementation, component: &str) -> bool {
         let controls = ["kube-controller-manager", "kube-scheduler"].contains(&component);
         match self {
-            Part::Server => make == Make::Corten && component == "kube-apiserver",
-            Part::Components => make == Make::Corten && controls,
-            Part::Manager => make == Make::Corten && component == "kube-controller-manager",
-            Part::Scheduler => make == Make::Corten && component == "kube-scheduler",
+            Part::Server => make == Implementation::Corten && component == "kube-apiserver",
+            Part::Components => make == Implementation::Corten && controls,
+            Part::Manager => make == Implementation::Corten && component == "kube-controller-manager",
+            Part::Scheduler => make == Implementation::Corten && component == "kube-scheduler",
             // The others only keep the store busy, and are the same on both sides.
-            Part::Store => controls || make == Make::Corten && component == "etcd",
+            Part::Store => controls || make == Implementation::Corten && component == "etcd",
             Part::Data => controls,
         }
     }
 
     /// Whether the API server of a side needs no etcd.
-    fn embedded(self, make: Make) -> bool {
-        self == Part::Server && make == Make::Corten
+    fn embedded(self, make: Implementation) -> bool {
+        self == Part::Server && make == Implementation::Corten
     }
 
     /// API server flags beyond kubeadm's, so that slow periodic work happens during the script.
@@ -93,7 +93,7 @@ pub struct Options {
     /// The number of members of each etcd cluster.
     members: usize,
     length: Duration,
-    sides: Vec<Make>,
+    sides: Vec<Implementation>,
 }
 
 const USAGE: &str = "cargo xtask swap --upstream D --etcd FILE [--corten FILE] [--kubectl FILE] [--hollow FILE] \
@@ -112,7 +112,7 @@ fn options(words: &[String]) -> Result<Options> {
         part: Part::Server,
         members: 1,
         length: Duration::from_secs(3600),
-        sides: vec![Make::Corten, Make::Upstream],
+        sides: vec![Implementation::Corten, Implementation::Upstream],
     };
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -136,8 +136,8 @@ fn options(words: &[String]) -> Result<Options> {
             "--minutes" => options.length = Duration::from_secs(60 * value.parse::<u64>()?),
             "--only" => {
                 options.sides = match value.as_str() {
-                    "corten" => vec![Make::Corten],
-                    "upstream" => vec![Make::Upstream],
+                    "corten" => vec![Implementation::Corten],
+                    "upstream" => vec![Implementation::Upstream],
                     "compare" => Vec::new(),
                     _ => bail!("{USAGE}"),
                 }
@@ -190,13 +190,13 @@ pub fn run(words: &[String]) -> Result<()> {
 }
 
 /// Runs one side, from creating its certificates to saving its final state.
-fn whole(make: Make, options: &Options) -> Result<()> {
+fn whole(make: Implementation, options: &Options) -> Result<()> {
     let mut side = Side::start(make, options)?;
     let done = match options.part {
         Part::Store => store::run(&mut side),
         _ => script::run(&mut side, options.length),
     };
-    let kept = side.keep();
+    let kept = side.save_results();
     side.stop();
     done.and(kept)
 }

@@ -31,7 +31,7 @@ pub(crate) const JSON: &str = "application/json";
 /// A request extension: the caller reads the response only on failure, so an in-process server need not
 /// encode a body.
 #[derive(Clone, Copy, Debug)]
-pub struct Unread;
+pub struct DiscardResponse;
 
 /// A handle on an API server. Cheap to clone; all clones share one transport.
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Records request metrics in the same place as `other`.
-    pub fn counting_as(self, other: &Client) -> Client {
+    pub fn with_metrics_of(self, other: &Client) -> Client {
         Client { metrics: other.metrics.clone(), ..self }
     }
 
@@ -118,9 +118,10 @@ impl Client {
     }
 
     /// As [`Client::create`], for callers that ignore the response.
-    pub async fn create_unread<K: Kind + Serialize>(&self, object: &K) -> Result<()> {
+    pub async fn create_without_response<K: Kind + Serialize>(&self, object: &K) -> Result<()> {
         let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        self.unread(&Method::POST, &path(&K::gvr(), namespace, "", "")?, JSON, &json(object)?).await
+        self.send_without_response(&Method::POST, &path(&K::gvr(), namespace, "", "")?, JSON, &json(object)?)
+            .await
     }
 
     /// As [`Client::create`], but returns only the metadata, without managed fields. Decoding a whole object
@@ -173,15 +174,15 @@ impl Client {
     }
 
     /// Patches an object or one of its subresources, for callers that ignore the response.
-    pub async fn patch_unread<K: Kind>(
+    pub async fn patch_without_response<K: Kind>(
         &self,
         namespace: &str,
         name: &str,
         patch: &Patch,
         subresource: &str,
     ) -> Result<()> {
-        let (uri, body) = patching(&K::gvr(), namespace, name, patch, subresource)?;
-        self.unread(&Method::PATCH, &uri, patch.content_type(), &body).await
+        let (uri, body) = patch_request(&K::gvr(), namespace, name, patch, subresource)?;
+        self.send_without_response(&Method::PATCH, &uri, patch.content_type(), &body).await
     }
 
     /// Patches a subresource of an object.
@@ -192,7 +193,7 @@ impl Client {
         patch: &Patch,
         subresource: &str,
     ) -> Result<K> {
-        let (uri, body) = patching(&K::gvr(), namespace, name, patch, subresource)?;
+        let (uri, body) = patch_request(&K::gvr(), namespace, name, patch, subresource)?;
         self.typed(Method::PATCH, uri, patch.content_type(), body).await
     }
 
@@ -290,7 +291,7 @@ impl Client {
     ) -> Result<()> {
         let body = delete_body(options)?;
         let uri = one(gvr, namespace, name, "")?;
-        self.unread(&Method::DELETE, &uri, JSON, &body).await
+        self.send_without_response(&Method::DELETE, &uri, JSON, &body).await
     }
 
     pub(crate) async fn delete_collection_as(
@@ -304,7 +305,7 @@ impl Client {
         params.query(&mut query);
         let uri = query.on(path(gvr, namespace, "", "")?);
         let body = delete_body(options)?;
-        self.unread(&Method::DELETE, &uri, JSON, &body).await
+        self.send_without_response(&Method::DELETE, &uri, JSON, &body).await
     }
 
     /// As [`Client::call`], for a kind.
@@ -357,7 +358,7 @@ impl Client {
     }
 
     /// Sends a request, and returns only whether it succeeded.
-    async fn unread(
+    async fn send_without_response(
         &self,
         method: &Method,
         uri: &str,
@@ -379,9 +380,9 @@ impl Client {
         uri: &'a str,
         types: (&'static str, &'static str),
         body: &'a Bytes,
-        unread: bool,
+        send_without_response: bool,
     ) -> BoxFuture<'a, Result<Response<Body>>> {
-        Box::pin(self.ask(method, uri, types, body, unread))
+        Box::pin(self.ask(method, uri, types, body, send_without_response))
     }
 
     async fn ask(
@@ -390,7 +391,7 @@ impl Client {
         uri: &str,
         (content_type, accept): (&'static str, &'static str),
         body: &Bytes,
-        unread: bool,
+        send_without_response: bool,
     ) -> Result<Response<Body>> {
         let mut tries = 0;
         loop {
@@ -398,8 +399,8 @@ impl Client {
             if !content_type.is_empty() {
                 request = request.header(header::CONTENT_TYPE, content_type);
             }
-            if unread {
-                request = request.extension(Unread);
+            if send_without_response {
+                request = request.extension(DiscardResponse);
             }
             let response = self.raw(request.body(body.clone()).map_err(Error::request)?).await?;
             let code = response.status();
@@ -443,7 +444,7 @@ pub(crate) fn read_items<K: api::Read>(list: List<Box<RawValue>>) -> Result<List
 }
 
 /// The URI and body of a patch request.
-pub(crate) fn patching(
+pub(crate) fn patch_request(
     gvr: &Gvr,
     namespace: &str,
     name: &str,
@@ -501,11 +502,11 @@ async fn collect(body: Body) -> Result<Bytes> {
 /// Converts an unsuccessful response into an error.
 pub(crate) fn failure(code: http::StatusCode, body: &[u8]) -> Error {
     #[derive(Deserialize)]
-    struct Head {
+    struct TypeMeta {
         #[serde(default)]
         kind: String,
     }
-    if serde_json::from_slice::<Head>(body).is_ok_and(|head| head.kind == "Status")
+    if serde_json::from_slice::<TypeMeta>(body).is_ok_and(|head| head.kind == "Status")
         && let Ok(status) = serde_json::from_slice::<Status>(body)
     {
         return Error::Status(Box::new(status));

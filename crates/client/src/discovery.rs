@@ -42,14 +42,14 @@ impl ApiResource {
 
 /// The discovered resources, and the group versions for which discovery failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Discovered {
+pub struct DiscoveryResult {
     /// Every resource of every served version, ordered as the server orders groups and versions.
     pub resources: Vec<ApiResource>,
     /// Group versions that an aggregated API server cannot describe at the moment, with the error.
     pub failed: BTreeMap<String, String>,
 }
 
-impl Discovered {
+impl DiscoveryResult {
     /// Upstream's error message for incomplete discovery; `None` if it is complete.
     pub fn failure(&self) -> Option<String> {
         let each: Vec<String> =
@@ -66,8 +66,8 @@ impl Client {
     }
 
     /// As [`Client::discover`], but also returns the group versions that failed.
-    pub async fn discover_all(&self) -> Result<Discovered> {
-        let mut found = Discovered::default();
+    pub async fn discover_all(&self) -> Result<DiscoveryResult> {
+        let mut found = DiscoveryResult::default();
         for root in ["/api", "/apis"] {
             let request = Request::get(root).header(header::ACCEPT, AGGREGATED);
             let response = self.raw(request.body(Default::default()).map_err(Error::request)?).await?;
@@ -86,7 +86,7 @@ impl Client {
         Ok(found)
     }
 
-    async fn legacy(&self, root: &str, groups: Groups, discovered: &mut Discovered) -> Result<()> {
+    async fn legacy(&self, root: &str, groups: Groups, discovered: &mut DiscoveryResult) -> Result<()> {
         let mut group_versions: Vec<(String, bool)> =
             groups.versions.into_iter().enumerate().map(|(i, v)| (v, i == 0)).collect();
         for group in groups.groups {
@@ -143,7 +143,7 @@ fn read<T: DeserializeOwned>(value: Value) -> Result<T> {
     tree::from_value(value).map_err(Error::decode)
 }
 
-fn aggregated(list: GroupDiscoveryList, found: &mut Discovered) {
+fn aggregated(list: GroupDiscoveryList, found: &mut DiscoveryResult) {
     for group in list.items {
         for (place, version) in group.versions.into_iter().enumerate() {
             if version.freshness == "Stale" {
@@ -175,13 +175,13 @@ struct GroupDiscoveryList {
 #[derive(Deserialize)]
 struct GroupDiscovery {
     #[serde(default)]
-    metadata: Named,
+    metadata: GroupMetadata,
     #[serde(default)]
     versions: Vec<VersionDiscovery>,
 }
 
 #[derive(Default, Deserialize)]
-struct Named {
+struct GroupMetadata {
     #[serde(default)]
     name: String,
 }
@@ -248,11 +248,11 @@ struct GroupVersion {
 #[derive(Deserialize)]
 struct Resources {
     #[serde(default)]
-    resources: Vec<Described>,
+    resources: Vec<LegacyResource>,
 }
 
 #[derive(Deserialize)]
-struct Described {
+struct LegacyResource {
     name: String,
     #[serde(default)]
     kind: String,

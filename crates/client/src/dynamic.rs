@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tree::Value;
 
-use crate::client::{JSON, json, one, patching, read_items};
+use crate::client::{JSON, json, one, patch_request, read_items};
 use crate::request::path;
 use crate::{Client, Error, Gvr, List, ListParams, PartialObject, Patch, Result, WatchStream};
 
@@ -102,13 +102,13 @@ impl Dynamic {
         patch: &Patch,
         subresource: &str,
     ) -> Result<Value> {
-        let (uri, body) = patching(&self.gvr, namespace, name, patch, subresource)?;
+        let (uri, body) = patch_request(&self.gvr, namespace, name, patch, subresource)?;
         whole(self.client.call(Method::PATCH, uri, patch.content_type(), body)).await
     }
 
     /// Patches an object and returns its metadata, without managed fields.
     pub async fn patch_metadata(&self, namespace: &str, name: &str, patch: &Patch) -> Result<PartialObject> {
-        let (uri, body) = patching(&self.gvr, namespace, name, patch, "")?;
+        let (uri, body) = patch_request(&self.gvr, namespace, name, patch, "")?;
         self.client.brief(Method::PATCH, uri, patch.content_type(), METADATA, body).await
     }
 

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::JSON;
 use crate::dynamic::{METADATA, METADATA_LIST};
-use crate::reflector::{Change, Keeper, Reflector};
+use crate::reflector::{Change, ObjectSink, Reflector};
 use crate::{Client, Error, Gvr, Kind, ListParams, Object, Result, Store, key_of};
 
 /// What happened to an object.
@@ -56,12 +56,12 @@ impl<K> Clone for Informer<K> {
 
 struct Inner<K> {
     reflector: Reflector,
-    kept: Kept<K>,
+    kept: InformerCache<K>,
     running: AtomicBool,
 }
 
 /// The cached objects and their event handlers.
-struct Kept<K> {
+struct InformerCache<K> {
     store: Store<K>,
     /// The items received so far of a list in progress.
     listed: Store<K>,
@@ -129,7 +129,7 @@ impl<K: Object> Informer<K> {
             ..ListParams::default()
         };
         let (listed, handlers, synced) = (Store::new(), Mutex::default(), CancellationToken::new());
-        let kept = Kept { store: Store::new(), listed, handlers, trim, synced };
+        let kept = InformerCache { store: Store::new(), listed, handlers, trim, synced };
         let namespace = namespace.into();
         let reflector = Reflector { client, gvr, namespace, params, accept_list, accept_watch, entropy };
         let running = AtomicBool::new(false);
@@ -183,7 +183,7 @@ impl<K: Object> Informer<K> {
         if self.inner.running.swap(true, Ordering::SeqCst) {
             return;
         }
-        let _running = Running(&self.inner.kept.handlers);
+        let _running = HandlerGuard(&self.inner.kept.handlers);
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
@@ -194,9 +194,9 @@ impl<K: Object> Informer<K> {
 
 /// Drops the handlers when the run ends, however it ends. Most handlers hold a controller that holds the
 /// informer, and that reference cycle would leak both.
-struct Running<'a, K>(&'a Mutex<Vec<Handler<K>>>);
+struct HandlerGuard<'a, K>(&'a Mutex<Vec<Handler<K>>>);
 
-impl<K> Drop for Running<'_, K> {
+impl<K> Drop for HandlerGuard<'_, K> {
     fn drop(&mut self) {
         let handlers = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         drop(handlers);
@@ -209,7 +209,7 @@ fn tell<K>(handlers: &mut [Handler<K>], event: &Event<K>) {
     }
 }
 
-impl<K: Object> Kept<K> {
+impl<K: Object> InformerCache<K> {
     fn read(&self, object: &str) -> Result<Arc<K>> {
         let mut object = K::read(object).map_err(Error::decode)?;
         (self.trim)(&mut object);
@@ -235,7 +235,7 @@ impl<K: Object> Kept<K> {
     }
 }
 
-impl<K: Object> Keeper for Kept<K> {
+impl<K: Object> ObjectSink for InformerCache<K> {
     fn begin(&self) {
         self.listed.take();
     }
@@ -307,9 +307,9 @@ mod tests {
 
     use super::*;
 
-    fn kept() -> Kept<Service> {
+    fn kept() -> InformerCache<Service> {
         let (listed, handlers, synced) = Default::default();
-        Kept { store: Store::new(), listed, handlers, trim: Arc::new(|_| {}), synced }
+        InformerCache { store: Store::new(), listed, handlers, trim: Arc::new(|_| {}), synced }
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_woken_by_a_list_sees_all_of_it() {
+    fn a_task_woken_by_a_list_sees_all_of_it() {
         let (kept, (tell, told)) = (kept(), std::sync::mpsc::channel());
         let list = |uids: [&str; 2]| {
             for uid in uids {

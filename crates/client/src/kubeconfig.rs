@@ -128,7 +128,8 @@ impl Access {
             ..user
         };
         if let Some(plugin) = access.plugin.take() {
-            access.plugin = Some(plugin.towards(cluster.described(access.certificate_authority.as_ref())?));
+            access.plugin =
+                Some(plugin.for_cluster(cluster.described(access.certificate_authority.as_ref())?));
         }
         Ok(access.by_url())
     }

@@ -48,7 +48,7 @@ impl LeaderConfig {
 
     /// Validates the durations, and returns the error if any. A leader must give up before another candidate
     /// takes over.
-    pub fn fault(&self) -> Option<&'static str> {
+    pub fn validation_error(&self) -> Option<&'static str> {
         if self.lease_duration <= self.renew_deadline {
             return Some("leaseDuration must be greater than renewDeadline");
         }
@@ -105,7 +105,7 @@ impl LeaderElector {
             let begun = Instant::now();
             // A request in flight at shutdown may acquire the lease, so wait for it and release the lease
             // afterwards.
-            if self.attempt(self.patience()).await {
+            if self.attempt(self.request_timeout()).await {
                 break begun;
             }
             let pause = jitter(self.config.retry_period, JITTER, self.entropy.as_ref());
@@ -135,7 +135,7 @@ impl LeaderElector {
     }
 
     /// The timeout of one request: short enough for a second attempt before the renew deadline.
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         self.config.renew_deadline / 2
     }
 
@@ -151,14 +151,14 @@ impl LeaderElector {
             if left.is_zero() {
                 return;
             }
-            if self.attempt(left.min(self.patience())).await {
+            if self.attempt(left.min(self.request_timeout())).await {
                 renewed = begun;
             }
         }
     }
 
-    async fn attempt(&mut self, patience: Duration) -> bool {
-        match tokio::time::timeout(patience, self.acquire_or_renew()).await {
+    async fn attempt(&mut self, request_timeout: Duration) -> bool {
+        match tokio::time::timeout(request_timeout, self.acquire_or_renew()).await {
             Ok(Ok(held)) => held,
             Ok(Err(error)) => {
                 tracing::warn!(lease = %self.config.name, error = %error.chain(), "failed to acquire or renew the lease");

@@ -25,14 +25,14 @@ mod recorder;
 mod reflector;
 mod request;
 pub mod selection;
-mod shared;
+mod shared_informers;
 mod store;
 mod transport;
 mod watch;
 
 pub use backoff::Backoff;
-pub use client::{Client, List, Unread, retry_after};
-pub use discovery::{ApiResource, Discovered};
+pub use client::{Client, DiscardResponse, List, retry_after};
+pub use discovery::{ApiResource, DiscoveryResult};
 pub use dynamic::Dynamic;
 pub use error::Error;
 pub use informer::{Event, Informer};
@@ -40,13 +40,13 @@ pub use kubeconfig::{Access, KubeconfigError, Secret};
 pub use leader::{LeaderConfig, LeaderElector};
 pub use metrics::Metrics;
 pub use object::{Gvr, Key, Kind, Object, PartialObject, key_of, reference};
-pub use plugin::{Issued, Plugin};
+pub use plugin::{ExecCredentials, Plugin};
 pub use progress::Receipt;
 pub use queue::WorkQueue;
 pub use recorder::{EventType, Recorder};
 pub use request::{ListParams, Patch, background, foreground, orphan, with_grace, with_uid};
 pub use selection::{ByLabels, BySelector, service_selector};
-pub use shared::SharedInformers;
+pub use shared_informers::SharedInformers;
 pub use store::Store;
 pub use transport::{
     Body, BoxError, Dial, HttpTransport, Transport, TransportError, Wire, empty_body, full_body,

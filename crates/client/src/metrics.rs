@@ -39,11 +39,11 @@ pub struct Metrics {
     longest: Family<Labels, Gauge<f64, AtomicU64>>,
     slow: Family<Labels, Counter>,
     /// The work in progress, by queue.
-    running: Arc<Mutex<BTreeMap<String, Running>>>,
+    running: Arc<Mutex<BTreeMap<String, StartTimes>>>,
 }
 
 /// The start times of the items that a queue's workers are processing, at most one per worker.
-type Running = Arc<Mutex<Vec<Instant>>>;
+type StartTimes = Arc<Mutex<Vec<Instant>>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -161,7 +161,7 @@ pub(crate) struct Meter {
     retries: Counter,
     waited: Histogram,
     worked: Histogram,
-    running: Running,
+    running: StartTimes,
 }
 
 impl Meter {

@@ -30,9 +30,9 @@ const V1: &str = "client.authentication.k8s.io/v1";
 const V1BETA1: &str = "client.authentication.k8s.io/v1beta1";
 const KIND: &str = "ExecCredential";
 /// A run that takes longer is killed, because all requests wait for it and no other run starts.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum output of a plugin, in bytes.
-const LARGEST: u64 = 1 << 20;
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 /// The `exec` section of a kubeconfig user.
 #[derive(Clone, Default, Deserialize)]
@@ -81,7 +81,7 @@ pub struct Plugin {
 }
 
 /// Holds `None` until the program has exited.
-type Run = watch::Receiver<Option<Result<Arc<Issued>, String>>>;
+type Run = watch::Receiver<Option<Result<Arc<ExecCredentials>, String>>>;
 
 impl std::fmt::Debug for Plugin {
     /// Arguments and variables may be secrets.
@@ -107,7 +107,7 @@ impl Plugin {
 
     /// The plugin for one server; `cluster` is the value for `spec.cluster`. With `provideClusterInfo` the
     /// credentials may be specific to that server, so the result does not share this plugin's cache.
-    pub fn towards(&self, mut cluster: Value) -> Plugin {
+    pub fn for_cluster(&self, mut cluster: Value) -> Plugin {
         if !self.program.exec.provide_cluster_info {
             return self.clone();
         }
@@ -120,7 +120,7 @@ impl Plugin {
 
     /// Credentials for a request: the cached ones while they are valid, or else those of a new run, which all
     /// waiters share.
-    pub async fn issued(&self) -> Result<Arc<Issued>, TransportError> {
+    pub async fn credentials(&self) -> Result<Arc<ExecCredentials>, TransportError> {
         let mut run = self.run();
         let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| (*outcome).clone());
         let outcome = outcome.unwrap_or_else(|| Err("was cancelled".to_owned()));
@@ -144,10 +144,11 @@ impl Plugin {
         // The run outlives the request. Otherwise a plugin that is slower than the request timeout would
         // never succeed.
         tokio::spawn(async move {
-            let printed = tokio::time::timeout(PATIENCE, program.output()).await;
+            let printed = tokio::time::timeout(RUN_TIMEOUT, program.output()).await;
             let printed =
-                printed.unwrap_or_else(|_| Err(format!("did not exit within {} s", PATIENCE.as_secs())));
-            let issued = printed.and_then(|printed| Issued::read(&printed, &program.exec.api_version));
+                printed.unwrap_or_else(|_| Err(format!("did not exit within {} s", RUN_TIMEOUT.as_secs())));
+            let issued =
+                printed.and_then(|printed| ExecCredentials::read(&printed, &program.exec.api_version));
             tell.send_replace(Some(issued.map(Arc::new)));
         });
         last.insert(run).clone()
@@ -178,13 +179,13 @@ impl Program {
             (ErrorKind::NotFound, hint) => format!("not found: {hint}"),
             _ => format!("failed: {error}"),
         };
-        let mut running = Running(command.spawn().map_err(failed)?);
+        let mut running = ProcessGroupGuard(command.spawn().map_err(failed)?);
         let mut printed = Vec::new();
         if let Some(stdout) = running.0.stdout.take() {
-            stdout.take(LARGEST + 1).read_to_end(&mut printed).await.map_err(failed)?;
+            stdout.take(MAX_OUTPUT_BYTES + 1).read_to_end(&mut printed).await.map_err(failed)?;
         }
-        if printed.len() as u64 > LARGEST {
-            return Err(format!("printed more than {LARGEST} bytes"));
+        if printed.len() as u64 > MAX_OUTPUT_BYTES {
+            return Err(format!("printed more than {MAX_OUTPUT_BYTES} bytes"));
         }
         match running.0.wait().await.map_err(failed)?.code() {
             Some(0) => Ok(printed),
@@ -195,9 +196,9 @@ impl Program {
 }
 
 /// A child whose whole process group is killed on drop, because many plugins are scripts.
-struct Running(Child);
+struct ProcessGroupGuard(Child);
 
-impl Drop for Running {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         // The child has a PID only until it is reaped, and until then the PID cannot be reused.
         if let Some(leader) = self.0.id() {
@@ -207,15 +208,15 @@ impl Drop for Running {
 }
 
 /// The credentials from one run of a plugin.
-pub struct Issued {
+pub struct ExecCredentials {
     bearer: Option<HeaderValue>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
     expires: Option<Timestamp>,
     refused: AtomicBool,
 }
 
-impl Issued {
-    fn read(printed: &[u8], version: &str) -> Result<Issued, String> {
+impl ExecCredentials {
+    fn read(printed: &[u8], version: &str) -> Result<ExecCredentials, String> {
         let answer = serde_json::from_slice::<Value>(printed).map_err(|_| "printed no JSON")?;
         if answer["apiVersion"].as_str() != Some(version)
             || answer["kind"].as_str().is_some_and(|kind| kind != KIND)
@@ -241,7 +242,7 @@ impl Issued {
                 Some(at.as_str().and_then(time::timestamp).ok_or("printed an invalid expirationTimestamp")?)
             }
         };
-        Ok(Issued { bearer, identity, expires, refused: AtomicBool::new(false) })
+        Ok(ExecCredentials { bearer, identity, expires, refused: AtomicBool::new(false) })
     }
 
     fn is_good(&self, now: Timestamp) -> bool {
@@ -261,7 +262,7 @@ impl Issued {
     }
 
     /// Records the status of a response to these credentials. After a 401 they are not used again.
-    pub fn answered(&self, status: StatusCode) {
+    pub fn record_status(&self, status: StatusCode) {
         if status == StatusCode::UNAUTHORIZED {
             self.refused.store(true, Ordering::Relaxed);
         }
@@ -294,7 +295,7 @@ mod tests {
     fn what_a_plugin_may_print() {
         let now = time::timestamp("2030-01-01T00:00:00Z").unwrap();
         let check = |answer: Value, is_good: Option<bool>| {
-            let read = Issued::read(answer.to_string().as_bytes(), V1);
+            let read = ExecCredentials::read(answer.to_string().as_bytes(), V1);
             assert_eq!(read.as_ref().ok().map(|issued| issued.is_good(now)), is_good, "{answer}");
             assert!(!read.err().unwrap_or_default().contains("secret"), "{answer}");
         };

@@ -11,7 +11,7 @@ use crate::Metrics;
 use crate::metrics::Meter;
 
 /// The cap on delays, which come from objects and could overflow an `Instant`.
-const NEVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+const MAX_DELAY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// client-go's exponential failure limiter: 5 ms, doubled by every failure, up to 1000 s.
 const FIRST_DELAY: Duration = Duration::from_millis(5);
@@ -70,13 +70,13 @@ impl<T: Ord + Clone> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(item);
         }
-        self.core().add_at(item, Instant::now() + delay.min(NEVER));
+        self.core().add_at(item, Instant::now() + delay.min(MAX_DELAY));
         self.inner.changed.notify_one();
     }
 
     /// Adds an item after a delay that doubles with every call until [`WorkQueue::forget`].
     pub fn add_rate_limited(&self, item: T) {
-        self.add_rate_limited_within(item, NEVER);
+        self.add_rate_limited_within(item, MAX_DELAY);
     }
 
     /// As [`WorkQueue::add_rate_limited`], for a transient failure. Once the delay reaches `limit`, this call
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_woken_for_what_cannot_be_taken() {
+    async fn no_worker_is_woken_for_an_item_in_progress() {
         let queue = WorkQueue::new();
         queue.add("a");
         assert_eq!(queue.get().await, Some("a"));

@@ -16,10 +16,10 @@ use crate::{Client, Kind, Patch, reference};
 use correlate::{Correlator, Outcome};
 
 /// The maximum number of queued events. Further events are dropped, as in client-go.
-const WAITING: usize = 1000;
+const MAX_QUEUED_EVENTS: usize = 1000;
 /// The attempts to write one event, and the interval between them (client-go: 12 times, 10 s).
-const TRIES: u32 = 12;
-const BETWEEN: std::time::Duration = std::time::Duration::from_secs(10);
+const MAX_ATTEMPTS: u32 = 12;
+const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Recorder {
         clock: Arc<dyn Clock>,
         shutdown: CancellationToken,
     ) -> Recorder {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let source =
             EventSource { component: Some(component.into()), host: (!host.is_empty()).then(|| host.into()) };
         tokio::spawn(write(client, clock.clone(), receiver, shutdown));
@@ -150,7 +150,7 @@ async fn write(
 async fn deliver(client: &Client, outcome: Outcome) {
     let Outcome { mut event, mut again } = outcome;
     let namespace = event.metadata.namespace.clone().unwrap_or_default();
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let name = event.metadata.name.clone().unwrap_or_default();
         let answer = if again {
             let change = Patch::Strategic(json!({
@@ -158,9 +158,9 @@ async fn deliver(client: &Client, outcome: Outcome) {
                 "lastTimestamp": event.last_timestamp,
                 "message": event.message,
             }));
-            client.patch_unread::<v1::Event>(&namespace, &name, &change, "").await
+            client.patch_without_response::<v1::Event>(&namespace, &name, &change, "").await
         } else {
-            client.create_unread(&event).await
+            client.create_without_response(&event).await
         };
         match answer {
             Ok(()) => return,
@@ -177,7 +177,7 @@ async fn deliver(client: &Client, outcome: Outcome) {
             }
             Err(error) => {
                 tracing::debug!(error = %error.chain(), "event could not be written; trying again");
-                tokio::time::sleep(BETWEEN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -18,16 +18,16 @@ use crate::watch::Frames;
 use crate::{Backoff, Client, Error, Gvr, List, ListParams, Result, TransportError, WatchEvent};
 
 /// The page size of a consistent list. A list with resourceVersion 0 is not paged, as in client-go.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 /// One minute more than the longest requested watch timeout. A response that stays open longer has lost its
 /// server, although a proxy may keep the connection alive.
-const OVERDUE: Duration = Duration::from_secs(660);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(660);
 /// A bookmark that arrives sooner does not count as progress. A stopped server ends every watch at once with
 /// a bookmark, and an in-process client would retry in a busy loop.
-const BRIEF: Duration = Duration::from_secs(1);
+const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
 /// Relists within this interval back off, as in client-go, because lists are the most expensive requests for
 /// a struggling server.
-const CALM: Duration = Duration::from_secs(120);
+const BACKOFF_RESET: Duration = Duration::from_secs(120);
 
 /// The change that a watch event reports.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Change {
 }
 
 /// Receives the reflector's objects, as JSON without managed fields.
-pub(crate) trait Keeper: Send + Sync {
+pub(crate) trait ObjectSink: Send + Sync {
     /// A list begins. Discards the items of any incomplete earlier list.
     fn begin(&self);
     /// An item of the list in progress, or a change to one.
@@ -70,11 +70,11 @@ pub(crate) struct Reflector {
 impl Reflector {
     /// Runs until the future is dropped.
     #[inline(never)]
-    pub(crate) fn follow<'a>(&'a self, keeper: &'a dyn Keeper) -> BoxFuture<'a, ()> {
-        Box::pin(self.list_and_watch(keeper))
+    pub(crate) fn follow<'a>(&'a self, sink: &'a dyn ObjectSink) -> BoxFuture<'a, ()> {
+        Box::pin(self.list_and_watch(sink))
     }
 
-    async fn list_and_watch(&self, keeper: &dyn Keeper) {
+    async fn list_and_watch(&self, sink: &dyn ObjectSink) {
         let mut backoff = Backoff::reflector();
         // "0" lets the server respond from its cache. After an error, request a consistent list instead: a
         // cached state may be as old as the one that has just expired.
@@ -82,11 +82,11 @@ impl Reflector {
         let mut streams = true;
         loop {
             let asked = Instant::now();
-            match in_time(self.begin(keeper, from, &mut streams)).await {
+            match in_time(self.begin(sink, from, &mut streams)).await {
                 Ok((resource_version, watch)) => {
-                    keeper.reached(&resource_version, from.is_empty().then_some(asked));
-                    self.watch(keeper, resource_version, watch).await;
-                    if asked.elapsed() >= CALM {
+                    sink.reached(&resource_version, from.is_empty().then_some(asked));
+                    self.watch(sink, resource_version, watch).await;
+                    if asked.elapsed() >= BACKOFF_RESET {
                         backoff.reset();
                     }
                     from = "";
@@ -105,13 +105,13 @@ impl Reflector {
     /// Gets the initial state with a streaming list, or else with a plain list.
     async fn begin(
         &self,
-        keeper: &dyn Keeper,
+        sink: &dyn ObjectSink,
         from: &str,
         streams: &mut bool,
     ) -> Result<(String, Option<Frames>)> {
         if *streams {
-            keeper.begin();
-            match self.stream(keeper, from).await {
+            sink.begin();
+            match self.stream(sink, from).await {
                 // Servers that do not know the parameters, or have the feature off, refuse them.
                 Err(Error::Status(status)) if matches!(status.code, 400 | 422) => *streams = false,
                 // Other errors fall back to a plain list this time: upstream returns 500 if its etcd is too
@@ -120,13 +120,13 @@ impl Reflector {
                 begun => return begun,
             }
         }
-        keeper.begin();
-        Ok((self.list(keeper, from).await?, None))
+        sink.begin();
+        Ok((self.list(sink, from).await?, None))
     }
 
     /// Opens a watch with `sendInitialEvents`. After the initial events, returns the resourceVersion and the
     /// watch, which continues from there.
-    async fn stream(&self, keeper: &dyn Keeper, from: &str) -> Result<(String, Option<Frames>)> {
+    async fn stream(&self, sink: &dyn ObjectSink, from: &str) -> Result<(String, Option<Frames>)> {
         let params = ListParams {
             resource_version: from.into(),
             resource_version_match: "NotOlderThan".into(),
@@ -139,13 +139,13 @@ impl Reflector {
             // An object may change before the initial events end.
             match WatchEvent::read(&line?)? {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                    keeper.listed(Change::Put, &without_managed_fields(object))?;
+                    sink.listed(Change::Put, &without_managed_fields(object))?;
                 }
                 WatchEvent::Deleted(object) => {
-                    keeper.listed(Change::Remove, &without_managed_fields(object))?;
+                    sink.listed(Change::Remove, &without_managed_fields(object))?;
                 }
                 WatchEvent::Bookmark { resource_version, initial_end: true } => {
-                    keeper.complete();
+                    sink.complete();
                     return Ok((resource_version, Some(watch)));
                 }
                 WatchEvent::Bookmark { .. } => {}
@@ -155,17 +155,17 @@ impl Reflector {
     }
 
     /// Lists page by page, and returns the list's resourceVersion.
-    async fn list(&self, keeper: &dyn Keeper, from: &str) -> Result<String> {
+    async fn list(&self, sink: &dyn ObjectSink, from: &str) -> Result<String> {
         let mut params = self.params.clone();
         params.resource_version = from.into();
         if from.is_empty() {
-            params.limit = PAGE;
+            params.limit = PAGE_SIZE;
         }
         loop {
             let page = self.client.list_as(&self.gvr, &self.namespace, &params, self.accept_list);
             let page: List<Box<RawValue>> = page.await?;
             for item in page.items {
-                keeper.listed(Change::Put, &without_managed_fields(item.get()))?;
+                sink.listed(Change::Put, &without_managed_fields(item.get()))?;
             }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => {
@@ -173,7 +173,7 @@ impl Reflector {
                     params.resource_version.clear();
                 }
                 None => {
-                    keeper.complete();
+                    sink.complete();
                     return Ok(page.metadata.resource_version.unwrap_or_default());
                 }
             }
@@ -185,7 +185,7 @@ impl Reflector {
     }
 
     /// Watches from a resourceVersion, reopening the watch until a relist is needed.
-    async fn watch(&self, keeper: &dyn Keeper, mut resource_version: String, mut begun: Option<Frames>) {
+    async fn watch(&self, sink: &dyn ObjectSink, mut resource_version: String, mut begun: Option<Frames>) {
         let mut backoff = Backoff::reflector();
         loop {
             let opened = match begun.take() {
@@ -204,17 +204,17 @@ impl Reflector {
                     let line = line?;
                     let event = WatchEvent::read(&line)?;
                     let is_bookmark = matches!(event, WatchEvent::Bookmark { .. });
-                    let at = apply(keeper, event)?;
-                    progressed |= !is_bookmark || since.elapsed() >= BRIEF;
+                    let at = apply(sink, event)?;
+                    progressed |= !is_bookmark || since.elapsed() >= MIN_WATCH_DURATION;
                     if !at.is_empty() {
-                        keeper.reached(&at, None);
+                        sink.reached(&at, None);
                         resource_version = at;
                     }
                 }
                 Ok::<(), Error>(())
             };
             let failed = in_time(read).await.err();
-            keeper.interrupted();
+            sink.interrupted();
             if progressed {
                 backoff.reset();
             }
@@ -248,17 +248,17 @@ impl Reflector {
 }
 
 async fn in_time<T>(reading: impl Future<Output = Result<T>>) -> Result<T> {
-    let read = tokio::time::timeout(OVERDUE, reading).await;
+    let read = tokio::time::timeout(RESPONSE_DEADLINE, reading).await;
     read.map_err(|_| TransportError::exchange("the response did not end before its timeout"))?
 }
 
 /// Delivers an event, and returns the resourceVersion to resume from.
-fn apply(keeper: &dyn Keeper, event: WatchEvent<&str>) -> Result<String> {
+fn apply(sink: &dyn ObjectSink, event: WatchEvent<&str>) -> Result<String> {
     match event {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-            keeper.changed(Change::Put, &without_managed_fields(object))
+            sink.changed(Change::Put, &without_managed_fields(object))
         }
-        WatchEvent::Deleted(object) => keeper.changed(Change::Remove, &without_managed_fields(object)),
+        WatchEvent::Deleted(object) => sink.changed(Change::Remove, &without_managed_fields(object)),
         WatchEvent::Bookmark { resource_version, .. } => Ok(resource_version),
     }
 }

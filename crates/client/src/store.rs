@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::progress::Progress;
 use crate::{Key, Object, Receipt, key_of};
 
-type IndexFn = Box<dyn Fn(&Ordered) -> Vec<String> + Send + Sync>;
+type IndexFn = Box<dyn Fn(&SortedObject) -> Vec<String> + Send + Sync>;
 
 /// A read handle on an informer's objects. Cheap to clone. Everything it lists is ordered by namespace and
 /// name. Objects are shared and never changed in place.
@@ -45,7 +45,7 @@ impl<K: Object> Store<K> {
 
     /// One object; `namespace` is empty for cluster-scoped kinds.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.read().get(namespace, name).map(Ordered::object)
+        self.read().get(namespace, name).map(SortedObject::object)
     }
 
     /// One object by its key.
@@ -55,12 +55,12 @@ impl<K: Object> Store<K> {
 
     /// All objects.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.read().objects.iter().map(Ordered::object).collect()
+        self.read().objects.iter().map(SortedObject::object).collect()
     }
 
     /// All objects of one namespace.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.read().in_namespace(namespace).map(Ordered::object).collect()
+        self.read().in_namespace(namespace).map(SortedObject::object).collect()
     }
 
     /// Whether a namespace has any objects.
@@ -99,7 +99,7 @@ impl<K: Object> Store<K> {
 
     /// The objects under a value of an index; none if there is no index of that name.
     pub fn by_index(&self, name: &str, value: &str) -> Vec<Arc<K>> {
-        self.read().under(name, value).map(Ordered::object).collect()
+        self.read().under(name, value).map(SortedObject::object).collect()
     }
 
     /// The objects under any of several values, from one consistent snapshot.
@@ -109,10 +109,10 @@ impl<K: Object> Store<K> {
             values.map(|value| core.under(name, &value)).filter(|set| set.len() > 0).collect();
         // The common case, and already sorted.
         if let [only] = &mut sets[..] {
-            return only.map(Ordered::object).collect();
+            return only.map(SortedObject::object).collect();
         }
         let found: BTreeSet<_> = sets.into_iter().flatten().collect();
-        found.into_iter().map(Ordered::object).collect()
+        found.into_iter().map(SortedObject::object).collect()
     }
 
     /// The number of objects that [`Store::by_index`] would return.
@@ -127,24 +127,24 @@ impl<K: Object> Store<K> {
 
     /// Inserts an object, and returns the one that it replaces.
     pub fn put(&self, object: Arc<K>) -> Option<Arc<K>> {
-        self.write().put(Ordered(object)).map(Ordered::into_object)
+        self.write().put(SortedObject(object)).map(SortedObject::into_object)
     }
 
     /// Removes an object and returns it.
     pub fn remove(&self, key: &Key) -> Option<Arc<K>> {
-        self.write().remove(key).map(Ordered::into_object)
+        self.write().remove(key).map(SortedObject::into_object)
     }
 
     /// Atomically removes some objects and inserts others.
     pub(crate) fn change<'a>(&self, gone: &[Arc<K>], set: impl Iterator<Item = &'a Arc<K>>) {
         let mut core = self.write();
         gone.iter().for_each(|object| drop(core.remove(&key_of(&**object))));
-        set.for_each(|object| drop(core.put(Ordered(object.clone()))));
+        set.for_each(|object| drop(core.put(SortedObject(object.clone()))));
     }
 
     /// The keys of all objects.
     pub fn keys(&self) -> Vec<Key> {
-        self.read().objects.iter().map(Ordered::key).collect()
+        self.read().objects.iter().map(SortedObject::key).collect()
     }
 
     /// Moves all objects and indexes to a new store, and leaves this one empty.
@@ -162,42 +162,42 @@ impl<K: Object> Store<K> {
 }
 
 /// An object's namespace and name.
-trait Place {
+trait NamespacedName {
     fn place(&self) -> (&str, &str);
 }
 
-impl Place for (&str, &str) {
+impl NamespacedName for (&str, &str) {
     fn place(&self) -> (&str, &str) {
         *self
     }
 }
 
-impl PartialEq for dyn Place + '_ {
+impl PartialEq for dyn NamespacedName + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.place() == other.place()
     }
 }
 
-impl Eq for dyn Place + '_ {}
+impl Eq for dyn NamespacedName + '_ {}
 
-impl PartialOrd for dyn Place + '_ {
+impl PartialOrd for dyn NamespacedName + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for dyn Place + '_ {
+impl Ord for dyn NamespacedName + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
         order(self.place(), other.place())
     }
 }
 
 /// An object of any kind.
-trait Stored: Any + Send + Sync {
+trait AnyObject: Any + Send + Sync {
     fn namespace_and_name(&self) -> (&str, &str);
 }
 
-impl<K: Object> Stored for K {
+impl<K: Object> AnyObject for K {
     fn namespace_and_name(&self) -> (&str, &str) {
         (self.namespace(), self.name())
     }
@@ -205,9 +205,9 @@ impl<K: Object> Stored for K {
 
 /// An object that sorts by namespace and name, so that the key need not be stored separately.
 #[derive(Clone)]
-struct Ordered(Arc<dyn Stored>);
+struct SortedObject(Arc<dyn AnyObject>);
 
-impl Ordered {
+impl SortedObject {
     fn key(&self) -> Key {
         let (namespace, name) = self.place();
         Key::new(namespace, name)
@@ -230,33 +230,33 @@ fn of_another_type() -> ! {
     unreachable!("objects enter a store only through `put`, which takes one type")
 }
 
-impl Place for Ordered {
+impl NamespacedName for SortedObject {
     fn place(&self) -> (&str, &str) {
         self.0.namespace_and_name()
     }
 }
 
-impl<'a> Borrow<dyn Place + 'a> for Ordered {
-    fn borrow(&self) -> &(dyn Place + 'a) {
+impl<'a> Borrow<dyn NamespacedName + 'a> for SortedObject {
+    fn borrow(&self) -> &(dyn NamespacedName + 'a) {
         self
     }
 }
 
-impl PartialEq for Ordered {
+impl PartialEq for SortedObject {
     fn eq(&self, other: &Self) -> bool {
         self.place() == other.place()
     }
 }
 
-impl Eq for Ordered {}
+impl Eq for SortedObject {}
 
-impl PartialOrd for Ordered {
+impl PartialOrd for SortedObject {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Ordered {
+impl Ord for SortedObject {
     fn cmp(&self, other: &Self) -> Ordering {
         order(self.place(), other.place())
     }
@@ -271,19 +271,19 @@ fn order(one: (&str, &str), other: (&str, &str)) -> Ordering {
 /// The type-erased state of a store.
 #[derive(Default)]
 struct Core {
-    objects: BTreeSet<Ordered>,
+    objects: BTreeSet<SortedObject>,
     indexes: BTreeMap<&'static str, Index>,
     progress: Progress,
 }
 
 struct Index {
     values: IndexFn,
-    found: BTreeMap<String, BTreeSet<Ordered>>,
+    found: BTreeMap<String, BTreeSet<SortedObject>>,
 }
 
 impl Index {
     /// Replaces `old`, which usually has the same index values.
-    fn put(&mut self, object: &Ordered, old: Option<&Ordered>) {
+    fn put(&mut self, object: &SortedObject, old: Option<&SortedObject>) {
         let values = (self.values)(object);
         if let Some(old) = old.filter(|old| (self.values)(old) != values) {
             self.remove(old);
@@ -293,7 +293,7 @@ impl Index {
         }
     }
 
-    fn remove(&mut self, object: &Ordered) {
+    fn remove(&mut self, object: &SortedObject) {
         for value in (self.values)(object) {
             if let Some(objects) = self.found.get_mut(&value) {
                 objects.remove(object);
@@ -306,11 +306,11 @@ impl Index {
 }
 
 impl Core {
-    fn get(&self, namespace: &str, name: &str) -> Option<&Ordered> {
-        self.objects.get(&(namespace, name) as &dyn Place)
+    fn get(&self, namespace: &str, name: &str) -> Option<&SortedObject> {
+        self.objects.get(&(namespace, name) as &dyn NamespacedName)
     }
 
-    fn under(&self, index: &str, value: &str) -> btree_set::Iter<'_, Ordered> {
+    fn under(&self, index: &str, value: &str) -> btree_set::Iter<'_, SortedObject> {
         self.indexes
             .get(index)
             .and_then(|index| index.found.get(value))
@@ -318,9 +318,10 @@ impl Core {
             .unwrap_or_default()
     }
 
-    fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Ordered> {
-        let first: &dyn Place = &(namespace, "");
-        let from_first = self.objects.range::<dyn Place, _>((Bound::Included(first), Bound::Unbounded));
+    fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &SortedObject> {
+        let first: &dyn NamespacedName = &(namespace, "");
+        let from_first =
+            self.objects.range::<dyn NamespacedName, _>((Bound::Included(first), Bound::Unbounded));
         from_first.take_while(move |object| object.place().0 == namespace)
     }
 
@@ -332,7 +333,7 @@ impl Core {
         });
     }
 
-    fn put(&mut self, object: Ordered) -> Option<Ordered> {
+    fn put(&mut self, object: SortedObject) -> Option<SortedObject> {
         let old = self.objects.replace(object.clone());
         for index in self.indexes.values_mut() {
             index.put(&object, old.as_ref());
@@ -340,8 +341,8 @@ impl Core {
         old
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Ordered> {
-        let old = self.objects.take(&(&*key.namespace, &*key.name) as &dyn Place)?;
+    fn remove(&mut self, key: &Key) -> Option<SortedObject> {
+        let old = self.objects.take(&(&*key.namespace, &*key.name) as &dyn NamespacedName)?;
         for index in self.indexes.values_mut() {
             index.remove(&old);
         }

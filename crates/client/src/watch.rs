@@ -146,7 +146,7 @@ impl<'a> WatchEvent<&'a str> {
             object: &'a RawValue,
         }
         #[derive(Deserialize)]
-        struct Marked {
+        struct BookmarkObject {
             metadata: ObjectMeta,
         }
         let text = str::from_utf8(line).map_err(Error::decode)?;
@@ -162,7 +162,7 @@ impl<'a> WatchEvent<&'a str> {
             "MODIFIED" => Ok(WatchEvent::Modified(object)),
             "DELETED" => Ok(WatchEvent::Deleted(object)),
             "BOOKMARK" => {
-                let marked: Marked = serde_json::from_str(object).map_err(Error::decode)?;
+                let marked: BookmarkObject = serde_json::from_str(object).map_err(Error::decode)?;
                 let annotations = marked.metadata.annotations.unwrap_or_default();
                 Ok(WatchEvent::Bookmark {
                     resource_version: marked.metadata.resource_version.unwrap_or_default(),

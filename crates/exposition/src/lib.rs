@@ -1,20 +1,21 @@
 //! Prometheus' text exposition format, as upstream's components serve it.
 //!
-//! `prometheus-client` writes OpenMetrics only, whose counter names and bucket bounds (`le="1.0"`) differ from those that
-//! existing dashboards select. [`classic`] converts its output. [`Samples`] writes values that are read at scrape time, and
-//! are in no registry. [`process`] has the standard `process_*` metrics.
+//! `prometheus-client` writes OpenMetrics only, whose counter names and bucket bounds (`le="1.0"`) differ
+//! from those that existing dashboards select. [`from_open_metrics`] converts its output. [`Samples`] writes
+//! values that are read at scrape time, and are in no registry. [`process`] has the standard `process_*`
+//! metrics.
 
 pub mod process;
 
 use std::fmt::{Display, Write as _};
 
-/// The samples of one family of metrics, appended to a page.
+/// Appends the samples of one metric family to a scrape response.
 pub struct Samples<'a> {
     name: &'a str,
     page: &'a mut String,
 }
 
-/// Names and values of labels as they are written: `a="b",c="d"`, in the order of their names.
+/// Formats labels as `a="b",c="d"`, sorted by name.
 pub fn labels(labels: &[(&str, &str)]) -> String {
     let mut labels = labels.to_vec();
     labels.sort_unstable();
@@ -25,7 +26,7 @@ pub fn labels(labels: &[(&str, &str)]) -> String {
     labels.into_iter().map(one).collect::<Vec<_>>().join(",")
 }
 
-/// A bucket's upper bound as Go writes it: `1`, `1e+06`. To Prometheus 2 it is a text, by which rules select.
+/// A bucket's upper bound as Go writes it: `1`, `1e+06`. Prometheus 2 matches it as a string.
 pub fn bound(value: f64) -> String {
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return "+Inf".into() };
@@ -54,7 +55,7 @@ impl<'a> Samples<'a> {
     }
 
     fn begin(page: &'a mut String, name: &'a str, help: &str, kind: &str) -> Self {
-        // A string takes everything.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
         Self { name, page }
     }
@@ -64,14 +65,14 @@ impl<'a> Samples<'a> {
         self.series(&labels(of), value);
     }
 
-    /// The same, `of` being what [`labels`] has made.
+    /// As [`Samples::sample`], with labels that [`labels`] has already formatted.
     pub fn series(&mut self, of: &str, value: impl Display) {
         self.line("", of, &value);
     }
 
-    /// One histogram. `of`: what [`labels`] has made. `buckets`: upper bounds, the last of them infinite, each with how
-    /// many values lie within it and above the one before.
-    pub fn spread(&mut self, of: &str, buckets: impl IntoIterator<Item = (f64, u64)>, sum: f64) {
+    /// Writes one histogram. `of` comes from [`labels`]. `buckets` has the upper bounds, the last of them
+    /// infinite, each with its non-cumulative count.
+    pub fn histogram_series(&mut self, of: &str, buckets: impl IntoIterator<Item = (f64, u64)>, sum: f64) {
         let (comma, mut count) = (if of.is_empty() { "" } else { "," }, 0);
         for (upper, more) in buckets {
             count += more;
@@ -87,9 +88,9 @@ impl<'a> Samples<'a> {
     }
 }
 
-/// The older text form, which every reader understands: counters are named with their suffix, bounds are written
-/// as in Go, and nothing marks the end.
-pub fn classic(open_metrics: &str) -> String {
+/// Converts OpenMetrics to the Prometheus text format, which every scraper accepts: counter names include
+/// their suffix, bounds are written as in Go, and there is no `# EOF`.
+pub fn from_open_metrics(open_metrics: &str) -> String {
     let mut out = String::with_capacity(open_metrics.len());
     let counters: Vec<&str> =
         open_metrics.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
@@ -125,21 +126,25 @@ mod tests {
     }
 
     #[test]
-    fn the_older_form() {
+    fn open_metrics_is_converted() {
         let open = "# HELP a_b Text.\n# TYPE a_b counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n# EOF\n";
         let expect = "# HELP a_b_total Text.\n# TYPE a_b_total counter\na_b_total{x=\"y\"} 1\n# HELP g G.\n# TYPE g gauge\ng 2\n";
-        assert_eq!(classic(open), expect);
+        assert_eq!(from_open_metrics(open), expect);
         let open = "h_bucket{le=\"1.0\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
-        assert_eq!(classic(open), "h_bucket{le=\"1\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n");
+        assert_eq!(from_open_metrics(open), "h_bucket{le=\"1\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n");
     }
 
     #[test]
     fn the_text_form() {
         let mut page = String::new();
         Samples::by_name(&mut page, "a_total", "A.").sample(&[], 7);
-        // Three characters are escaped, and no others: a reader refuses the whole page for `\t`.
+        // Three characters are escaped, and no others: a scraper rejects the whole response for `\t`.
         Samples::by_name(&mut page, "b", "B.").sample(&[("z", "\"\\\n\t"), ("c", "d")], 1.5);
-        Samples::histogram(&mut page, "c", "C.").spread(r#"x="y""#, [(0.5, 1), (f64::INFINITY, 2)], 4.2);
+        Samples::histogram(&mut page, "c", "C.").histogram_series(
+            r#"x="y""#,
+            [(0.5, 1), (f64::INFINITY, 2)],
+            4.2,
+        );
         let expect = [
             "# HELP a_total A.\n# TYPE a_total counter\na_total 7\n",
             "# HELP b B.\n# TYPE b gauge\nb{c=\"d\",z=\"\\\"\\\\\\n\t\"} 1.5\n",

@@ -1,14 +1,14 @@
-//! `process_*`: what the kernel says of this process.
+//! The standard `process_*` metrics, read from `/proc`.
 
 use std::fs;
 
 use crate::Samples;
 
-/// Clock ticks of a second in `/proc/self/stat`: the kernel shows a hundred to everybody.
-const TICKS: f64 = 100.0;
-const PAGE: u64 = 4096;
+/// The unit of times in `/proc/self/stat` (`USER_HZ`), which the kernel fixes at 100.
+const TICKS_PER_SECOND: f64 = 100.0;
+const PAGE_SIZE: u64 = 4096;
 
-/// Writes what can be read; the rest is absent.
+/// Writes the process metrics, and omits those that cannot be read.
 pub fn write(out: &mut String) {
     let mut tell = |name: &str, help: &str, value: Option<f64>| {
         if let Some(value) = value {
@@ -16,27 +16,35 @@ pub fn write(out: &mut String) {
         }
     };
     let field = stat();
-    let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) as f64 / TICKS);
-    tell("process_cpu_seconds_total", "Processor time.", cpu);
-    tell("process_virtual_memory_bytes", "Address space in use.", field(23).map(|v| v as f64));
-    tell("process_resident_memory_bytes", "Memory in use.", field(24).map(|pages| (pages * PAGE) as f64));
-    tell("process_open_fds", "Open files.", fs::read_dir("/proc/self/fd").ok().map(|d| d.count() as f64));
+    let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) as f64 / TICKS_PER_SECOND);
+    tell("process_cpu_seconds_total", "User and system CPU time in seconds.", cpu);
+    tell("process_virtual_memory_bytes", "Virtual memory size in bytes.", field(23).map(|v| v as f64));
+    tell(
+        "process_resident_memory_bytes",
+        "Resident memory size in bytes.",
+        field(24).map(|pages| (pages * PAGE_SIZE) as f64),
+    );
+    tell(
+        "process_open_fds",
+        "Number of open file descriptors.",
+        fs::read_dir("/proc/self/fd").ok().map(|d| d.count() as f64),
+    );
     let limit = fs::read_to_string("/proc/self/limits").ok().and_then(|s| {
         let line = s.lines().find_map(|l| l.strip_prefix("Max open files"))?;
         line.split_whitespace().next()?.parse::<u64>().ok()
     });
-    tell("process_max_fds", "How many files may be open.", limit.map(|v| v as f64));
+    tell("process_max_fds", "Maximum number of open file descriptors.", limit.map(|v| v as f64));
     write_start(out);
 }
 
-/// Only when the process began: by that a scraper tells a counter that has begun anew.
+/// Writes only the start time, by which a scraper detects counter resets.
 pub fn write_start(out: &mut String) {
     let boot = fs::read_to_string("/proc/stat").ok().and_then(|s| {
         s.lines().find_map(|l| l.strip_prefix("btime ")).and_then(|t| t.trim().parse::<u64>().ok())
     });
     if let Some((boot, ticks)) = boot.zip(stat()(22)) {
-        Samples::by_name(out, "process_start_time_seconds", "When the process began, since 1970.")
-            .sample(&[], boot as f64 + ticks as f64 / TICKS);
+        Samples::by_name(out, "process_start_time_seconds", "Start time of the process in Unix seconds.")
+            .sample(&[], boot as f64 + ticks as f64 / TICKS_PER_SECOND);
     }
 }
 

@@ -1,9 +1,8 @@
-//! Node networking: Services ([`proxy`]), the pod bridge and addresses ([`cni`]), and cluster DNS ([`dns`]).
+//! Node networking: the pod bridge and addresses ([`cni`]), cluster DNS ([`dns`]), routes and the firewall.
 //!
-//! Start with [`proxy::plan`], a pure function from Services to an nftables ruleset. [`proxy::Proxy`] watches
-//! the API, and applies the difference to the kernel in one transaction. [`dns::answer`] is the pure core of
-//! DNS. [`cni::setup`] creates what pods need before they start, [`routes`] maintains the routes to pods on
-//! other nodes, and [`firewall`] opens the machine's firewall. Each reports its health to [`status`].
+//! [`dns::answer`] is the pure core of DNS. [`cni::setup`] creates what pods need before they start,
+//! [`routes`] maintains the routes to pods on other nodes, and [`firewall`] opens the machine's firewall.
+//! Each reports its health to [`status`], as does the `proxy` crate, which implements Services.
 //!
 //! NetworkPolicy, Ingress and tunnels between nodes are not implemented here.
 

@@ -9,7 +9,7 @@ pub struct Config {
     /// The name of our nftables tables. Each cluster on a machine needs a different one.
     pub table: String,
     /// If false, another proxy handles all Services except the one of
-    /// [`Handle::stand_in`](super::Handle::stand_in), whose endpoint only this node knows.
+    /// [`Handle::override_slice`](super::Handle::override_slice), whose endpoint only this node knows.
     pub all_services: bool,
     pub ipv4: bool,
     pub ipv6: bool,

@@ -7,6 +7,8 @@
 //! act       linux::nftables::apply(text)                  one atomic transaction
 //! ```
 //!
+//! Start with [`plan()`], a pure function. [`Proxy`] watches the API, and applies the difference.
+//!
 //! All rules live in our own tables (one per IP family, [`Config::table`]), so other programs' rules are
 //! never touched. Two proxies in one network namespace need different tables and disjoint service and node
 //! port ranges; [`Config::foreign_interfaces`] relaxes that for traffic from pods.
@@ -22,7 +24,7 @@ mod plan;
 pub mod ruleset;
 mod run;
 mod services;
-mod stale;
+mod stale_flows;
 mod tables;
 
 pub use config::{Config, NodePortAddresses};

@@ -3,7 +3,7 @@
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
 use super::services::{ServicePort, observe};
-use super::stale::Stale;
+use super::stale_flows::StaleFlows;
 use super::tables::{Check, Tables};
 use super::{Config, Node, NodePortAddresses, plan};
 use api::core::v1::{Node as ApiNode, Service};
@@ -90,13 +90,14 @@ impl Handle {
 
     /// Overrides the cluster's EndpointSlice of the same name, once that exists. This is for node-local
     /// endpoints, such as the node's DNS server.
-    pub fn stand_in(&self, slice: EndpointSlice) {
+    pub fn override_slice(&self, slice: EndpointSlice) {
         *self.state.own.lock().unwrap_or_else(|e| e.into_inner()) = Some(Arc::new(slice));
         self.note_change();
     }
 
-    /// Waits until the kernel has rules for the Service of the slice that was given to [`Handle::stand_in`].
-    pub async fn stand_in_applied(&self) {
+    /// Waits until the kernel has rules for the Service of the slice that was given to
+    /// [`Handle::override_slice`].
+    pub async fn override_applied(&self) {
         // The sender lives as long as `self`.
         let _ = self.state.serves_own.subscribe().wait_for(|is_served| *is_served).await;
     }
@@ -357,7 +358,7 @@ struct UdpFlows {
 impl UdpFlows {
     async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool, status: &Status) {
         let old = std::mem::replace(&mut self.ports, ports);
-        let Some(stale) = Stale::plan(&old, &self.ports, replaced || self.has_failed) else { return };
+        let Some(stale) = StaleFlows::plan(&old, &self.ports, replaced || self.has_failed) else { return };
         let forgotten = match own_addresses().await {
             Ok(machine) => conntrack::forget_udp(move |flow| stale.contains(flow, &machine)).await,
             Err(error) => Err(error),
@@ -448,7 +449,7 @@ mod tests {
         let cluster = vec![slice("kube-dns", "10.0.0.1"), slice("other", "10.0.0.2")];
         let handle = Handle::default();
         assert_eq!(handle.with_own(cluster.clone()), cluster);
-        handle.stand_in(EndpointSlice::clone(&slice("kube-dns", "10.0.1.1")));
+        handle.override_slice(EndpointSlice::clone(&slice("kube-dns", "10.0.1.1")));
         assert_eq!(handle.with_own(cluster), [slice("kube-dns", "10.0.1.1"), slice("other", "10.0.0.2")]);
         assert_eq!(handle.with_own(vec![]), []);
     }

@@ -149,7 +149,7 @@ pub(super) fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
 }
 
 /// Each pair of a port and an address is an element of a map, and neither list has a limit.
-const MOST_PAIRS: usize = 100_000;
+const MAX_PORT_ADDRESS_PAIRS: usize = 100_000;
 
 fn add_service(
     service: &Service,
@@ -167,12 +167,12 @@ fn add_service(
     }
     let outside =
         spec.external_ips.iter().chain(&spec.load_balancer_source_ranges).map(Vec::len).sum::<usize>();
-    if outside * spec.ports.as_ref().map_or(0, Vec::len) > MOST_PAIRS {
+    if outside * spec.ports.as_ref().map_or(0, Vec::len) > MAX_PORT_ADDRESS_PAIRS {
         tracing::warn!(
             namespace,
             name,
             "skipping a Service: its number of ports times its external IPs and source ranges exceeds \
-             {MOST_PAIRS}"
+             {MAX_PORT_ADDRESS_PAIRS}"
         );
         return;
     }

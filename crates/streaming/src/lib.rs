@@ -28,7 +28,7 @@ pub const NODE_SPEAKS_WEBSOCKET: &str = "ExtendWebSocketsToKubelet";
 
 /// A connection upgraded to SPDY/3.1, and the negotiated subprotocol.
 #[derive(Debug)]
-pub struct Upgraded<S> {
+pub struct SpdyConnection<S> {
     pub io: S,
     /// The response's `x-stream-protocol-version`. `None` means that the server supports only the oldest
     /// protocol.

@@ -200,14 +200,14 @@ impl Decoder {
     }
 }
 
-const SHORT: Error = Error::Malformed("truncated control frame");
+const TRUNCATED_FRAME: Error = Error::Malformed("truncated control frame");
 
 fn number(payload: &mut &[u8]) -> Result<u32, Error> {
-    payload.try_get_u32().map_err(|_| SHORT)
+    payload.try_get_u32().map_err(|_| TRUNCATED_FRAME)
 }
 
 fn short(payload: &mut &[u8]) -> Result<u16, Error> {
-    payload.try_get_u16().map_err(|_| SHORT)
+    payload.try_get_u16().map_err(|_| TRUNCATED_FRAME)
 }
 
 /// Reads the final 32-bit field of a frame.
@@ -402,11 +402,11 @@ mod tests {
             (with(SETTINGS, &[0; 12]), None),
             (with(WINDOW_UPDATE, &[0; 8]), None),
             (with(PING, &[0; 4]), Some(Error::Malformed("ping with ID zero"))),
-            (with(PING, &[1; 3]), Some(SHORT)),
+            (with(PING, &[1; 3]), Some(TRUNCATED_FRAME)),
             (with(PING, &[1; 5]), Some(Error::Malformed("a control frame is too long"))),
             (with(RST_STREAM, &[0; 8]), Some(Error::Malformed("stream zero"))),
-            (with(RST_STREAM, &[0, 0, 0, 1, 0, 0]), Some(SHORT)),
-            (with(SYN_STREAM, &[0, 0, 0, 1, 0]), Some(SHORT)),
+            (with(RST_STREAM, &[0, 0, 0, 1, 0, 0]), Some(TRUNCATED_FRAME)),
+            (with(SYN_STREAM, &[0, 0, 0, 1, 0]), Some(TRUNCATED_FRAME)),
             (with(SYN_REPLY, &[0, 0, 0, 1, 9, 9]), Some(Error::Compression)),
             (vec![0; 8], Some(Error::Malformed("data frame with stream ID zero"))),
         ];

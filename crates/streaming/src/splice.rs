@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, co
 use tokio::time::timeout;
 
 use super::spdy;
-use super::tail::{DRAIN, Lull};
+use super::tail::{DRAIN_TIMEOUT, IdleDetector};
 
 /// The read size: one TLS record.
 const BLOCK: usize = 16 << 10;
@@ -24,7 +24,7 @@ where
 {
     let ((mut from_client, mut to_client), (mut from_backend, mut to_backend)) =
         (split(client), split(backend));
-    let lull = &Lull::default();
+    let lull = &IdleDetector::default();
     let mut up = pin!(async move {
         if carry_up(&mut from_client, &mut to_backend, lull).await.is_err() {
             // The backend has stopped reading, but a slow client has not yet received all its output.
@@ -34,7 +34,7 @@ where
     });
     let mut down = pin!(async move {
         let is_there = carry_down(&mut from_backend, &mut to_client, lull).await.is_ok();
-        (to_client, if is_there { DRAIN } else { LINGER })
+        (to_client, if is_there { DRAIN_TIMEOUT } else { LINGER })
     });
     tokio::select! {
         biased;
@@ -44,7 +44,7 @@ where
 }
 
 /// Copies until `from` ends, cleanly or not. Fails if a write to `to` fails.
-async fn carry_down<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
+async fn carry_down<R, W>(from: &mut R, to: &mut W, lull: &IdleDetector) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -59,7 +59,7 @@ where
 
 /// As [`carry_down`], but holds back a SPDY ping until the backend is idle or more data follows. Bytes that
 /// only look like a ping are delayed, but unchanged.
-async fn carry_up<R, W>(from: &mut R, to: &mut W, lull: &Lull) -> std::io::Result<()>
+async fn carry_up<R, W>(from: &mut R, to: &mut W, lull: &IdleDetector) -> std::io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -105,7 +105,7 @@ mod tests {
             let mut got = Vec::new();
             stays.read_to_end(&mut got).await.unwrap();
             assert_eq!(got, b"bye");
-            timeout(2 * if client_goes { LINGER } else { DRAIN }, task).await.unwrap().unwrap();
+            timeout(2 * if client_goes { LINGER } else { DRAIN_TIMEOUT }, task).await.unwrap().unwrap();
         }
     }
 

@@ -30,7 +30,7 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut sink, mut source) = websocket::accept(client, websocket::LONGEST_MESSAGE).await.split();
+    let (mut sink, mut source) = websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await.split();
     let (mut from, mut to) = split(backend);
     {
         let mut up = pin!(async {

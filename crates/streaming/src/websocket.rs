@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
-use super::tail::DRAIN;
+use super::tail::DRAIN_TIMEOUT;
 
 pub use tokio_tungstenite::tungstenite::{Error, Message};
 
@@ -25,15 +25,15 @@ pub use tokio_tungstenite::tungstenite::{Error, Message};
 pub const BEARER_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The maximum message size, as in Go's server. A client that streams a file sends far less at a time.
-pub(super) const LONGEST_MESSAGE: usize = 32 << 20;
+pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 20;
 /// The maximum message size on send-only streams, where input is ignored.
-const LONGEST_IGNORED: usize = 64 << 10;
+const MAX_IGNORED_MESSAGE_BYTES: usize = 64 << 10;
 /// After this many pings, the client must read the pongs before more input is read.
-const PINGS: usize = 1024;
+const MAX_UNSENT_PONGS: usize = 1024;
 /// A client's pings queue behind its upload, and client-go gives up after a minute without a pong. So while
 /// long messages arrive, the server sends an unsolicited pong at this interval (RFC 6455, section 5.5.3).
-const REASSURE: Duration = Duration::from_secs(10);
-const LONG: usize = 1 << 10;
+const UNSOLICITED_PONG_INTERVAL: Duration = Duration::from_secs(10);
+const LONG_MESSAGE_BYTES: usize = 1 << 10;
 
 /// Whether a request is a WebSocket upgrade.
 pub fn is_request(headers: &HeaderMap) -> bool {
@@ -152,7 +152,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
     type Item = Result<Message, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.pings >= PINGS {
+        if self.pings >= MAX_UNSENT_PONGS {
             if let Err(error) = ready!(self.inner.poll_flush_unpin(context)) {
                 return Poll::Ready(Some(Err(error)));
             }
@@ -164,7 +164,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Stream for Socket<C> {
                 self.pings += 1;
                 self.ponged = Instant::now();
             }
-            Some(Ok(Message::Binary(bytes))) if bytes.len() >= LONG && self.ponged.elapsed() >= REASSURE => {
+            Some(Ok(Message::Binary(bytes)))
+                if bytes.len() >= LONG_MESSAGE_BYTES
+                    && self.ponged.elapsed() >= UNSOLICITED_PONG_INTERVAL =>
+            {
                 self.ponged = Instant::now();
                 // Best effort: the next write reports the error, if there is one.
                 if self.inner.start_send_unpin(Message::Pong(Bytes::new())).is_ok() {
@@ -217,7 +220,7 @@ pub(super) async fn finish(sink: &mut (impl Sink<Message, Error = Error> + Unpin
 
 /// Waits for the client to close after it was sent [`close`]. `rest` reads and discards its remaining input.
 pub(super) async fn wait_for_close(rest: Pin<&mut impl Future<Output = ()>>) {
-    let _ = timeout(DRAIN, rest).await;
+    let _ = timeout(DRAIN_TIMEOUT, rest).await;
 }
 
 /// Sends messages to a client until they end or the client disconnects. The client's input is discarded. A
@@ -227,7 +230,7 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     S: Stream<Item = Message>,
 {
-    let (mut sink, mut source) = accept(connection, LONGEST_IGNORED).await.split();
+    let (mut sink, mut source) = accept(connection, MAX_IGNORED_MESSAGE_BYTES).await.split();
     let mut reading = pin!(async { while let Some(Ok(_)) = source.next().await {} });
     let sending = async {
         let mut messages = pin!(messages);
@@ -318,9 +321,15 @@ mod tests {
         let (near, far) = tokio::io::duplex(4096);
         tokio::spawn(send(near, futures::stream::pending::<Message>()));
         let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
-        for (length, expect) in [(1, false), (1, false), (LONG, true), (LONG, false), (LONG, true)] {
+        for (length, expect) in [
+            (1, false),
+            (1, false),
+            (LONG_MESSAGE_BYTES, true),
+            (LONG_MESSAGE_BYTES, false),
+            (LONG_MESSAGE_BYTES, true),
+        ] {
             client.send(Message::binary(vec![0; length])).await.unwrap();
-            let heard = timeout(REASSURE, client.next()).await;
+            let heard = timeout(UNSOLICITED_PONG_INTERVAL, client.next()).await;
             assert_eq!(matches!(heard, Ok(Some(Ok(Message::Pong(_))))), expect);
         }
     }
@@ -334,7 +343,7 @@ mod tests {
         let mut sent = 0;
         while timeout(Duration::from_secs(1), client.send(ping())).await.is_ok() {
             sent += 1;
-            assert!(sent < 3 * PINGS, "held in memory");
+            assert!(sent < 3 * MAX_UNSENT_PONGS, "held in memory");
         }
         // Then it goes on.
         for _ in 0..sent {
@@ -348,12 +357,12 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(4096);
         tokio::spawn(send(near, futures::stream::iter([Message::text("a")])));
         let mut all = Vec::new();
-        timeout(DRAIN / 2, far.read_to_end(&mut all)).await.unwrap().unwrap();
+        timeout(DRAIN_TIMEOUT / 2, far.read_to_end(&mut all)).await.unwrap().unwrap();
         assert_eq!(all, b"\x81\x01a\x88\x02\x03\xe8");
         // Pings are still read, because a reset would discard data that a slow client has not received yet.
         for _ in 0..3 {
             far.write_all(b"\x89\x80mask").await.unwrap();
-            tokio::time::sleep(DRAIN / 10).await;
+            tokio::time::sleep(DRAIN_TIMEOUT / 10).await;
         }
     }
 }

@@ -3,15 +3,15 @@
 //!
 //! The cryptography is `ring`, plus other libraries for P-521 and for ECDSA with SHA-512.
 
-mod authorities;
-mod believed;
+mod ca_bundle;
+mod certificate;
 mod curves;
-mod direct;
-mod machine;
-mod proof;
+mod key_pair;
 mod suites;
+mod system_roots;
 #[cfg(test)]
 mod tests;
+mod verifiers;
 
 use std::sync::Arc;
 
@@ -24,23 +24,23 @@ use rustls::{
     SignatureScheme, WantsVerifier,
 };
 
-pub use believed::{admitting, believing};
 pub use curves::{algorithms, provider};
-pub use machine::machines_authorities;
-pub use proof::{pair, showing};
+pub use key_pair::{cert_resolver, pair};
 pub use suites::accept;
+pub use system_roots::system_roots;
+pub use verifiers::{client_verifier, server_verifier};
 
 /// The allowed TLS versions and cipher suites. The default is TLS 1.2 and 1.3, with every cipher suite of the
 /// library.
 #[derive(Clone, Debug, Default)]
-pub struct Agreement {
+pub struct HandshakeOptions {
     /// TLS 1.3 and nothing older.
     pub only_tls13: bool,
     /// The TLS 1.2 suites; empty allows all. As in Go, TLS 1.3 suites are not configurable.
     pub suites: Vec<CipherSuite>,
 }
 
-impl Agreement {
+impl HandshakeOptions {
     /// A server configuration builder that is restricted to these versions and suites.
     ///
     /// # Errors
@@ -61,14 +61,14 @@ impl Agreement {
 /// Like Go's `RequestClientCert`: the handshake accepts any client certificate, and the server must verify it
 /// for each request.
 #[derive(Debug)]
-pub struct AnyClient {
+pub struct AnyClientVerifier {
     /// The CA names that are advertised to clients.
     pub named: Vec<DistinguishedName>,
     /// The provider's signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for AnyClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.named
     }
@@ -92,7 +92,7 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls12(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls12(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -101,7 +101,7 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls13(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls13(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -111,12 +111,12 @@ impl ClientCertVerifier for AnyClient {
 
 /// Accepts any server certificate, like Go's `InsecureSkipVerify`.
 #[derive(Debug)]
-pub struct AnyServer {
+pub struct InsecureServerVerifier {
     /// The provider's signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for InsecureServerVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -134,7 +134,7 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls12(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls12(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -143,7 +143,7 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls13(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls13(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

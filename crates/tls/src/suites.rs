@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_follows_the_processor() {
+    fn the_order_depends_on_the_cpu() {
         for (has_aes, expect) in [
             (true, [AES_128, AES_256, CHACHA, CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256]),
             (false, [CHACHA, AES_128, AES_256, CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256]),

@@ -7,7 +7,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, ServerConnection};
 
-use crate::{Agreement, AnyClient, AnyServer, admitting, algorithms, believing, pair, provider, showing};
+use crate::{
+    AnyClientVerifier, HandshakeOptions, InsecureServerVerifier, algorithms, cert_resolver, client_verifier,
+    pair, provider, server_verifier,
+};
 
 type Change = fn(&mut CertificateParams);
 
@@ -24,8 +27,11 @@ fn taken_with(
     let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
     let name = ServerName::try_from("node").unwrap();
     (
-        admitting(vec![trusted.clone()], Vec::new()).unwrap().verify_client_cert(shown, chain, now).is_ok(),
-        believing(vec![trusted.clone()]).verify_server_cert(shown, chain, &name, &[], now).is_ok(),
+        client_verifier(vec![trusted.clone()], Vec::new())
+            .unwrap()
+            .verify_client_cert(shown, chain, now)
+            .is_ok(),
+        server_verifier(vec![trusted.clone()]).verify_server_cert(shown, chain, &name, &[], now).is_ok(),
     )
 }
 
@@ -117,9 +123,9 @@ fn a_certificate_counts_for_its_usage_and_time_also_where_itself_is_trusted() {
         (|it| it.not_after = rcgen::date_time_ymd(2020, 1, 1), (false, false)),
     ];
     for (index, (change, expect)) in cases.into_iter().enumerate() {
-        let ((root, own), (stranger, _)) = (made(|_| (), change), made(|_| (), change));
+        let ((root, own), (other_root, _)) = (made(|_| (), change), made(|_| (), change));
         assert_eq!([taken(&root, &own), taken(&own, &own)], [expect; 2], "{index}");
-        assert_eq!(taken(&stranger, &own), (false, false), "{index}");
+        assert_eq!(taken(&other_root, &own), (false, false), "{index}");
     }
 }
 
@@ -137,7 +143,7 @@ fn version_1_is_shown_and_admitted() {
 #[test]
 fn one_verifier_follows_the_time_of_its_authority() {
     let (root, own) = made(|it| it.not_after = rcgen::date_time_ymd(2020, 1, 1), |_| ());
-    let verifier = admitting(vec![root], Vec::new()).unwrap();
+    let verifier = client_verifier(vec![root], Vec::new()).unwrap();
     for (second, expect) in [(1_500_000_000, true), (1_800_000_000, false), (1_500_000_000, true)] {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(second));
         assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{second}");
@@ -166,7 +172,7 @@ fn who_is_trusted_itself_gets_in_unless_revoked() {
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
         let list = list.signed_by(&Issuer::from_params(&params, &key)).unwrap();
-        let verifier = admitting(vec![own.clone()], vec![list.der().clone()]).unwrap();
+        let verifier = client_verifier(vec![own.clone()], vec![list.der().clone()]).unwrap();
         assert_eq!(verifier.verify_client_cert(&own, &[], now).is_ok(), expect, "{serial}");
     }
 }
@@ -196,14 +202,15 @@ fn both_sides_prove_a_key_on_p521() {
     let (all, algorithms) = (on_curves(), algorithms());
     let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/p521-key.pem")).unwrap();
     assert!(pair(vec![all[0].clone()], &key).is_err());
-    let shown = showing(vec![all[1].clone()], &key).unwrap();
+    let shown = cert_resolver(vec![all[1].clone()], &key).unwrap();
     for version in rustls::ALL_VERSIONS {
-        let server = Agreement::default().server().unwrap();
-        let server = server.with_client_cert_verifier(Arc::new(AnyClient { named: Vec::new(), algorithms }));
+        let server = HandshakeOptions::default().server().unwrap();
+        let server =
+            server.with_client_cert_verifier(Arc::new(AnyClientVerifier { named: Vec::new(), algorithms }));
         let mut server = ServerConnection::new(Arc::new(server.with_cert_resolver(shown.clone()))).unwrap();
         let client = ClientConfig::builder_with_provider(Arc::new(provider()));
         let client = client.with_protocol_versions(&[version]).unwrap().dangerous();
-        let client = client.with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }));
+        let client = client.with_custom_certificate_verifier(Arc::new(InsecureServerVerifier { algorithms }));
         let client = Arc::new(client.with_client_cert_resolver(shown.clone()));
         let mut client = ClientConnection::new(client, ServerName::try_from("node").unwrap()).unwrap();
         for _ in 0..2 {

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result};
 
-use super::bed::{self, Bed, Process, memory_mib};
+use super::testbed::{self, Process, Testbed, memory_mib};
 use super::{Report, number};
 use crate::run::{command, output, step};
 
-type Measure = fn(&mut Bed, &mut Report) -> Result<()>;
+type Measure = fn(&mut Testbed, &mut Report) -> Result<()>;
 
 /// The benchmarks by name, in run order.
 const ALL: &[(&str, Measure)] = &[
@@ -25,26 +25,26 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs the selected benchmarks.
-pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
+pub fn measure(bed: &mut Testbed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     ALL.iter().filter(|(name, _)| wanted(name)).try_for_each(|(_, run)| run(bed, report))
 }
 
 /// A workload's wall time, and the CPU time of all processes, in seconds.
 #[derive(Clone, Copy)]
-struct Taken {
+struct Timing {
     seconds: f64,
     cpu_seconds: f64,
 }
 
 /// The median run of a workload, each in a fresh cluster that is one process.
-fn in_one_process(bed: &mut Bed, workload: &str) -> Result<Taken> {
+fn in_one_process(bed: &mut Testbed, workload: &str) -> Result<Timing> {
     let mut runs = Vec::new();
     for _ in 0..RUNS {
         bed.renew()?;
         let pid = bed.cluster_pid()?.to_string();
         let got = step(workload, || bed.load(&[workload, "--pid", &pid]))?;
         println!("    {got}");
-        runs.push(Taken {
+        runs.push(Timing {
             seconds: number(&got, "seconds")?,
             cpu_seconds: number(&got, "processorSeconds")?,
         });
@@ -53,13 +53,13 @@ fn in_one_process(bed: &mut Bed, workload: &str) -> Result<Taken> {
     Ok(median(runs))
 }
 
-fn median(mut runs: Vec<Taken>) -> Taken {
+fn median(mut runs: Vec<Timing>) -> Timing {
     runs.sort_by(|one, other| one.seconds.total_cmp(&other.seconds));
     runs[runs.len() / 2]
 }
 
-fn rollout(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, cpu_seconds } = in_one_process(bed, "rollout")?;
+fn rollout(bed: &mut Testbed, report: &mut Report) -> Result<()> {
+    let Timing { seconds, cpu_seconds } = in_one_process(bed, "rollout")?;
     let here = format!("{seconds:.2} s; {:.2} ms of CPU time per pod", cpu_seconds / 5.0);
     report.add(
         "Deployment of 5,000 pods on 500 fake nodes, all bound; one process",
@@ -70,7 +70,7 @@ fn rollout(bed: &mut Bed, report: &mut Report) -> Result<()> {
 }
 
 /// The control plane as separate processes, as upstream runs it, and its memory use.
-fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn parts(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let (mut runs, mut memory) = (Vec::new(), Vec::new());
     for run in 0..RUNS {
         let server = bed.api_server(&format!("parts-{run}"))?;
@@ -81,7 +81,7 @@ fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
         let mut args = vec!["rollout", "--stay", "10"];
         args.extend(pids.iter().flat_map(|pid| ["--pid", pid]));
         let got = step("rollout in three processes", || bed.load(&args))?;
-        runs.push(Taken {
+        runs.push(Timing {
             seconds: number(&got, "seconds")?,
             cpu_seconds: number(&got, "processorSeconds")?,
         });
@@ -91,7 +91,7 @@ fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
         memory.push((one.1 + other.1 + text, one, other));
         [scheduler, controllers, server].into_iter().try_for_each(Process::stop)?;
     }
-    let Taken { seconds, cpu_seconds } = median(runs);
+    let Timing { seconds, cpu_seconds } = median(runs);
     report.add(
         "the same as three processes over TLS",
         format!("{seconds:.2} s; {:.2} ms of CPU time per pod", cpu_seconds / 5.0),
@@ -108,7 +108,7 @@ fn parts(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn waiting(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn waiting(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let mut runs = Vec::new();
     for run in 0..RUNS {
         let server = bed.api_server(&format!("waiting-{run}"))?;
@@ -117,23 +117,23 @@ fn waiting(bed: &mut Bed, report: &mut Report) -> Result<()> {
         let mut args = vec!["waiting", "--"];
         args.extend(program.iter().map(String::as_str));
         let got = step("waiting", || bed.load(&args))?;
-        runs.push(Taken {
+        runs.push(Timing {
             seconds: number(&got, "seconds")?,
             cpu_seconds: number(&got, "schedulerSeconds")?,
         });
         [controllers, server].into_iter().try_for_each(Process::stop)?;
     }
-    let Taken { seconds, cpu_seconds } = median(runs);
+    let Timing { seconds, cpu_seconds } = median(runs);
     let here = format!("{seconds:.2} s; the scheduler itself {cpu_seconds:.2} s of CPU time");
     report.add("5,000 pending pods, from the scheduler's start until all are bound", here, "21 s");
     Ok(())
 }
 
-fn binding(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn binding(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let mut runs = Vec::new();
     for run in 0..RUNS {
         let store = bed.path(&format!("binding-{run}"));
-        let got = step("binding", || bed::result(command(bed::BINDING, &[]).arg(&store)))?;
+        let got = step("binding", || testbed::result(command(testbed::BINDING, &[]).arg(&store)))?;
         runs.push((number(&got, "perSecond")?, number(&got, "processorMicrosEach")?));
     }
     runs.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -146,8 +146,8 @@ fn binding(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn lost(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, cpu_seconds } = in_one_process(bed, "lost")?;
+fn lost(bed: &mut Testbed, report: &mut Report) -> Result<()> {
+    let Timing { seconds, cpu_seconds } = in_one_process(bed, "lost")?;
     report.add(
         "node lost with 1,000 pods of deployments, from its taint until all have another node",
         format!("{cpu_seconds:.2} s of CPU time, {seconds:.2} s"),
@@ -156,8 +156,8 @@ fn lost(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn namespace(bed: &mut Bed, report: &mut Report) -> Result<()> {
-    let Taken { seconds, cpu_seconds } = in_one_process(bed, "namespace")?;
+fn namespace(bed: &mut Testbed, report: &mut Report) -> Result<()> {
+    let Timing { seconds, cpu_seconds } = in_one_process(bed, "namespace")?;
     let here = format!("{seconds:.2} s; {cpu_seconds:.2} s of CPU time");
     report.add("deleting a namespace with 10,000 objects", here, "–");
     Ok(())

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use super::bed::{Process, machine, memory_mib, result};
 use super::number;
+use super::testbed::{Process, machine, memory_mib, result};
 use crate::run::{command, output, remove_directory, run as execute, step};
 
 const USAGE: &str =
     "cargo xtask bench etcd [--etcd FILE] [--corten FILE] [--load FILE] [--runs N] [--no-build] [MEASURE…]";
 /// How long a filled server gets to release memory.
-const REST: Duration = Duration::from_secs(20);
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// One benchmark.
 struct Measure {
@@ -67,13 +67,13 @@ const ALL: &[Measure] = &[
     Measure {
         name: "puts-100",
         about: "puts, 100 clients",
-        figures: BY_MANY,
+        figures: PUT_FIGURES,
         run: |bench, side| bench.puts(side, 100, 40_000),
     },
     Measure {
         name: "puts-1000",
         about: "puts, 1,000 clients",
-        figures: BY_MANY,
+        figures: PUT_FIGURES,
         run: |bench, side| bench.puts(side, 1000, 60_000),
     },
     Measure {
@@ -135,7 +135,7 @@ const ALL: &[Measure] = &[
     },
 ];
 
-const BY_MANY: &[Figure] =
+const PUT_FIGURES: &[Figure] =
     &[figure("rate", RATE), figure("p50", "ms"), figure("p99", "ms"), figure("CPU time per put", "µs")];
 
 /// One of the two servers.
@@ -341,13 +341,13 @@ impl Bench {
         };
         let members = self.start(side, 1)?;
         self.load(&members, &["fill"])?;
-        std::thread::sleep(REST);
+        std::thread::sleep(SETTLE_TIME);
         let (resident, anonymous) = memory(&members)?;
         members.into_iter().try_for_each(|member| member.process.stop())?;
         let begin = Instant::now();
         let members = self.start(side, 1)?;
         let started = begin.elapsed().as_secs_f64();
-        std::thread::sleep(REST);
+        std::thread::sleep(SETTLE_TIME);
         let (again, _) = memory(&members)?;
         members.into_iter().try_for_each(|member| member.process.stop())?;
         Ok(vec![resident, anonymous, started, again])

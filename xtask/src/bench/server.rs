@@ -3,11 +3,11 @@
 use anyhow::Result;
 use serde_json::Value;
 
-use super::bed::{Bed, Process, memory_mib};
+use super::testbed::{Process, Testbed, memory_mib};
 use super::{Report, idle, number};
 use crate::run::step;
 
-type Measure = fn(&mut Bed, &mut Report) -> Result<()>;
+type Measure = fn(&mut Testbed, &mut Report) -> Result<()>;
 
 /// The benchmarks by name, in run order.
 const ALL: &[(&str, Measure)] = &[
@@ -35,7 +35,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs the selected benchmarks.
-pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
+pub fn measure(bed: &mut Testbed, wanted: &dyn Fn(&str) -> bool, report: &mut Report) -> Result<()> {
     if FILLED.iter().any(|name| wanted(name)) {
         with_server(bed, "filled", |bed, _| step("5,000 ConfigMaps", || bed.load(&["fill"])))?;
     }
@@ -43,14 +43,18 @@ pub fn measure(bed: &mut Bed, wanted: &dyn Fn(&str) -> bool, report: &mut Report
 }
 
 /// Starts the API server over a store, calls `work` with its PID, and stops it.
-fn with_server<T>(bed: &mut Bed, store: &str, work: impl FnOnce(&mut Bed, &str) -> Result<T>) -> Result<T> {
+fn with_server<T>(
+    bed: &mut Testbed,
+    store: &str,
+    work: impl FnOnce(&mut Testbed, &str) -> Result<T>,
+) -> Result<T> {
     let server = bed.api_server(store)?;
     let done = work(bed, &server.pid())?;
     server.stop()?;
     Ok(done)
 }
 
-fn start(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn start(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let program = bed.api_server_command("filled");
     let mut args = vec!["start", "--"];
     args.extend(program.iter().map(String::as_str));
@@ -61,7 +65,7 @@ fn start(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn list(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn list(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let mut cold = Vec::new();
     for _ in 0..3 {
         let got = with_server(bed, "filled", |bed, pid| bed.load(&["list", "--pid", pid, "--repeat", "1"]))?;
@@ -92,7 +96,7 @@ fn list(bed: &mut Bed, report: &mut Report) -> Result<()> {
     })
 }
 
-fn get(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn get(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     with_server(bed, "filled", |bed, pid| {
         for (form, measure, upstream) in [
             ("json", "GET as JSON, 64 clients", "432 µs; 3,367/s; p99 47 ms"),
@@ -105,7 +109,7 @@ fn get(bed: &mut Bed, report: &mut Report) -> Result<()> {
     })
 }
 
-fn create(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn create(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "filled", |bed, pid| bed.load(&["create", "--pid", pid]))?;
     report.add(
         "ConfigMap (256 B) create, 64 clients, durable",
@@ -115,7 +119,7 @@ fn create(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn writes(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn writes(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "written", |bed, pid| bed.load(&["writes", "--pid", pid, "--clients", "16"]))?;
     for (name, measure, upstream) in [
         ("create", "ConfigMap (256 B) create, 16 clients, durable", "1,604 µs"),
@@ -128,7 +132,7 @@ fn writes(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn apply(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn apply(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let args = ["--clients", "16", "--operations", "5000"];
     let got =
         with_server(bed, "applied", |bed, pid| bed.load(&[&["apply", "--pid", pid], &args[..]].concat()))?;
@@ -145,7 +149,7 @@ fn apply(bed: &mut Bed, report: &mut Report) -> Result<()> {
 }
 
 /// The baseline: the cost of only moving the bytes of [`get`] and [`apply`] on this machine.
-fn bare(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn bare(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let server = bed.bare_server()?;
     let got = bed.load(&["get", "--pid", &server.pid(), "--operations", "60000"])?;
     report.add("a server that only moves the bytes: GET", closed_loop(&got)?, "–");
@@ -154,7 +158,7 @@ fn bare(bed: &mut Bed, report: &mut Report) -> Result<()> {
     server.stop()
 }
 
-fn delete_collection(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn delete_collection(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "emptied", |bed, pid| bed.load(&["delete-collection", "--pid", pid]))?;
     let here = format!(
         "{:.2} s to the last byte, {:.2} s of CPU time",
@@ -165,7 +169,7 @@ fn delete_collection(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn watch(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn watch(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     with_server(bed, "watched", |bed, pid| {
         let got = bed.load(&["watch", "--pid", pid])?;
         let measure = "watch, per event and watcher: 1,000 watchers, 100 a connection";
@@ -183,7 +187,7 @@ fn watch(bed: &mut Bed, report: &mut Report) -> Result<()> {
     })
 }
 
-fn bind(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn bind(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "bound", |bed, _| bed.load(&["bind"]))?;
     let here = format!(
         "{} cut off; created and bound in {:.1} s, seen by all in {:.1} s",
@@ -195,7 +199,7 @@ fn bind(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn definitions(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn definitions(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let (got, mib) = with_server(bed, "definitions", |bed, pid| {
         let got = bed.load(&["definitions", "--pid", pid])?;
         idle()?;
@@ -220,7 +224,7 @@ fn definitions(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn rules(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn rules(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "ruled", |bed, pid| bed.load(&["rules", "--pid", pid, "--clients", "16"]))?;
     let used = |name: &str| number(&got[name], "serverMicrosPerOperation");
     let here = format!(
@@ -233,7 +237,7 @@ fn rules(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn policy(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn policy(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let got = with_server(bed, "judged", |bed, pid| bed.load(&["policy", "--pid", pid, "--clients", "16"]))?;
     let used = |name: &str| number(&got[name], "serverMicrosPerOperation");
     let (with, without) = (used("with")?, used("without")?);
@@ -243,7 +247,7 @@ fn policy(bed: &mut Bed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn stored(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn stored(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let server = bed.api_server("stored")?;
     let got = step("150,000 pods", || bed.load(&["store"]))?;
     idle()?;
@@ -271,7 +275,7 @@ fn stored(bed: &mut Bed, report: &mut Report) -> Result<()> {
     server.stop()
 }
 
-fn control_plane(bed: &mut Bed, report: &mut Report) -> Result<()> {
+fn control_plane(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let server = bed.api_server("empty")?;
     let others = ["kube-controller-manager", "kube-scheduler"].map(|name| bed.component(name));
     let processes: Vec<Process> = std::iter::once(Ok(server)).chain(others).collect::<Result<_>>()?;

@@ -29,19 +29,19 @@ pub fn order() -> PathBuf {
 }
 
 /// The profile of a training in progress.
-pub struct Counts {
+pub struct ProfileCollector {
     tool: PathBuf,
     /// The functions that `llvm-profdata` listed as covered, concatenated stage by stage.
     covered: String,
 }
 
-impl Counts {
+impl ProfileCollector {
     /// Starts with an empty profile. [`profile`] and [`order`] keep their previous contents until
-    /// [`Counts::keep`].
-    pub fn new(host: &str, llvm: &str) -> Result<Counts> {
+    /// [`ProfileCollector::write_profile`].
+    pub fn new(host: &str, llvm: &str) -> Result<ProfileCollector> {
         let tool = tool(host, llvm)?;
         remove_directory(&raw())?;
-        Ok(Counts { tool, covered: String::new() })
+        Ok(ProfileCollector { tool, covered: String::new() })
     }
 
     /// Records which functions have run so far. Only processes that have exited count.
@@ -54,7 +54,7 @@ impl Counts {
     }
 
     /// Writes [`profile`] and [`order`] from the completed stages.
-    pub fn keep(self) -> Result<()> {
+    pub fn write_profile(self) -> Result<()> {
         std::fs::rename(so_far(), profile()).with_context(|| format!("writing {}", profile().display()))?;
         std::fs::write(order(), symbols(&self.covered).join("\n"))
             .with_context(|| format!("writing {}", order().display()))

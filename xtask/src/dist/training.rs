@@ -5,12 +5,12 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::counts::Counts;
-use crate::bench::{bed::Bed, etcd, idle};
+use super::counts::ProfileCollector;
+use crate::bench::{etcd, idle, testbed::Testbed};
 use crate::run::step;
 
-pub fn train(program: &Path, counts: &mut Counts) -> Result<()> {
-    let bed = Bed::new(program.to_owned())?;
+pub fn train(program: &Path, counts: &mut ProfileCollector) -> Result<()> {
+    let bed = Testbed::new(program.to_owned())?;
     let trained = [rest, pods, requests, fleet].iter().try_for_each(|stage| {
         stage(&bed)?;
         bed.stop()?;
@@ -21,19 +21,19 @@ pub fn train(program: &Path, counts: &mut Counts) -> Result<()> {
     counts.end_stage()
 }
 
-fn rest(bed: &Bed) -> Result<()> {
+fn rest(bed: &Testbed) -> Result<()> {
     bed.up()?;
     idle()
 }
 
 /// A start with stored objects, and real containers.
-fn pods(bed: &Bed) -> Result<()> {
+fn pods(bed: &Testbed) -> Result<()> {
     bed.up()?;
     bed.load(&["hold", "--image", bed.import_image()?])?;
     idle()
 }
 
-fn requests(bed: &Bed) -> Result<()> {
+fn requests(bed: &Testbed) -> Result<()> {
     const SERVER: &[&[&str]] = &[
         &["get", "--operations", "20000"],
         &["get", "--operations", "20000", "--form", "protobuf"],
@@ -54,14 +54,14 @@ fn requests(bed: &Bed) -> Result<()> {
 }
 
 /// Rollouts, a lost node and a namespace deletion. Each workload creates its own nodes.
-fn fleet(bed: &Bed) -> Result<()> {
+fn fleet(bed: &Testbed) -> Result<()> {
     ["rollout", "lost", "lost", "lost", "namespace"].iter().try_for_each(|workload| {
         bed.renew()?;
         work(bed, &[workload])
     })
 }
 
-fn work(bed: &Bed, workload: &[&str]) -> Result<()> {
+fn work(bed: &Testbed, workload: &[&str]) -> Result<()> {
     let pid = bed.cluster_pid()?.to_string();
     step(&workload.join(" "), || bed.load(&[workload, &["--pid", &pid]].concat())).map(drop)
 }

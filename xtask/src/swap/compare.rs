@@ -7,21 +7,21 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::side::{Make, log_of};
+use super::side::{Implementation, log_of};
 
 const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 /// The maximum length of an example of a difference.
-const SHOWN: usize = 160;
+const MAX_EXAMPLE_LENGTH: usize = 160;
 
 type Pair<T> = [T; 2];
 
 /// The Markdown report on the results that the sides have written to `out`.
 pub fn report(out: &Path) -> Result<String> {
     let mut text = String::new();
-    let sides = [Make::Corten, Make::Upstream]
+    let sides = [Implementation::Corten, Implementation::Upstream]
         .into_iter()
         .filter(|make| out.join(make.name()).join("state.json").exists());
-    let sides: Vec<Make> = sides.collect();
+    let sides: Vec<Implementation> = sides.collect();
     let [corten, upstream] = sides[..] else {
         return Ok("only one side has been run\n".into());
     };
@@ -35,7 +35,7 @@ pub fn report(out: &Path) -> Result<String> {
     Ok(text)
 }
 
-fn read(out: &Path, make: Make, name: &str) -> Result<Value> {
+fn read(out: &Path, make: Implementation, name: &str) -> Result<Value> {
     let path = out.join(make.name()).join(name);
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     serde_json::from_str(&text).with_context(|| format!("reading {}", path.display()))
@@ -135,7 +135,9 @@ fn states(text: &mut String, states: &Pair<Value>) -> Result<()> {
                 let entry = paths.entry((kind, path.clone())).or_default();
                 entry.0 += 1;
                 let show = |value: Option<&String>| {
-                    value.map_or("absent".into(), |value| value.chars().take(SHOWN).collect::<String>())
+                    value.map_or("absent".into(), |value| {
+                        value.chars().take(MAX_EXAMPLE_LENGTH).collect::<String>()
+                    })
                 };
                 if entry.1.is_empty() {
                     entry.1 = format!("{name}: {} / {}", show(here.get(path)), show(there.get(path)));
@@ -184,7 +186,7 @@ fn objects(state: &Value) -> Objects {
 }
 
 /// Fields that differ between any two runs, or depend on which of two equal volumes was bound first.
-const OWN: [&str; 12] = [
+const IGNORED_FIELDS: [&str; 12] = [
     ".metadata.uid",
     ".metadata.resourceVersion",
     ".metadata.creationTimestamp",
@@ -212,7 +214,7 @@ fn flatten(flat: &mut BTreeMap<String, String>, path: String, value: &Value, kin
             flat.insert(name, normal(&entry["fieldsV1"].to_string(), kind));
         }
     }
-    if OWN.contains(&path.as_str()) {
+    if IGNORED_FIELDS.contains(&path.as_str()) {
         return;
     }
     match value {
@@ -355,7 +357,7 @@ fn errors(text: &mut String, component: &str, logs: &Pair<String>) -> Result<()>
     for place in all {
         let cell = |side: &BTreeMap<String, (usize, String)>| side.get(place).map_or(0, |found| found.0);
         let example = here.get(place).or(there.get(place)).map(|found| found.1.as_str()).unwrap_or_default();
-        let example: String = example.chars().take(2 * SHOWN).collect();
+        let example: String = example.chars().take(2 * MAX_EXAMPLE_LENGTH).collect();
         writeln!(text, "| {place} | {} | {} | {} |", cell(&here), cell(&there), example.replace('|', "\\|"))?;
     }
     let panics = logs.each_ref().map(|log| log.lines().filter(|line| line.contains("panic")).count());

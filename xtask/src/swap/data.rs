@@ -11,15 +11,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
 use super::objects::{self, HOME};
-use super::script::{again, beginning, items, jobs, settled, timed};
-use super::side::{Make, Side};
+use super::script::{beginning, items, jobs, retry, settled, timed};
+use super::side::{Implementation, Side};
 use super::{Options, snapshots};
 
 /// Every object, by kind, namespace and name.
 pub type Objects = BTreeMap<String, Value>;
 
 pub fn run(options: &Options) -> Result<()> {
-    let mut side = Side::start(Make::Upstream, options)?;
+    let mut side = Side::start(Implementation::Upstream, options)?;
     let mut report = Report::default();
     let done = trip(&mut side, &mut report);
     side.stop();
@@ -42,7 +42,11 @@ fn trip(side: &mut Side, report: &mut Report) -> Result<()> {
     }
     let mut before = everything(side)?;
     let mut forms = Vec::new();
-    for (make, name) in [(Make::Corten, "second"), (Make::Upstream, "third"), (Make::Corten, "fourth")] {
+    for (make, name) in [
+        (Implementation::Corten, "second"),
+        (Implementation::Upstream, "third"),
+        (Implementation::Corten, "fourth"),
+    ] {
         timed(side, "the other API server over the same data", |side| side.serve_with(make))?;
         let after = everything(side)?;
         report.compare(&format!("Read by {} after the other", make.name()), &before, &after)?;
@@ -65,10 +69,10 @@ fn make(side: &mut Side, name: &str) -> Result<()> {
     request["metadata"]["name"] = name.into();
     all.push(request);
     // A server that has just started does not know all schemas yet.
-    again(side, |side| side.apply_as("maker", &all))
+    retry(side, |side| side.apply_as("maker", &all))
         .with_context(|| format!("creating the objects named {name}"))?;
     let kind = format!("{}{}", name[..1].to_uppercase(), &name[1..]);
-    again(side, |side| side.apply(&[objects::custom(&kind, name, name)]))
+    retry(side, |side| side.apply(&[objects::custom(&kind, name, name)]))
 }
 
 /// Changes every object, and deletes some.

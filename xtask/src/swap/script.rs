@@ -15,7 +15,7 @@ const JOBS_A_TURN: u32 = 5;
 const WIDE: u32 = 200;
 const POLL: Duration = Duration::from_secs(1);
 /// The timeout of any single step.
-const LIMIT: Duration = Duration::from_secs(300);
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long nothing may change before the final state is saved.
 const SETTLED: Duration = Duration::from_secs(30);
 
@@ -35,10 +35,10 @@ pub fn run(side: &mut Side, length: Duration) -> Result<()> {
 /// Creates a namespace with the initial objects, and waits until they run.
 pub fn beginning(side: &mut Side) -> Result<()> {
     timed(side, "initial objects created and ready", |side| {
-        again(side, |side| side.apply(&[objects::namespace(HOME)]))?;
+        retry(side, |side| side.apply(&[objects::namespace(HOME)]))?;
         // The namespace gets its service account a moment later, and pods are refused until then.
-        again(side, |side| side.get(&["serviceaccount", "default", "-n", HOME]))?;
-        again(side, |side| side.apply(&objects::home()))?;
+        retry(side, |side| side.get(&["serviceaccount", "default", "-n", HOME]))?;
+        retry(side, |side| side.apply(&objects::home()))?;
         rolled_out(side, "deployment", "web")?;
         rolled_out(side, "daemonset", "agent")?;
         rolled_out(side, "statefulset", "db")
@@ -75,9 +75,9 @@ fn take(side: &mut Side, turn: u32) -> Result<()> {
         }
         2 | 7 | 11 | 16 => {
             let name = format!("doomed-{turn}");
-            again(side, |side| side.apply(&[objects::namespace(&name)]))?;
-            again(side, |side| side.get(&["serviceaccount", "default", "-n", &name]))?;
-            again(side, |side| side.apply(&objects::doomed(&name)))?;
+            retry(side, |side| side.apply(&[objects::namespace(&name)]))?;
+            retry(side, |side| side.get(&["serviceaccount", "default", "-n", &name]))?;
+            retry(side, |side| side.apply(&objects::doomed(&name)))?;
             side.rest(Duration::from_secs(5))?;
             timed(side, "namespace with 30 objects deleted", |side| {
                 kubectl(side, &["delete", "namespace", &name, "--wait=false"])?;
@@ -153,7 +153,7 @@ fn take(side: &mut Side, turn: u32) -> Result<()> {
 pub fn jobs(side: &mut Side, round: u32) -> Result<()> {
     let numbers: Vec<u32> = (0..JOBS_A_TURN).map(|number| round * JOBS_A_TURN + number).collect();
     let all: Vec<Value> = numbers.iter().map(|number| objects::job(HOME, *number)).collect();
-    again(side, |side| side.apply(&all))?;
+    retry(side, |side| side.apply(&all))?;
     until(side, "Jobs", |side| {
         let jobs = side.get(&["jobs", "-n", HOME])?;
         let ended = |job: &Value| {
@@ -170,7 +170,7 @@ pub fn jobs(side: &mut Side, round: u32) -> Result<()> {
 
 /// Deletes a Deployment while orphaning its ReplicaSet, and then deletes the ReplicaSet.
 fn orphans(side: &mut Side) -> Result<()> {
-    again(side, |side| side.apply(&[objects::deployment(HOME, "lone", 2)]))?;
+    retry(side, |side| side.apply(&[objects::deployment(HOME, "lone", 2)]))?;
     rolled_out(side, "deployment", "lone")?;
     timed(side, "Deployment deleted without its ReplicaSet", |side| {
         kubectl(side, &["delete", "deployment", "lone", "-n", HOME, "--cascade=orphan", "--wait=false"])?;
@@ -191,7 +191,7 @@ fn orphans(side: &mut Side) -> Result<()> {
 /// Approves a CertificateSigningRequest, and waits for the signer to issue the certificate.
 fn approve_request(side: &mut Side) -> Result<()> {
     let request = side.certificate_request()?;
-    again(side, |side| side.apply(std::slice::from_ref(&request)))?;
+    retry(side, |side| side.apply(std::slice::from_ref(&request)))?;
     timed(side, "certificate signed", |side| {
         kubectl(side, &["certificate", "approve", "swap"])?;
         until(
@@ -234,7 +234,7 @@ pub fn settled(side: &mut Side) -> Result<()> {
     let mut last = BTreeMap::new();
     let mut since = Instant::now();
     let begin = Instant::now();
-    while since.elapsed() < SETTLED && begin.elapsed() < LIMIT {
+    while since.elapsed() < SETTLED && begin.elapsed() < STEP_TIMEOUT {
         side.rest(Duration::from_secs(5))?;
         let kinds =
             "pods,replicasets,deployments,statefulsets,daemonsets,jobs,endpointslices,pvc,pdb,resourcequotas";
@@ -270,15 +270,15 @@ pub fn until(side: &mut Side, what: &str, done: impl Fn(&mut Side) -> Result<boo
         if matches!(found, Ok(true)) {
             return Ok(());
         }
-        if begin.elapsed() > LIMIT {
-            bail!("{what}: timed out after {} s: {found:?}", LIMIT.as_secs());
+        if begin.elapsed() > STEP_TIMEOUT {
+            bail!("{what}: timed out after {} s: {found:?}", STEP_TIMEOUT.as_secs());
         }
         side.rest(POLL)?;
     }
 }
 
 /// Retries for up to a minute.
-pub fn again<T>(side: &mut Side, act: impl Fn(&mut Side) -> Result<T>) -> Result<T> {
+pub fn retry<T>(side: &mut Side, act: impl Fn(&mut Side) -> Result<T>) -> Result<T> {
     let begin = Instant::now();
     loop {
         match act(side) {
@@ -294,5 +294,5 @@ pub fn again<T>(side: &mut Side, act: impl Fn(&mut Side) -> Result<T>) -> Result
 }
 
 pub fn kubectl(side: &mut Side, args: &[&str]) -> Result<()> {
-    again(side, |side| side.kubectl(args)).map(drop)
+    retry(side, |side| side.kubectl(args)).map(drop)
 }

@@ -13,37 +13,37 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use super::Options;
-use crate::bench::bed::{cpu_seconds, memory_mib};
+use crate::bench::testbed::{cpu_seconds, memory_mib};
 use crate::run::{command, output, remove_directory, run as execute};
 
 /// How many hollow nodes there are.
 pub const NODES: usize = 10;
 /// Connections through the gate are cut this often.
-const CUT: Duration = Duration::from_secs(150);
+const CUT_INTERVAL: Duration = Duration::from_secs(150);
 /// The names of the etcd members.
 const MEMBERS: [&str; 3] = ["etcd", "etcd-2", "etcd-3"];
-const READY: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The API server's advertised address, for the Service `kubernetes`. Upstream rejects a loopback address.
 pub const ADVERTISED: &str = "192.0.2.1";
 
 /// The implementation of the part under test. The other parts are the same on both sides.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Make {
+pub enum Implementation {
     Corten,
     Upstream,
 }
 
-impl Make {
+impl Implementation {
     pub fn name(self) -> &'static str {
         match self {
-            Make::Corten => "corten",
-            Make::Upstream => "upstream",
+            Implementation::Corten => "corten",
+            Implementation::Upstream => "upstream",
         }
     }
 }
 
 pub struct Side {
-    pub make: Make,
+    pub make: Implementation,
     directory: PathBuf,
     options: Options,
     pub server: u16,
@@ -72,7 +72,7 @@ struct Process {
 
 impl Side {
     /// Creates the certificates, and starts all processes.
-    pub fn start(make: Make, options: &Options) -> Result<Side> {
+    pub fn start(make: Implementation, options: &Options) -> Result<Side> {
         let directory = options.out.join(make.name());
         remove_directory(&directory)?;
         std::fs::create_dir_all(directory.join("pki")).context("creating the directory")?;
@@ -101,7 +101,7 @@ impl Side {
         side.ready()?;
         let hollow = side.options.hollow.to_string_lossy().into_owned();
         let (listen, to) = (format!("127.0.0.1:{gate}"), format!("127.0.0.1:{server}"));
-        let every = CUT.as_secs().to_string();
+        let every = CUT_INTERVAL.as_secs().to_string();
         side.spawn("gate", strings(&[&hollow, "gate", "--listen", &listen, "--to", &to, "--every", &every]))?;
         let mut nodes = vec![hollow, "nodes".to_owned()];
         nodes.extend((1..=NODES).map(|number| side.path(&format!("hollow-{number}.conf"))));
@@ -261,7 +261,7 @@ impl Side {
     }
 
     /// Restarts processes that have exited, and records that. Called while the script waits.
-    fn tend(&mut self) -> Result<()> {
+    fn restart_exited(&mut self) -> Result<()> {
         for index in 0..self.processes.len() {
             let process = &mut self.processes[index];
             if let Some(status) = process.child.try_wait()? {
@@ -291,10 +291,10 @@ impl Side {
     }
 
     /// Replaces the API server with the other implementation's, over the same etcd.
-    pub fn serve_with(&mut self, make: Make) -> Result<()> {
+    pub fn serve_with(&mut self, make: Implementation) -> Result<()> {
         self.end("kube-apiserver", "TERM")?;
         self.say(&format!("the API server is now that of {}", make.name()));
-        let words = self.api_server(make == Make::Corten);
+        let words = self.api_server(make == Implementation::Corten);
         self.spawn("kube-apiserver", words)?;
         self.ready()
     }
@@ -309,8 +309,8 @@ impl Side {
     }
 
     /// Starts this implementation's etcd over a directory, in place of the stopped one.
-    pub fn store_with(&mut self, make: Make, directory: &str) -> Result<()> {
-        let words = self.member_over(0, make == Make::Corten, directory);
+    pub fn store_with(&mut self, make: Implementation, directory: &str) -> Result<()> {
+        let words = self.member_over(0, make == Implementation::Corten, directory);
         self.spawn("etcd", words)?;
         let begin = Instant::now();
         while let Err(error) = self.etcdctl(&["--user", "nobody:x", "get", "x"]) {
@@ -318,7 +318,7 @@ impl Side {
             if text.contains("authentication") {
                 return Ok(());
             }
-            if begin.elapsed() > READY {
+            if begin.elapsed() > READY_TIMEOUT {
                 return Err(error.context("waiting for etcd"));
             }
             std::thread::sleep(Duration::from_millis(200));
@@ -344,14 +344,14 @@ impl Side {
     }
 
     /// An implementation's etcdutl. Upstream's is in the directory of its etcd.
-    pub fn etcdutl(&self, make: Make) -> Command {
+    pub fn etcdutl(&self, make: Implementation) -> Command {
         match make {
-            Make::Corten => {
+            Implementation::Corten => {
                 let mut command = Command::new(&self.options.corten);
                 command.arg("etcdutl");
                 command
             }
-            Make::Upstream => Command::new(self.options.etcd.with_file_name("etcdutl")),
+            Implementation::Upstream => Command::new(self.options.etcd.with_file_name("etcdutl")),
         }
     }
 
@@ -388,8 +388,8 @@ impl Side {
     fn ready(&mut self) -> Result<()> {
         let begin = Instant::now();
         while self.kubectl(&["get", "--raw", "/readyz"]).is_err() {
-            if begin.elapsed() > READY {
-                bail!("the API server is not ready after {} s", READY.as_secs());
+            if begin.elapsed() > READY_TIMEOUT {
+                bail!("the API server is not ready after {} s", READY_TIMEOUT.as_secs());
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -399,10 +399,10 @@ impl Side {
     /// Waits, and keeps everything running meanwhile.
     pub fn rest(&mut self, time: Duration) -> Result<()> {
         let begin = Instant::now();
-        self.tend()?;
+        self.restart_exited()?;
         while let Some(left) = time.checked_sub(begin.elapsed()).filter(|left| !left.is_zero()) {
             std::thread::sleep(left.min(Duration::from_secs(1)));
-            self.tend()?;
+            self.restart_exited()?;
         }
         Ok(())
     }
@@ -470,7 +470,7 @@ impl Side {
     }
 
     /// Saves the state of all objects, and each process's resource usage.
-    pub fn keep(&mut self) -> Result<()> {
+    pub fn save_results(&mut self) -> Result<()> {
         let mut used = Vec::new();
         for process in &self.processes {
             let id = process.child.id();
@@ -521,7 +521,7 @@ fn port() -> Result<u16> {
 }
 
 /// The log of a component on a side.
-pub fn log_of(out: &Path, make: Make, name: &str) -> Result<String> {
+pub fn log_of(out: &Path, make: Implementation, name: &str) -> Result<String> {
     let path = out.join(make.name()).join(format!("{name}.log"));
     std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
 }

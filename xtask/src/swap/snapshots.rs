@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::data::{Report, everything, refused};
 use super::script::timed;
-use super::side::{Make, Side};
+use super::side::{Implementation, Side};
 use crate::run::output;
 
 const ROOT: [&str; 2] = ["--user", "root:first secret"];
@@ -39,7 +39,7 @@ pub fn run(side: &mut Side, report: &mut Report) -> Result<()> {
         side.etcdctl(&words)?;
     }
     let objects = everything(side)?;
-    for make in [Make::Corten, Make::Upstream] {
+    for make in [Implementation::Corten, Implementation::Upstream] {
         let words = side.end("kube-apiserver", "TERM")?;
         let before = state(side)?;
         carry(side, make)?;
@@ -68,7 +68,7 @@ fn state(side: &Side) -> Result<Value> {
 }
 
 /// Saves a snapshot of the running etcd, and restores it into `make`'s.
-fn carry(side: &mut Side, make: Make) -> Result<()> {
+fn carry(side: &mut Side, make: Implementation) -> Result<()> {
     let file = side.path(&format!("for-{}.db", make.name()));
     side.etcdctl(&[&ROOT[..], &["snapshot", "save", &file]].concat())?;
     let directory = side.path(&format!("restored-by-{}", make.name()));

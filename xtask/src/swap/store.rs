@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::objects::{self, HOME};
-use super::script::{again, beginning, gone, items, jobs, kubectl, rolled_out, settled, timed, until};
+use super::script::{beginning, gone, items, jobs, kubectl, retry, rolled_out, settled, timed, until};
 use super::side::Side;
 
 const MANY: &str = "many";
@@ -79,7 +79,7 @@ fn text(value: &Value) -> &str {
 
 /// Creates the objects, and lists them in pages. Returns the list's resource version.
 fn listed(side: &mut Side) -> Result<String> {
-    again(side, |side| side.apply(&[objects::namespace(MANY)]))?;
+    retry(side, |side| side.apply(&[objects::namespace(MANY)]))?;
     let object = |number: usize| {
         let part = if number.is_multiple_of(CHANGED) { "changed" } else { "kept" };
         json!({

@@ -9,9 +9,9 @@ use api::meta::v1::Time;
 use jiff::Timestamp;
 
 /// The capacity of each LRU cache.
-const REMEMBERED: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 /// The number of distinct messages for one reason at which events are combined into one.
-const DIFFERENT: usize = 10;
+const AGGREGATE_THRESHOLD: usize = 10;
 /// Similar events further apart than this are not combined.
 const SIMILAR_SECONDS: i64 = 600;
 /// The token bucket per source and object: its size, and the seconds to refill one token.
@@ -28,9 +28,9 @@ pub(super) struct Outcome {
 
 #[derive(Default)]
 pub(super) struct Correlator {
-    spam: Memory<Bucket>,
-    similar: Memory<Similar>,
-    written: Memory<Written>,
+    spam: LruCache<Bucket>,
+    similar: LruCache<SimilarEvents>,
+    written: LruCache<EventRecord>,
 }
 
 struct Bucket {
@@ -38,13 +38,13 @@ struct Bucket {
     at: Timestamp,
 }
 
-struct Similar {
+struct SimilarEvents {
     /// The most recent distinct messages, oldest first.
     messages: Vec<Id>,
     at: Timestamp,
 }
 
-struct Written {
+struct EventRecord {
     name: Box<str>,
     count: i32,
     first: Option<Time>,
@@ -63,7 +63,7 @@ impl Correlator {
             event.count = Some(before.count + 1);
             event.first_timestamp = before.first.clone();
         }
-        let written = Written {
+        let written = EventRecord {
             name: event.metadata.name.as_deref().unwrap_or_default().into(),
             count: event.count.unwrap_or(1),
             first: event.first_timestamp.clone(),
@@ -75,7 +75,7 @@ impl Correlator {
     /// The event to write, and the key under which it is counted.
     fn aggregate(&mut self, event: Event, reason: Id, now: Timestamp) -> (Event, Id) {
         let message = id(&event.message);
-        let similar = self.similar.get_or(reason, || Similar { messages: Vec::new(), at: now });
+        let similar = self.similar.get_or(reason, || SimilarEvents { messages: Vec::new(), at: now });
         if now.as_second() - similar.at.as_second() > SIMILAR_SECONDS {
             similar.messages.clear();
         }
@@ -83,7 +83,7 @@ impl Correlator {
         if !similar.messages.contains(&message) {
             similar.messages.push(message);
         }
-        if similar.messages.len() < DIFFERENT {
+        if similar.messages.len() < AGGREGATE_THRESHOLD {
             return (event, id((reason, message)));
         }
         similar.messages.remove(0);
@@ -131,19 +131,19 @@ fn about(event: &Event) -> impl Hash {
 }
 
 /// An LRU cache.
-struct Memory<V> {
+struct LruCache<V> {
     entries: BTreeMap<Id, (u64, V)>,
     order: BTreeMap<u64, Id>,
     turn: u64,
 }
 
-impl<V> Default for Memory<V> {
+impl<V> Default for LruCache<V> {
     fn default() -> Self {
-        Memory { entries: BTreeMap::new(), order: BTreeMap::new(), turn: 0 }
+        LruCache { entries: BTreeMap::new(), order: BTreeMap::new(), turn: 0 }
     }
 }
 
-impl<V> Memory<V> {
+impl<V> LruCache<V> {
     fn touch(&mut self, key: Id) {
         self.turn += 1;
         if let Some((turn, _)) = self.entries.get_mut(&key) {
@@ -164,7 +164,7 @@ impl<V> Memory<V> {
             self.order.remove(&before);
         }
         self.order.insert(self.turn, key);
-        while self.entries.len() > REMEMBERED
+        while self.entries.len() > CACHE_CAPACITY
             && let Some((_, oldest)) = self.order.pop_first()
         {
             self.entries.remove(&oldest);
@@ -235,12 +235,12 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut memory = Memory::default();
-        for i in 0..REMEMBERED as Id + 10 {
+        let mut memory = LruCache::default();
+        for i in 0..CACHE_CAPACITY as Id + 10 {
             memory.put(i, i);
             memory.get(0);
         }
-        assert_eq!(memory.entries.len(), REMEMBERED);
+        assert_eq!(memory.entries.len(), CACHE_CAPACITY);
         assert!(memory.get(0).is_some());
         assert!(memory.get(1).is_none());
     }

@@ -11,7 +11,7 @@ use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
-use http_plumbing::client::{Dials, Failure, Http1, Pool, RETRIES, Seat, Sender};
+use http_plumbing::client::{Dials, Failure, Http1, Pool, RETRIES, Sender, StreamSlot};
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::client::ResolvesClientCert;
@@ -23,15 +23,15 @@ use super::{Body, Dial, Transport, TransportError, tls};
 use crate::kubeconfig::{Access, Stamp};
 
 /// client-go's dial timeout.
-const DIAL: Duration = Duration::from_secs(30);
-const LATE: &str = "no response within 30 s";
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
+const DIAL_TIMEOUT_MESSAGE: &str = "no response within 30 s";
 /// The timeout for response headers. An API server times out after one minute, so waiting much longer is
 /// pointless.
-const ANSWER: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often token and certificate files are checked for changes.
-const LOOK: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of idle HTTP/1.1 connections.
-const IDLE: usize = 16;
+const MAX_IDLE_CONNECTIONS: usize = 16;
 
 /// A transport to one server. Connections are opened on demand and shared. They are replaced when they break,
 /// or when a certificate changes in its file or from a plugin.
@@ -47,7 +47,7 @@ struct Inner {
     authority: String,
     prefix: String,
     proxy: Option<Proxy>,
-    way: Option<Dial>,
+    custom_dialer: Option<Dial>,
     state: Mutex<State>,
     /// Locked while dialing, so that concurrent requests share one connection.
     dialing: tokio::sync::Mutex<()>,
@@ -77,7 +77,7 @@ impl State {
 }
 
 enum Connection {
-    Shared(Seat<Full<Bytes>>),
+    Shared(StreamSlot<Full<Bytes>>),
     Own(Http1<Full<Bytes>>),
 }
 
@@ -88,7 +88,7 @@ impl HttpTransport {
     }
 
     /// As [`HttpTransport::new`], with an optional custom dialer, which overrides the configured proxy.
-    pub fn through(access: Access, way: Option<Dial>) -> Result<HttpTransport, TransportError> {
+    pub fn through(access: Access, custom_dialer: Option<Dial>) -> Result<HttpTransport, TransportError> {
         let server: Uri = access
             .server
             .parse()
@@ -97,12 +97,12 @@ impl HttpTransport {
         let scheme = server.scheme().cloned().ok_or_else(|| invalid("it has no scheme"))?;
         let host = server.host().ok_or_else(|| invalid("it has no host"))?;
         let port = server.port_u16().unwrap_or(if scheme == Scheme::HTTPS { 443 } else { 80 });
-        let has_proxy = way.is_none() && !access.proxy_url.is_empty();
+        let has_proxy = custom_dialer.is_none() && !access.proxy_url.is_empty();
         let proxy = has_proxy.then(|| Proxy::parse(&access.proxy_url)).transpose();
         let inner = Inner {
             proxy: proxy.map_err(|error| TransportError::config("reading the proxy's URL", error))?,
             host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
-            way,
+            custom_dialer,
             port,
             authority: server.authority().map(ToString::to_string).unwrap_or_default(),
             prefix: server.path().trim_end_matches('/').to_owned(),
@@ -148,10 +148,10 @@ impl Inner {
     }
 
     async fn send(self: Arc<Self>, mut request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
-        self.look();
+        self.reload_credentials();
         let issued = match &self.access.plugin {
             Some(plugin) if !request.headers().contains_key(header::AUTHORIZATION) => {
-                Some(plugin.issued().await?)
+                Some(plugin.credentials().await?)
             }
             _ => None,
         };
@@ -168,16 +168,16 @@ impl Inner {
                 Some(connection) => connection,
                 None => self.connect().await?,
             };
-            let answer = tokio::time::timeout(ANSWER, self.exchange(connection, &request)).await;
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(connection, &request)).await;
             match answer.map_err(|_| TransportError::exchange("no response within 120 s"))? {
                 // The connection was closed before the request was sent, so a retry is safe. A server that
                 // stops leaves many such connections in the pool, and each fails once.
                 Err(failure) if failure.unsent.is_some() && (was_open || !retried) => retried |= !was_open,
-                Err(failure) if failure.is_turned_away() && retries.next().is_some() => {}
+                Err(failure) if failure.is_refused() && retries.next().is_some() => {}
                 Err(failure) => return Err(TransportError::exchange(failure.error)),
                 Ok(response) => {
                     if let Some(issued) = &issued {
-                        issued.answered(response.status());
+                        issued.record_status(response.status());
                     }
                     return Ok(response);
                 }
@@ -198,9 +198,9 @@ impl Inner {
 
     /// Reloads the credential files if they have changed. On a read error the old credentials stay: a file
     /// that is being replaced will be complete at the next check.
-    fn look(&self) {
+    fn reload_credentials(&self) {
         let mut state = self.state();
-        if state.looked.elapsed() < LOOK {
+        if state.looked.elapsed() < RELOAD_INTERVAL {
             return;
         }
         state.looked = Instant::now();
@@ -222,7 +222,7 @@ impl Inner {
 
     fn ready(&self) -> Option<Connection> {
         let mut state = self.state();
-        if let Some(seat) = state.shared.seat() {
+        if let Some(seat) = state.shared.reserve() {
             return Some(Connection::Shared(seat));
         }
         while let Some(own) = state.idle.pop() {
@@ -234,9 +234,9 @@ impl Inner {
     }
 
     /// Returns the connection to the idle pool.
-    fn rest(&self, sender: Http1<Full<Bytes>>) {
+    fn return_to_pool(&self, sender: Http1<Full<Bytes>>) {
         let mut state = self.state();
-        if state.idle.len() < IDLE {
+        if state.idle.len() < MAX_IDLE_CONNECTIONS {
             state.idle.push(sender);
         }
     }
@@ -244,13 +244,13 @@ impl Inner {
     async fn connect(self: &Arc<Self>) -> Result<Connection, TransportError> {
         // The timeout includes waiting for the dial lock. Otherwise the hundredth request would wait for a
         // hundred attempts.
-        let made = tokio::time::timeout(DIAL, self.dial_in_turn()).await;
+        let made = tokio::time::timeout(DIAL_TIMEOUT, self.dial_in_turn()).await;
         let fail =
             |source| TransportError::Connect { address: format!("{}:{}", self.host, self.port), source };
         match made {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(source)) => Err(fail(source)),
-            Err(_) => Err(fail(LATE.into())),
+            Err(_) => Err(fail(DIAL_TIMEOUT_MESSAGE.into())),
         }
     }
 
@@ -261,12 +261,14 @@ impl Inner {
         }
         let (dialer, keeper) = (Arc::clone(self), Arc::clone(self));
         let dial = async move {
-            tokio::time::timeout(DIAL, dialer.dial()).await.unwrap_or_else(|_| Err(LATE.into()))
+            tokio::time::timeout(DIAL_TIMEOUT, dialer.dial())
+                .await
+                .unwrap_or_else(|_| Err(DIAL_TIMEOUT_MESSAGE.into()))
         };
         // An HTTP/2 connection is already in the pool.
         let keep = move |late: Connection| {
             if let Connection::Own(sender) = late {
-                keeper.rest(sender);
+                keeper.return_to_pool(sender);
             }
         };
         self.dials.make(dial, keep).await
@@ -279,8 +281,8 @@ impl Inner {
 
     async fn dial(&self) -> Result<Connection, super::BoxError> {
         // Boxed, so that the proxy handshake does not enlarge every request's future.
-        let stream = match (&self.way, &self.proxy) {
-            (Some(way), _) => Link::Right(way(self.host.clone(), self.port).await?),
+        let stream = match (&self.custom_dialer, &self.proxy) {
+            (Some(custom_dialer), _) => Link::Right(custom_dialer(self.host.clone(), self.port).await?),
             (None, None) => Link::Left(linux::tcp::connect(&self.host, self.port).await?),
             (None, Some(proxy)) if self.reader().is_some() => Box::pin(proxy.connect(&self.access)).await?,
             (None, Some(proxy)) => Box::pin(proxy.tunnel(&self.access, &self.host, self.port)).await?,
@@ -295,7 +297,7 @@ impl Inner {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             return Ok(Connection::Own(Sender::spawn(sender, connection)));
         }
-        let opening = Seat::<Full<Bytes>>::open(TokioIo::new(stream), |builder| {
+        let opening = StreamSlot::<Full<Bytes>>::open(TokioIo::new(stream), |builder| {
             builder
                 .timer(TokioTimer::new())
                 .keep_alive_interval(Duration::from_secs(30))
@@ -307,7 +309,7 @@ impl Inner {
                 .initial_connection_window_size(4 << 20);
         });
         let new = opening.await?;
-        Ok(Connection::Shared(self.state().shared.keep(new)))
+        Ok(Connection::Shared(self.state().shared.insert(new)))
     }
 
     async fn exchange(
@@ -320,17 +322,17 @@ impl Inner {
             Connection::Shared(seat) => {
                 let response = seat.send(request).await.inspect_err(|failure| {
                     // The retry must not use the same connection.
-                    if failure.is_turned_away() {
+                    if failure.is_refused() {
                         self.state().shared.forget(&seat);
                     }
                 })?;
-                Ok(response.map(|body| Held { body, end: End::Stream(seat) }.boxed_unsync()))
+                Ok(response.map(|body| PooledBody { body, end: End::Stream(seat) }.boxed_unsync()))
             }
             Connection::Own(sender) => {
                 sender.ready().await;
                 let response = sender.send(request).await?;
                 let end = End::Own(Some((sender, self.clone())));
-                Ok(response.map(|body| Held { body, end }.boxed_unsync()))
+                Ok(response.map(|body| PooledBody { body, end }.boxed_unsync()))
             }
         }
     }
@@ -370,17 +372,17 @@ impl Inner {
 }
 
 enum End {
-    Stream(#[expect(dead_code, reason = "held for its drop")] Seat<Full<Bytes>>),
+    Stream(#[expect(dead_code, reason = "held for its drop")] StreamSlot<Full<Bytes>>),
     Own(Option<(Http1<Full<Bytes>>, Arc<Inner>)>),
 }
 
 /// A response body that returns its connection to the pool once it is fully read.
-struct Held {
+struct PooledBody {
     body: hyper::body::Incoming,
     end: End,
 }
 
-impl http_body::Body for Held {
+impl http_body::Body for PooledBody {
     type Data = Bytes;
     type Error = super::BoxError;
 
@@ -404,17 +406,17 @@ impl http_body::Body for Held {
     }
 }
 
-impl Held {
+impl PooledBody {
     fn give_back(&mut self) {
         if let End::Own(own) = &mut self.end
             && let Some((sender, inner)) = own.take()
         {
-            inner.rest(sender);
+            inner.return_to_pool(sender);
         }
     }
 }
 
-impl Drop for Held {
+impl Drop for PooledBody {
     fn drop(&mut self) {
         if self.body.is_end_stream() {
             self.give_back();

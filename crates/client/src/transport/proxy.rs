@@ -20,7 +20,7 @@ use super::{BoxError, Wire, tls};
 use crate::Access;
 
 /// The maximum size of a proxy's response to CONNECT.
-const LARGEST_HEAD: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// The stream beneath the server's TLS: plain TCP, or a wrapped connection.
 pub(super) type Link = Either<TcpStream, Box<dyn Wire>>;
@@ -115,7 +115,7 @@ impl Proxy {
         // Read byte by byte, because the data after the headers comes from the server.
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
-            if head.len() == LARGEST_HEAD {
+            if head.len() == MAX_HEADER_BYTES {
                 return Err(self.failed(&"its response is too long"));
             }
             let byte = stream.read_u8().await.map_err(|error| self.failed(&error))?;

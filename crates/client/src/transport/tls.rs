@@ -9,12 +9,12 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::TransportError;
 use crate::Access;
-use tls::{AnyServer, believing, machines_authorities, showing};
+use tls::{InsecureServerVerifier, cert_resolver, server_verifier, system_roots};
 
 /// The configured CAs, or the system's if there are none.
 fn authorities(access: &Access) -> Result<Vec<CertificateDer<'static>>, TransportError> {
     const DOING: &str = "reading the certificate authority";
-    let Some(authority) = &access.certificate_authority else { return Ok(machines_authorities()) };
+    let Some(authority) = &access.certificate_authority else { return Ok(system_roots()) };
     let pem = authority.read("the certificate authority")?;
     let read = CertificateDer::pem_slice_iter(&pem).map(|certificate| {
         let certificate = certificate.map_err(|error| TransportError::config(DOING, error))?;
@@ -40,7 +40,7 @@ pub(crate) fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<dyn ResolvesClien
         .map_err(|error| TransportError::config("reading the client certificate", error))?;
     let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|error| TransportError::config("reading the client key", error))?;
-    let shown = showing(chain, &key)
+    let shown = cert_resolver(chain, &key)
         .map_err(|error| TransportError::config("using the client certificate", error))?;
     Ok(shown)
 }
@@ -53,9 +53,9 @@ pub(super) fn client_config(access: &Access) -> Result<ClientConfig, TransportEr
         .map_err(|error| TransportError::config("setting up TLS", error))?;
     let builder = if access.insecure_skip_tls_verify {
         let algorithms = provider.signature_verification_algorithms;
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer { algorithms }))
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(InsecureServerVerifier { algorithms }))
     } else {
-        builder.dangerous().with_custom_certificate_verifier(believing(authorities(access)?))
+        builder.dangerous().with_custom_certificate_verifier(server_verifier(authorities(access)?))
     };
     let mut config = match (&access.client_certificate, &access.client_key) {
         (Some(certificate), Some(key)) => {
@@ -75,11 +75,11 @@ mod tests {
 
     #[test]
     fn the_machines_authorities_count_only_where_none_is_named() {
-        assert_eq!(authorities(&Access::default()).unwrap(), machines_authorities());
+        assert_eq!(authorities(&Access::default()).unwrap(), system_roots());
         let (own, _) = own_authority("hook", 2000, 4000);
         let certificate_authority = Some(Secret::Inline(own.pem().into_bytes()));
-        let believed = authorities(&Access { certificate_authority, ..Access::default() }).unwrap();
-        assert_eq!(believed, [own.der().clone()]);
+        let trusted = authorities(&Access { certificate_authority, ..Access::default() }).unwrap();
+        assert_eq!(trusted, [own.der().clone()]);
     }
 
     /// A self-signed CA certificate, as `openssl req -x509` creates it, and its key.
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_may_present_the_very_certificate_that_is_believed() {
+    async fn a_server_may_present_the_trusted_certificate_itself() {
         let (another, _) = own_authority("hook", 2000, 4000);
         for (name, from, until, is_named, expect) in [
             ("hook", 2000, 4000, true, true),
@@ -107,7 +107,7 @@ mod tests {
             let authority = Some(Secret::Inline(pem.into_bytes()));
             let client = client_config(&Access { certificate_authority: authority, ..Access::default() });
             let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-            let server = tls::Agreement::default().server().unwrap().with_no_client_auth();
+            let server = tls::HandshakeOptions::default().server().unwrap().with_no_client_auth();
             let server = server.with_single_cert(vec![certificate.der().clone()], key).unwrap();
             let connector = tokio_rustls::TlsConnector::from(Arc::new(client.unwrap()));
             let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));

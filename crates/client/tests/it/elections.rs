@@ -104,9 +104,9 @@ impl Transport for Wire {
 }
 
 /// A clock that is off by this many seconds.
-struct Skewed(Instant, i64);
+struct SkewedClock(Instant, i64);
 
-impl Clock for Skewed {
+impl Clock for SkewedClock {
     fn now(&self) -> jiff::Timestamp {
         let passed = i64::try_from(self.0.elapsed().as_millis()).unwrap();
         jiff::Timestamp::from_millisecond((1_700_000_000 + self.1) * 1000 + passed).unwrap()
@@ -114,9 +114,9 @@ impl Clock for Skewed {
 }
 
 /// A seeded random number generator.
-struct Random(Mutex<u64>);
+struct SeededEntropy(Mutex<u64>);
 
-impl Random {
+impl SeededEntropy {
     fn next(&self) -> u64 {
         let mut state = self.0.lock().unwrap();
         *state ^= *state << 13;
@@ -126,7 +126,7 @@ impl Random {
     }
 }
 
-impl Entropy for Random {
+impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.iter_mut().for_each(|byte| *byte = self.next() as u8);
     }
@@ -136,8 +136,8 @@ fn elector(wire: &Wire, identity: &str, skew: i64) -> LeaderElector {
     LeaderElector::new(
         LeaderConfig::new("kube-system", "l", identity),
         Client::new(Arc::new(wire.clone()), "test"),
-        Arc::new(Skewed(Instant::now(), skew)),
-        Arc::new(Random(Mutex::new(7))),
+        Arc::new(SkewedClock(Instant::now(), skew)),
+        Arc::new(SeededEntropy(Mutex::new(7))),
     )
 }
 
@@ -200,7 +200,7 @@ async fn another_one_follows_at_once_or_after_the_lease_has_run_out() {
         }
         let seconds = leads.await.unwrap().duration_since(begun).as_secs();
         assert!((first..=last).contains(&seconds), "{line:?}: {seconds}");
-        assert!(leader.is_finished(), "{line:?}: nobody leads twice");
+        assert!(leader.is_finished(), "{line:?}: two candidates never lead at once");
         other.await.unwrap();
         assert_eq!(one.lease()["leaseTransitions"], 1, "{line:?}");
     }
@@ -220,9 +220,9 @@ async fn a_leader_that_cannot_renew_stops() {
 }
 
 /// Records when a candidate stops leading, for any reason.
-struct Leads(Arc<Mutex<Vec<&'static str>>>, &'static str);
+struct LeadershipGuard(Arc<Mutex<Vec<&'static str>>>, &'static str);
 
-impl Drop for Leads {
+impl Drop for LeadershipGuard {
     fn drop(&mut self) {
         self.0.lock().unwrap().retain(|who| *who != self.1);
     }
@@ -232,7 +232,7 @@ impl Drop for Leads {
 async fn two_never_lead_at_once() {
     let mut changes = 0;
     for seed in 1..=40 {
-        let random = Random(Mutex::new(0x9e37_79b9_7f4a_7c15u64.wrapping_mul(seed)));
+        let random = SeededEntropy(Mutex::new(0x9e37_79b9_7f4a_7c15u64.wrapping_mul(seed)));
         let server = Arc::<Mutex<Server>>::default();
         let leading = Arc::<Mutex<Vec<&'static str>>>::default();
         let over = CancellationToken::new();
@@ -251,7 +251,7 @@ async fn two_never_lead_at_once() {
                         assert_eq!(*all, Vec::<&str>::new(), "{who} leads too, seed {seed}");
                         all.push(who);
                         drop(all);
-                        let leads = Leads(leading, who);
+                        let leads = LeadershipGuard(leading, who);
                         async move {
                             token.cancelled().await;
                             drop(leads);
@@ -274,7 +274,7 @@ async fn two_never_lead_at_once() {
         }
         wires.iter().for_each(|wire| wire.set(Line::Good));
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(leading.lock().unwrap().len(), 1, "somebody leads when all is well, seed {seed}");
+        assert_eq!(leading.lock().unwrap().len(), 1, "one candidate leads when all is well, seed {seed}");
         over.cancel();
         for run in runs {
             run.await.unwrap();

@@ -172,8 +172,8 @@ fn access_to(listener: &TcpListener, authority: &Authority) -> Access {
 
 #[tokio::test]
 async fn watches_get_more_connections_where_a_server_allows_few_streams() {
-    type Silence = StreamBody<futures::stream::Pending<Result<Frame<Bytes>, Infallible>>>;
-    async fn watch(_: Request<Incoming>) -> Result<Response<Silence>, Infallible> {
+    type PendingBody = StreamBody<futures::stream::Pending<Result<Frame<Bytes>, Infallible>>>;
+    async fn watch(_: Request<Incoming>) -> Result<Response<PendingBody>, Infallible> {
         Ok(Response::new(StreamBody::new(futures::stream::pending())))
     }
     let authority = Authority::new();
@@ -271,7 +271,7 @@ async fn http1_with_a_token_reuses_connections() {
 }
 
 #[tokio::test]
-async fn a_server_of_another_authority_is_not_believed() {
+async fn a_server_of_another_ca_is_not_trusted() {
     let (theirs, ours) = (Authority::new(), Authority::new());
     let address = serve(Some(server_config(&theirs, &["h2"]))).await;
     let access = |authority: &Authority, insecure| Access {

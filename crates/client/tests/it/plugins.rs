@@ -17,19 +17,19 @@ const V1: &str = "client.authentication.k8s.io/v1";
 /// A plugin whose token is its run count. Its argument adds fields to the status.
 const COUNTING: &str = r#"echo >> runs; printf '{"apiVersion":"client.authentication.k8s.io/v1","status":{"token":"t%d"%s}}' $(wc -l < runs) "$1""#;
 
-struct Bed {
+struct Fixture {
     directory: TempDir,
     authority: Authority,
     server: String,
 }
 
-impl Bed {
-    async fn new() -> Bed {
+impl Fixture {
+    async fn new() -> Fixture {
         let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
         // A symlink, because executing a file that was just written can fail with ETXTBSY.
         std::os::unix::fs::symlink("/bin/sh", directory.path().join("sh")).unwrap();
         let server = format!("https://{}", serve(Some(server_config(&authority, &["h2"]))).await);
-        Bed { directory, authority, server }
+        Fixture { directory, authority, server }
     }
 
     /// A user whose plugin is this script, which runs in the directory.
@@ -76,7 +76,7 @@ async fn be_refused(client: &Client) {
 
 #[tokio::test]
 async fn one_run_serves_all_until_a_server_refuses() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let client = client(bed.access(&bed.user(COUNTING, r#","expirationTimestamp":"9999-12-31T23:59:59Z""#)));
     for expect in ["Bearer t1", "Bearer t2"] {
         let answers = join_all((0..20).map(|_| seen(&client))).await;
@@ -90,7 +90,7 @@ async fn one_run_serves_all_until_a_server_refuses() {
 
 #[tokio::test]
 async fn what_has_expired_serves_only_those_who_waited() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let client = client(bed.access(&bed.user(COUNTING, r#","expirationTimestamp":"2001-01-01T00:00:00Z""#)));
     for expect in ["Bearer t1", "Bearer t2"] {
         assert_eq!(seen(&client).await["token"], expect);
@@ -99,7 +99,7 @@ async fn what_has_expired_serves_only_those_who_waited() {
 
 #[tokio::test]
 async fn a_run_outlasts_the_request_that_began_it() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let client = client(bed.access(&bed.user(COUNTING, "")));
     assert!(seen(&client).now_or_never().is_none());
     bed.written("runs").await;
@@ -108,7 +108,7 @@ async fn a_run_outlasts_the_request_that_began_it() {
 
 #[tokio::test]
 async fn a_new_certificate_gets_a_new_connection() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let client = client(bed.access(&bed.user("cat answer", "")));
     for connections in [1, 2] {
         let (certificate, key) = bed.authority.issue("me");
@@ -127,7 +127,7 @@ async fn a_new_certificate_gets_a_new_connection() {
 
 #[tokio::test]
 async fn a_plugin_is_told_of_the_cluster_if_it_asks() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let mut user = bed.user(&format!(r#"echo "$KUBERNETES_EXEC_INFO" > info; {COUNTING}"#), "");
     let cluster = json!({"server": bed.server, "tls-server-name": "localhost", "config": {"audience": "a"},
         "certificate-authority-data": STANDARD.encode(&bed.authority.pem)});
@@ -143,7 +143,7 @@ async fn a_plugin_is_told_of_the_cluster_if_it_asks() {
 
 #[tokio::test]
 async fn where_a_plugin_is_not_asked() {
-    let mut bed = Bed::new().await;
+    let mut bed = Fixture::new().await;
     let user = bed.user(COUNTING, "");
     assert_eq!(seen(&client(bed.access(&user).anonymous())).await["token"], "");
     let mut both = user.clone();
@@ -156,7 +156,7 @@ async fn where_a_plugin_is_not_asked() {
 
 #[tokio::test]
 async fn a_failure_is_told_and_not_kept() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let mut absent = bed.user("", "");
     absent["exec"]["command"] = json!("./absent");
     absent["exec"]["installHint"] = json!("ask the operator");
@@ -176,7 +176,7 @@ async fn a_failure_is_told_and_not_kept() {
 
 #[tokio::test]
 async fn a_plugin_that_hangs_is_ended_with_what_it_has_started() {
-    let bed = Bed::new().await;
+    let bed = Fixture::new().await;
     let client = client(bed.access(&bed.user("sleep 600 & echo $! > pid; wait", "")));
     let asked = tokio::spawn(async move { client.get_path::<Value>("/x").await });
     let sleeper = Pidfd::open(bed.written("pid").await.trim().parse().unwrap()).unwrap();

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 #[derive(Default)]
 pub struct Dials(Arc<Mutex<()>>);
 
-struct Begun<'a, T: Send + 'static, E: Send + 'static> {
+struct PendingDial<'a, T: Send + 'static, E: Send + 'static> {
     dials: &'a Dials,
     dial: Pin<Box<dyn Future<Output = Result<T, E>> + Send>>,
     /// `None` once the dial has ended.
@@ -28,14 +28,14 @@ impl Dials {
         dial: impl Future<Output = Result<T, E>> + Send + 'static,
         keep: impl FnOnce(T) + Send + 'static,
     ) -> Result<T, E> {
-        let mut begun = Begun::<T, E> { dials: self, dial: Box::pin(dial), keep: Some(Box::new(keep)) };
+        let mut begun = PendingDial::<T, E> { dials: self, dial: Box::pin(dial), keep: Some(Box::new(keep)) };
         let made = begun.dial.as_mut().await;
         begun.keep = None;
         made
     }
 }
 
-impl<T: Send + 'static, E: Send + 'static> Drop for Begun<'_, T, E> {
+impl<T: Send + 'static, E: Send + 'static> Drop for PendingDial<'_, T, E> {
     fn drop(&mut self) {
         let Some(keep) = self.keep.take() else { return };
         let Ok(alone) = Arc::clone(&self.dials.0).try_lock_owned() else { return };

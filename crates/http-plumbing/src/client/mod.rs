@@ -26,7 +26,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 
 pub use dials::Dials;
-pub use pool::{Opening, Pool, Seat, Spawner};
+pub use pool::{PendingConnection, Pool, Spawner, StreamSlot};
 
 /// How many times a request that the server refused is retried.
 pub const RETRIES: usize = 10;
@@ -115,18 +115,18 @@ impl<B: Body + 'static> Http2<B> {
 
 /// Whether the message of an error's root cause says that the server has not acted on the request: its GOAWAY
 /// excluded the request, or it refused the stream (RFC 9113, 8.7). hyper exposes that only as text.
-pub fn is_turned_away(why: &str) -> bool {
+pub fn is_refused(why: &str) -> bool {
     why.starts_with("connection error received: ") || why.starts_with("stream error received: refused stream")
 }
 
 impl<B> Failure<B> {
-    /// See [`is_turned_away`].
-    pub fn is_turned_away(&self) -> bool {
+    /// See [`is_refused`].
+    pub fn is_refused(&self) -> bool {
         let mut cause: &(dyn std::error::Error + 'static) = &*self.error;
         while let Some(inner) = cause.source() {
             cause = inner;
         }
-        is_turned_away(&cause.to_string())
+        is_refused(&cause.to_string())
     }
 
     fn ended(request: Request<B>) -> Self {

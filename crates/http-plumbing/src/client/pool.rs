@@ -20,25 +20,25 @@ use tokio::sync::Notify;
 use super::{Failure, Http2, Sender, lock};
 
 /// The maximum number of requests per connection, even if the server allows more.
-pub(crate) const STREAMS: usize = 100;
+pub(crate) const MAX_STREAMS: usize = 100;
 /// The number of connections up to which the pool compensates for a server's low stream limit. Beyond it
-/// requests queue, up to [`STREAMS`] per connection.
-pub(crate) const CONNECTIONS: usize = 128;
+/// requests queue, up to [`MAX_STREAMS`] per connection.
+pub(crate) const MAX_CONNECTIONS: usize = 128;
 /// The idle check interval. An additional connection is closed if it has no request, and got none since the
 /// last check.
-const LOOK: Duration = Duration::from_secs(45);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(45);
 
 /// The open connections, oldest first. Requests go to the first with a free stream, so that the newest become
 /// idle.
-pub struct Pool<B>(Vec<Seat<B>>);
+pub struct Pool<B>(Vec<StreamSlot<B>>);
 
 /// A request's slot on a connection. Hold it until the response is dropped.
-pub struct Seat<B>(Arc<Shared<B>>);
+pub struct StreamSlot<B>(Arc<Connection<B>>);
 
 /// A connection that is waiting for the server's stream limit. This future has no deadline.
-pub type Opening<B> = Pin<Box<dyn Future<Output = hyper::Result<Seat<B>>> + Send>>;
+pub type PendingConnection<B> = Pin<Box<dyn Future<Output = hyper::Result<StreamSlot<B>>> + Send>>;
 
-struct Shared<B> {
+struct Connection<B> {
     sender: Http2<B>,
     /// The stream limit, from the server's first SETTINGS.
     streams: usize,
@@ -58,45 +58,45 @@ impl<B: Body + Send + 'static> Pool<B> {
     }
 
     /// Reserves a slot. `None` means that the caller must open another connection.
-    pub fn seat(&mut self) -> Option<Seat<B>> {
+    pub fn reserve(&mut self) -> Option<StreamSlot<B>> {
         self.0.retain(|kept| !kept.0.sender.is_closed());
         let free = self.0.iter().find(|kept| kept.requests() < kept.0.streams);
         let kept = free.or_else(|| self.shortest_queue())?;
         kept.0.was_used.store(true, Ordering::Relaxed);
-        Some(Seat(Arc::clone(&kept.0)))
+        Some(StreamSlot(Arc::clone(&kept.0)))
     }
 
-    fn shortest_queue(&self) -> Option<&Seat<B>> {
-        if self.0.len() < CONNECTIONS {
+    fn shortest_queue(&self) -> Option<&StreamSlot<B>> {
+        if self.0.len() < MAX_CONNECTIONS {
             return None;
         }
-        self.0.iter().min_by_key(|kept| kept.requests()).filter(|kept| kept.requests() < STREAMS)
+        self.0.iter().min_by_key(|kept| kept.requests()).filter(|kept| kept.requests() < MAX_STREAMS)
     }
 
     /// Adds a new connection, unless the pool is full by now. Returns a slot for the request that opened it.
-    pub fn keep(&mut self, new: Seat<B>) -> Seat<B> {
+    pub fn insert(&mut self, new: StreamSlot<B>) -> StreamSlot<B> {
         self.0.retain(|kept| !kept.0.sender.is_closed());
-        if self.0.len() >= CONNECTIONS
-            && let Some(seat) = self.seat()
+        if self.0.len() >= MAX_CONNECTIONS
+            && let Some(seat) = self.reserve()
         {
             return seat;
         }
         if !self.0.is_empty() {
             tokio::spawn(close_when_idle(Arc::downgrade(&new.0)));
         }
-        self.0.push(Seat(Arc::clone(&new.0)));
+        self.0.push(StreamSlot(Arc::clone(&new.0)));
         new
     }
 
     /// Removes this slot's connection from the pool.
-    pub fn forget(&mut self, seat: &Seat<B>) {
+    pub fn forget(&mut self, seat: &StreamSlot<B>) {
         self.0.retain(|kept| !Arc::ptr_eq(&kept.0, &seat.0));
     }
 }
 
-async fn close_when_idle<B>(weak: Weak<Shared<B>>) {
+async fn close_when_idle<B>(weak: Weak<Connection<B>>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         let is_busy = weak.strong_count() > 1;
         let Some(shared) = weak.upgrade() else { return };
         let was_used = shared.was_used.swap(false, Ordering::Relaxed);
@@ -109,9 +109,13 @@ async fn close_when_idle<B>(weak: Weak<Shared<B>>) {
     }
 }
 
-impl<B> Seat<B> {
+impl<B> StreamSlot<B> {
     fn first(sender: Http2<B>, allowed: usize) -> Self {
-        Seat(Arc::new(Shared { sender, streams: allowed.min(STREAMS), was_used: AtomicBool::new(true) }))
+        StreamSlot(Arc::new(Connection {
+            sender,
+            streams: allowed.min(MAX_STREAMS),
+            was_used: AtomicBool::new(true),
+        }))
     }
 
     /// The number of slots in use, not counting the pool's own reference.
@@ -120,21 +124,21 @@ impl<B> Seat<B> {
     }
 }
 
-impl<B: Body + 'static> Seat<B> {
+impl<B: Body + 'static> StreamSlot<B> {
     /// Returns the response once its headers arrive.
     pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Failure<B>> {
         self.0.sender.send(request).await
     }
 }
 
-impl<B> Seat<B>
+impl<B> StreamSlot<B>
 where
     B: Body + Send + Unpin + 'static,
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    /// Opens a connection and returns its first slot, for [`Pool::keep`].
-    pub fn open<T>(wire: T, configure: impl FnOnce(&mut Builder<Spawner>)) -> Opening<B>
+    /// Opens a connection and returns its first slot, for [`Pool::insert`].
+    pub fn open<T>(wire: T, configure: impl FnOnce(&mut Builder<Spawner>)) -> PendingConnection<B>
     where
         T: Read + Write + Send + Unpin + 'static,
     {

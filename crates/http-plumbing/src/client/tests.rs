@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::pool::{CONNECTIONS, STREAMS};
+use super::pool::{MAX_CONNECTIONS, MAX_STREAMS};
 use super::*;
 
 /// Time is paused: it passes only when nothing else can happen.
@@ -82,22 +82,22 @@ async fn answer(_: Request<Incoming>) -> Result<Response<String>, Infallible> {
 }
 
 /// Adds a connection to the pool, to a server that allows this many streams and stops when it closes.
-async fn add(pool: &mut Pool<String>, streams: u32) -> (Seat<String>, JoinHandle<hyper::Result<()>>) {
+async fn add(pool: &mut Pool<String>, streams: u32) -> (StreamSlot<String>, JoinHandle<hyper::Result<()>>) {
     let (near, far) = duplex(4096);
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     builder.max_concurrent_streams(streams);
     let server = tokio::spawn(builder.serve_connection(TokioIo::new(far), service_fn(answer)));
-    let new = ends(Seat::<String>::open(TokioIo::new(near), |_| {})).await.unwrap();
-    (pool.keep(new), server)
+    let new = ends(StreamSlot::<String>::open(TokioIo::new(near), |_| {})).await.unwrap();
+    (pool.insert(new), server)
 }
 
-fn fill(pool: &mut Pool<String>) -> Vec<Seat<String>> {
-    std::iter::from_fn(|| pool.seat()).collect()
+fn fill(pool: &mut Pool<String>) -> Vec<StreamSlot<String>> {
+    std::iter::from_fn(|| pool.reserve()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_has_as_many_seats_as_its_server_allows() {
-    for (allowed, expect) in [(1, 1), (2, 2), (250, STREAMS)] {
+    for (allowed, expect) in [(1, 1), (2, 2), (250, MAX_STREAMS)] {
         let mut pool = Pool::default();
         let (first, _) = add(&mut pool, allowed).await;
         let others = fill(&mut pool);
@@ -111,14 +111,14 @@ async fn a_connection_has_as_many_seats_as_its_server_allows() {
 #[tokio::test(start_paused = true)]
 async fn requests_wait_when_there_are_enough_connections() {
     let (mut pool, mut seats) = (Pool::default(), Vec::new());
-    for _ in 0..CONNECTIONS {
+    for _ in 0..MAX_CONNECTIONS {
         assert!(fill(&mut pool).is_empty());
         seats.push(add(&mut pool, 1).await.0);
     }
     let (seat, surplus) = add(&mut pool, 1).await;
     seats.push(seat);
     assert!(ends(surplus).await.is_ok());
-    assert_eq!(seats.len() + fill(&mut pool).len(), CONNECTIONS * STREAMS);
+    assert_eq!(seats.len() + fill(&mut pool).len(), MAX_CONNECTIONS * MAX_STREAMS);
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,26 +140,27 @@ async fn further_connections_end_when_they_are_idle() {
 async fn settings_are_not_waited_for_when_the_server_has_hung_up() {
     let (near, mut far) = duplex(4096);
     let hang_up = async move { far.read_u8().await.is_ok() };
-    let (opened, has_read) = tokio::join!(ends(Seat::<String>::open(TokioIo::new(near), |_| {})), hang_up);
+    let (opened, has_read) =
+        tokio::join!(ends(StreamSlot::<String>::open(TokioIo::new(near), |_| {})), hang_up);
     assert!(has_read && opened.is_err());
 }
 
 /// Waits this many seconds for a dial that takes ten. Returns whether it completed.
-async fn dial(dials: &Dials, kept: &Arc<Mutex<Vec<u64>>>, patience: u64) -> bool {
+async fn dial(dials: &Dials, kept: &Arc<Mutex<Vec<u64>>>, timeout_seconds: u64) -> bool {
     let slow = async move {
         tokio::time::sleep(Duration::from_secs(10)).await;
-        Ok::<u64, Infallible>(patience)
+        Ok::<u64, Infallible>(timeout_seconds)
     };
     let kept = Arc::clone(kept);
     let made = dials.make(slow, move |made| lock(&kept).push(made));
-    tokio::time::timeout(Duration::from_secs(patience), made).await.is_ok()
+    tokio::time::timeout(Duration::from_secs(timeout_seconds), made).await.is_ok()
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_dial_at_a_time_outlasts_its_request() {
     let (dials, kept) = (Dials::default(), Arc::new(Mutex::new(Vec::new())));
-    for (patience, expect) in [(1, false), (2, false), (20, true), (3, false), (30, true)] {
-        assert_eq!(dial(&dials, &kept, patience).await, expect);
+    for (timeout_seconds, expect) in [(1, false), (2, false), (20, true), (3, false), (30, true)] {
+        assert_eq!(dial(&dials, &kept, timeout_seconds).await, expect);
     }
     assert_eq!(*lock(&kept), [1, 3]);
 }

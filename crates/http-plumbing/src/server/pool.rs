@@ -12,12 +12,12 @@ use std::{
 };
 
 /// The maximum number of free slots. Further ones are deallocated.
-const KEPT: usize = 128;
+const MAX_FREE_SLOTS: usize = 128;
 
-type Place<F> = Pin<Box<Option<F>>>;
+type Slot<F> = Pin<Box<Option<F>>>;
 
 /// Slots for futures of one type. Clones share the pool.
-pub struct Pool<F>(Arc<Mutex<Vec<Place<F>>>>);
+pub struct Pool<F>(Arc<Mutex<Vec<Slot<F>>>>);
 
 impl<F> Clone for Pool<F> {
     fn clone(&self) -> Self {
@@ -32,26 +32,26 @@ impl<F> Default for Pool<F> {
 }
 
 impl<F> Pool<F> {
-    fn lock(&self) -> MutexGuard<'_, Vec<Place<F>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Slot<F>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Moves the future into a slot of the pool.
-    pub fn put(&self, future: F) -> Placed<F> {
+    pub fn put(&self, future: F) -> PooledFuture<F> {
         let free = self.lock().pop();
         let mut place = free.unwrap_or_else(|| Box::pin(None));
         place.set(Some(future));
-        Placed { place: Some(place), pool: self.clone() }
+        PooledFuture { place: Some(place), pool: self.clone() }
     }
 }
 
 /// A future in a slot of a [`Pool`]. Dropping it returns the slot.
-pub struct Placed<F> {
-    place: Option<Place<F>>,
+pub struct PooledFuture<F> {
+    place: Option<Slot<F>>,
     pool: Pool<F>,
 }
 
-impl<F: Future> Future for Placed<F> {
+impl<F: Future> Future for PooledFuture<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -63,13 +63,13 @@ impl<F: Future> Future for Placed<F> {
     }
 }
 
-impl<F> Drop for Placed<F> {
+impl<F> Drop for PooledFuture<F> {
     fn drop(&mut self) {
         let Some(mut place) = self.place.take() else { return };
         // Before locking, because dropping the future may be slow.
         place.set(None);
         let mut free = self.pool.lock();
-        if free.len() < KEPT {
+        if free.len() < MAX_FREE_SLOTS {
             free.push(place);
         }
     }
@@ -92,9 +92,10 @@ mod tests {
             assert_eq!(pool.lock().len(), 1);
         }
         // One future that never completes, and more futures than the pool retains.
-        let many: Vec<_> = (0..KEPT + 5).map(|number| pool.put(work(number, held.clone()))).collect();
-        assert_eq!((pool.lock().len(), Arc::strong_count(&held)), (0, KEPT + 6));
+        let many: Vec<_> =
+            (0..MAX_FREE_SLOTS + 5).map(|number| pool.put(work(number, held.clone()))).collect();
+        assert_eq!((pool.lock().len(), Arc::strong_count(&held)), (0, MAX_FREE_SLOTS + 6));
         drop(many);
-        assert_eq!((pool.lock().len(), Arc::strong_count(&held)), (KEPT, 1));
+        assert_eq!((pool.lock().len(), Arc::strong_count(&held)), (MAX_FREE_SLOTS, 1));
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Two TLS records.
-const ROOM: usize = 32 << 10;
+const BUFFER_SIZE: usize = 32 << 10;
 
 thread_local! {
     /// The buffer that was emptied last, for the next read of any connection.
@@ -41,7 +41,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
         let mut polled = Poll::Ready(Ok(()));
         if buffer.is_empty() {
             *buffer = SPARE.take();
-            buffer.resize(ROOM, 0);
+            buffer.resize(BUFFER_SIZE, 0);
             let mut room = ReadBuf::new(buffer);
             polled = Pin::new(stream).poll_read(cx, &mut room);
             *unread = 0..room.filled().len();
@@ -91,7 +91,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_that_share_a_buffer_keep_their_own_bytes() {
-        let sent = [3, 5].map(|step| Vec::from_iter((0..2 * ROOM + 1).map(|at| (at * step % 251) as u8)));
+        let sent =
+            [3, 5].map(|step| Vec::from_iter((0..2 * BUFFER_SIZE + 1).map(|at| (at * step % 251) as u8)));
         let mut readers = Vec::new();
         for bytes in &sent {
             let (near, mut far) = duplex(bytes.len());
@@ -110,7 +111,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_waits_holds_nothing() {
-        let (near, mut far) = duplex(ROOM);
+        let (near, mut far) = duplex(BUFFER_SIZE);
         let mut reader = ReadAhead::new(near);
         far.write_all(b"ab").await.unwrap();
         assert_eq!((reader.read_u8().await.unwrap(), reader.unread.len()), (b'a', 1));

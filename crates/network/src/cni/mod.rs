@@ -3,7 +3,7 @@
 //!
 //! The reference plugins (`bridge`, `host-local`, `portmap`) create the pods' interfaces, and are configured
 //! explicitly. They choose no names or CIDRs, and do not masquerade: `ipMasq` would rewrite the source of
-//! traffic between nodes, so the [`proxy`](crate::proxy) masquerades the traffic that leaves the cluster.
+//! traffic between nodes, so the `proxy` crate masquerades the traffic that leaves the cluster.
 //!
 //! Every name derives from the data directory ([`names`]), so several clusters can run on one machine as long
 //! as their pod CIDRs differ.
@@ -13,12 +13,12 @@
 //! pod, from an address that the client never connected to.
 
 mod host_ports;
-mod keep;
 mod leases;
+mod reconcile;
 mod sweep;
 
-pub use keep::{Laid, keep};
 pub use leases::Leases;
+pub use reconcile::{BridgeState, reconcile_bridge};
 pub use sweep::sweep;
 
 use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};

@@ -13,11 +13,11 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 /// The timeout of a query to one server.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server that failed is tried last.
-const REST: Duration = Duration::from_secs(10);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long the contents of a resolv.conf are cached.
-const FRESH: Duration = Duration::from_secs(5);
+const RESOLV_CONF_TTL: Duration = Duration::from_secs(5);
 /// The largest datagram that we read, and so the largest EDNS size that we advertise upstream.
 const MAX_UDP: u16 = 4096;
 
@@ -46,7 +46,7 @@ struct Server {
 
 /// Why forwarding produced no response.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum ForwardError {
     /// No resolver is configured.
     NoServers,
     /// All resolvers failed.
@@ -82,7 +82,7 @@ impl Resolvers {
         let mut due = due.lock().unwrap_or_else(|e| e.into_inner());
         let now = Instant::now();
         if now >= *due {
-            *due = now + FRESH;
+            *due = now + RESOLV_CONF_TTL;
             self.set(parse_resolv_conf(&std::fs::read_to_string(&file.path).unwrap_or_default(), &file.own));
         }
     }
@@ -105,10 +105,10 @@ impl Resolvers {
     }
 
     /// Tries the servers in turn. The response has the ID of `query`.
-    pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, Unanswered> {
+    pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, ForwardError> {
         let servers = self.servers();
         if servers.is_empty() {
-            return Err(Unanswered::NoServers);
+            return Err(ForwardError::NoServers);
         }
         let mut turns: VecDeque<(&Server, bool)> = servers.iter().map(|server| (server, false)).collect();
         while let Some((server, put_off)) = turns.pop_front() {
@@ -125,7 +125,7 @@ impl Resolvers {
                 let size = edns.max_payload().min(MAX_UDP);
                 edns.set_max_payload(size);
             }
-            let asked = timeout(PATIENCE, async {
+            let asked = timeout(QUERY_TIMEOUT, async {
                 if tcp {
                     ask_tcp(server.address, &question).await
                 } else {
@@ -143,7 +143,7 @@ impl Resolvers {
             }
             server.rest();
         }
-        Err(Unanswered::AllFailed)
+        Err(ForwardError::AllFailed)
     }
 }
 
@@ -156,7 +156,7 @@ impl Server {
             None => true,
             Some(end) if now < end => false,
             Some(_) => {
-                *until = Some(now + REST);
+                *until = Some(now + FAILURE_BACKOFF);
                 true
             }
         }
@@ -167,7 +167,8 @@ impl Server {
     }
 
     fn rest(&self) {
-        *self.resting_until.lock().unwrap_or_else(|e| e.into_inner()) = Some(Instant::now() + REST);
+        *self.resting_until.lock().unwrap_or_else(|e| e.into_inner()) =
+            Some(Instant::now() + FAILURE_BACKOFF);
     }
 }
 
@@ -237,13 +238,13 @@ mod tests {
         assert!(server.may_be_asked() && server.may_be_asked());
         server.rest();
         assert!(!server.may_be_asked());
-        tokio::time::advance(REST).await;
+        tokio::time::advance(FAILURE_BACKOFF).await;
         assert!(server.may_be_asked() && !server.may_be_asked());
         server.recovered();
         assert!(server.may_be_asked() && server.may_be_asked());
         let none = Resolvers::new(vec![], None, Arc::new(Zeros));
         let query = Message::query();
-        assert_eq!(none.ask(&query, false).await.unwrap_err(), Unanswered::NoServers);
+        assert_eq!(none.ask(&query, false).await.unwrap_err(), ForwardError::NoServers);
     }
 
     #[test]
@@ -271,10 +272,10 @@ mod tests {
         let resolvers = Resolvers::new(vec![], Some(file), Arc::new(Zeros));
         for (text, after, expect) in [
             ("nameserver 192.0.2.1", Duration::ZERO, None),
-            ("nameserver 192.0.2.1", FRESH, Some("192.0.2.1:53")),
-            ("nameserver 192.0.2.2", FRESH / 2, Some("192.0.2.1:53")),
-            ("nameserver 192.0.2.2", FRESH / 2, Some("192.0.2.2:53")),
-            ("", FRESH, Some("192.0.2.2:53")),
+            ("nameserver 192.0.2.1", RESOLV_CONF_TTL, Some("192.0.2.1:53")),
+            ("nameserver 192.0.2.2", RESOLV_CONF_TTL / 2, Some("192.0.2.1:53")),
+            ("nameserver 192.0.2.2", RESOLV_CONF_TTL / 2, Some("192.0.2.2:53")),
+            ("", RESOLV_CONF_TTL, Some("192.0.2.2:53")),
         ] {
             std::fs::write(&path, text).unwrap();
             tokio::time::advance(after).await;

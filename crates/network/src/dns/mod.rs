@@ -16,19 +16,19 @@
 //!
 //! Caching of forwarded responses, DNSSEC and zone transfers are not supported.
 
+mod checkpoint;
 mod corefile;
 mod custom;
+mod external_names;
 mod forward;
-mod memory;
 mod objects;
 mod probe;
 mod server;
-mod site;
 mod zone;
 
+pub use checkpoint::Checkpoint;
 pub use custom::{CUSTOM_NAME, CUSTOM_NAMESPACE, CustomConfig, Upstream};
 pub use forward::{ResolvConf, Resolvers, parse_resolv_conf};
-pub use memory::Memory;
 pub use objects::service_objects;
 pub use probe::look_up;
 pub use server::{BindError, Config, Handle, Server};

@@ -1,9 +1,9 @@
 //! The DNS server's UDP and TCP listeners, around [`answer`](super::answer).
 
+use super::checkpoint::{self, Checkpoint};
 use super::custom::CustomConfig;
-use super::forward::{ResolvConf, Resolvers, Unanswered};
-use super::memory::{self, Memory};
-use super::site::{Site, Source};
+use super::external_names::{ExternalNames, Source};
+use super::forward::{ForwardError, ResolvConf, Resolvers};
 use super::zone::{Answer, Question, Zone, answer};
 use api::core::v1::{ConfigMap, Node, Service};
 use api::discovery::v1::EndpointSlice;
@@ -36,9 +36,9 @@ const MIN_UDP: u16 = 512;
 const LIMIT: usize = 512;
 const TCP_IDLE: Duration = Duration::from_secs(10);
 /// How long to wait for the informers before serving from the checkpoint. Resolvers time out later than this.
-const LISTS_WITHIN: Duration = Duration::from_secs(1);
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The attempts to pick a port: one that is free for TCP may be taken for UDP.
-const PICKS: usize = 8;
+const BIND_ATTEMPTS: usize = 8;
 /// The maximum length of a CNAME chain, which may be circular.
 const MAX_ALIASES: usize = 8;
 /// The maximum numbers of questions, answers, authorities and additional records in a query, as in CoreDNS.
@@ -60,7 +60,7 @@ pub struct Config {
     pub ttl: u32,
     /// The checkpoint file for ports and records. After a restart, the server reuses these ports instead of
     /// port 0 if they are free, and serves these records until it reaches the API server.
-    pub memory: Option<PathBuf>,
+    pub checkpoint: Option<PathBuf>,
 }
 
 impl Config {
@@ -72,7 +72,7 @@ impl Config {
             resolv_conf: None,
             reverse: Vec::new(),
             ttl: 5,
-            memory: None,
+            checkpoint: None,
         }
     }
 }
@@ -90,13 +90,13 @@ pub struct Server {
     /// The zone backed by the informers.
     live: Zone,
     /// Whether the core starts with the checkpoint's records.
-    recalls: bool,
-    memory: Option<PathBuf>,
+    is_restored: bool,
+    checkpoint: Option<PathBuf>,
 }
 
 struct Core {
     zone: RwLock<Zone>,
-    site: Site,
+    external_names: ExternalNames,
     /// Rotates the order of addresses between responses, because most clients use the first.
     turn: AtomicUsize,
     waiting: Semaphore,
@@ -150,22 +150,24 @@ impl Server {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, BindError> {
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
-        let memory = config.memory.as_deref().and_then(Memory::read);
+        let checkpoint = config.checkpoint.as_deref().and_then(Checkpoint::read);
         for address in &config.listen {
             let failed = |source| BindError { address: *address, source };
-            let former =
-                memory.iter().flat_map(|memory| &memory.addresses).find(|at| at.ip() == address.ip());
+            let former = checkpoint
+                .iter()
+                .flat_map(|checkpoint| &checkpoint.addresses)
+                .find(|at| at.ip() == address.ip());
             let (udp, tcp) = bind(*address, former.copied()).await.map_err(failed)?;
             addresses.push(tcp.local_addr().map_err(failed)?);
             sockets.push((udp, tcp));
         }
         let live = Zone::of(&config.domain, config.ttl, config.reverse, informers);
-        let recalls = memory.is_some();
+        let is_restored = checkpoint.is_some();
         let nodes = informers.get::<Node>();
         let resolvers = Resolvers::new(config.resolvers, config.resolv_conf, entropy.clone());
         let core = Core {
-            zone: RwLock::new(memory.map_or_else(|| live.clone(), |memory| live.recall(memory))),
-            site: Site::new(nodes.store().clone(), resolvers, entropy),
+            zone: RwLock::new(checkpoint.map_or_else(|| live.clone(), |checkpoint| live.restore(checkpoint))),
+            external_names: ExternalNames::new(nodes.store().clone(), resolvers, entropy),
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
             stats: Arc::default(),
@@ -180,8 +182,8 @@ impl Server {
             domain: config.domain,
             informers: informers.clone(),
             live,
-            recalls,
-            memory: config.memory,
+            is_restored,
+            checkpoint: config.checkpoint,
         })
     }
 
@@ -201,7 +203,7 @@ impl Server {
         informer.add_handler(move |event| {
             let Some(core) = core.upgrade() else { return };
             let data = event.object().data.as_ref().filter(|_| !matches!(event, Event::Deleted(_)));
-            core.site
+            core.external_names
                 .set_custom(data.map(|data| CustomConfig::parse(data, &domain, &own)).unwrap_or_default());
         });
     }
@@ -222,7 +224,7 @@ impl Server {
             while tasks.join_next().await.is_some() {}
         };
         let follow = async {
-            if self.recalls && timeout(LISTS_WITHIN, self.catch_up(&shutdown)).await.is_err() {
+            if self.is_restored && timeout(INITIAL_SYNC_TIMEOUT, self.catch_up(&shutdown)).await.is_err() {
                 tracing::warn!(
                     "DNS serves the records saved by its last run until it reaches the API server"
                 );
@@ -231,7 +233,7 @@ impl Server {
             let is_live = self.catch_up(&shutdown).await;
             may_answer.cancel();
             if is_live {
-                self.remember(&shutdown).await;
+                self.write_checkpoints(&shutdown).await;
             }
         };
         tokio::join!(serve, follow);
@@ -249,18 +251,24 @@ impl Server {
         synced
     }
 
-    async fn remember(&self, shutdown: &CancellationToken) {
-        let Some(path) = self.memory.as_deref() else { return };
+    async fn write_checkpoints(&self, shutdown: &CancellationToken) {
+        let Some(path) = self.checkpoint.as_deref() else { return };
         let changed = Arc::new(Notify::new());
         let (of_services, of_slices) = (changed.clone(), changed.clone());
         self.services.add_handler(move |_| of_services.notify_one());
         let zone = self.live.clone();
         self.slices.add_handler(move |event| {
-            if zone.is_remembered(event.object()) {
+            if zone.is_checkpointed(event.object()) {
                 of_slices.notify_one();
             }
         });
-        memory::keep(path, || self.live.memory(self.addresses.clone()), &changed, shutdown).await;
+        checkpoint::write_on_change(
+            path,
+            || self.live.checkpoint(self.addresses.clone()),
+            &changed,
+            shutdown,
+        )
+        .await;
     }
 }
 
@@ -271,7 +279,7 @@ async fn bind(address: SocketAddr, former: Option<SocketAddr>) -> io::Result<(Ud
         Ok((UdpSocket::bind(tcp.local_addr()?).await?, tcp))
     };
     if address.port() == 0 {
-        for at in former.into_iter().chain([address; PICKS - 1]) {
+        for at in former.into_iter().chain([address; BIND_ATTEMPTS - 1]) {
             if let Ok(sockets) = both(at).await {
                 return Ok(sockets);
             }
@@ -481,7 +489,7 @@ impl Core {
                     return Reply::Done(Box::new(reply));
                 }
                 Answer::Foreign => {
-                    match self.site.source(&question) {
+                    match self.external_names.source(&question) {
                         Source::Addresses(all) => {
                             reply.add_answers(zone.address_records(&question.name, all, question.kind));
                         }
@@ -533,8 +541,8 @@ impl Core {
             Err(why) => {
                 self.stats.failed.fetch_add(1, Ordering::Relaxed);
                 reply.metadata.response_code = match why {
-                    Unanswered::NoServers => ResponseCode::NXDomain,
-                    Unanswered::AllFailed => ResponseCode::ServFail,
+                    ForwardError::NoServers => ResponseCode::NXDomain,
+                    ForwardError::AllFailed => ResponseCode::ServFail,
                 };
             }
         }

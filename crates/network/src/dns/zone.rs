@@ -1,6 +1,6 @@
 //! The cluster domain's DNS records, computed from Services and EndpointSlices.
 
-use super::Memory;
+use super::Checkpoint;
 use api::core::v1::Service;
 use api::discovery::v1::{Endpoint, EndpointSlice};
 use api::meta::v1::ObjectMeta;
@@ -87,7 +87,7 @@ impl Zone {
 
     /// Whether a slice is checkpointed. Only those of headless Services are: the others change all the time,
     /// and are rarely queried.
-    pub(super) fn is_remembered(&self, slice: &EndpointSlice) -> bool {
+    pub(super) fn is_checkpointed(&self, slice: &EndpointSlice) -> bool {
         let key = service_of(slice).unwrap_or_default();
         let service = key.split_once('/').and_then(|(namespace, name)| self.services.get(namespace, name));
         service.is_some_and(|service| cluster_ips(&service).is_empty())
@@ -95,7 +95,7 @@ impl Zone {
 
     /// The checkpoint. It omits resource versions, annotations and status, which change without affecting any
     /// record.
-    pub(super) fn memory(&self, addresses: Vec<SocketAddr>) -> Memory {
+    pub(super) fn checkpoint(&self, addresses: Vec<SocketAddr>) -> Checkpoint {
         let brief = |all: &ObjectMeta| ObjectMeta {
             namespace: all.namespace.clone(),
             name: all.name.clone(),
@@ -105,18 +105,18 @@ impl Zone {
         let service =
             |s: &Arc<Service>| Service { metadata: brief(&s.metadata), spec: s.spec.clone(), status: None };
         let slice = |s: &Arc<EndpointSlice>| EndpointSlice { metadata: brief(&s.metadata), ..(**s).clone() };
-        Memory {
+        Checkpoint {
             addresses,
             services: self.services.list().iter().map(service).collect(),
-            slices: self.slices.list().iter().filter(|s| self.is_remembered(s)).map(slice).collect(),
+            slices: self.slices.list().iter().filter(|s| self.is_checkpointed(s)).map(slice).collect(),
         }
     }
 
     /// The same domain with the checkpoint's records.
-    pub(super) fn recall(&self, memory: Memory) -> Zone {
+    pub(super) fn restore(&self, checkpoint: Checkpoint) -> Zone {
         let (services, slices) = (Store::new(), Store::new());
-        memory.services.into_iter().for_each(|service| drop(services.put(Arc::new(service))));
-        memory.slices.into_iter().for_each(|slice| drop(slices.put(Arc::new(slice))));
+        checkpoint.services.into_iter().for_each(|service| drop(services.put(Arc::new(service))));
+        checkpoint.slices.into_iter().for_each(|slice| drop(slices.put(Arc::new(slice))));
         Zone::new(&self.domain.join("."), self.ttl, self.reverse.clone(), services, slices)
     }
 

@@ -9,7 +9,7 @@
 
 mod firewalld;
 mod listing;
-mod native;
+mod native_nft;
 mod other_tables;
 mod plan;
 
@@ -23,11 +23,11 @@ use tokio::time::{sleep, timeout};
 use crate::status::{Failure, Part, Status};
 
 /// How often to check whether the firewall was reloaded.
-const CHECK: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The check interval while firewalld runs: each reload cuts the pods off until the next check.
-const CHECK_FIREWALLD: Duration = Duration::from_secs(5);
+const FIREWALLD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long node startup waits for the first pass: more than twice as long as `iptables` waits for its lock.
-const FIRST: Duration = Duration::from_secs(15);
+const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The traffic to allow. IPv4 only.
 #[derive(Clone, Debug)]
@@ -48,17 +48,17 @@ pub struct Config {
 pub async fn open(config: &Config) -> linux::Result<bool> {
     match iptables::list().await {
         Ok(listing) => apply(&plan::plan(config, &listing)).await,
-        Err(error) => native::allow_forwarding(&config.bridge).await.and(Err(error)),
+        Err(error) => native_nft::allow_forwarding(&config.bridge).await.and(Err(error)),
     }
 }
 
 /// Opens every firewall once, within fifteen seconds. The returned future repeats that periodically until it
 /// is dropped.
-pub async fn keep(config: Config, status: Status) -> impl Future<Output = ()> {
+pub async fn reconcile(config: Config, status: Status) -> impl Future<Output = ()> {
     let mut tables = TablesState::default();
     let (first, _) = tokio::join!(
-        timeout(FIRST, open_iptables(&config, &status)),
-        timeout(FIRST, tables.open(&config, &status))
+        timeout(FIRST_PASS_TIMEOUT, open_iptables(&config, &status)),
+        timeout(FIRST_PASS_TIMEOUT, tables.open(&config, &status))
     );
     if first.is_err() {
         let message = "iptables does not respond, so a firewall may stop the traffic of pods";
@@ -71,11 +71,14 @@ pub async fn keep(config: Config, status: Status) -> impl Future<Output = ()> {
         let mut waited = Duration::ZERO;
         loop {
             // Poll quickly only while there is no failure, to avoid running `firewall-cmd` every few seconds.
-            let pause =
-                if tables.has_firewalld && tables.generation.is_some() { CHECK_FIREWALLD } else { CHECK };
+            let pause = if tables.has_firewalld && tables.generation.is_some() {
+                FIREWALLD_CHECK_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
             sleep(pause).await;
             waited += pause;
-            if waited >= CHECK {
+            if waited >= CHECK_INTERVAL {
                 waited = Duration::ZERO;
                 open_iptables(&config, &status).await;
             }
@@ -172,12 +175,12 @@ pub async fn inspect(config: &Config) -> Inspection {
     found
 }
 
-/// Removes what [`keep`] has added.
+/// Removes what [`reconcile`] has added.
 pub async fn cleanup(config: &Config) -> linux::Result<()> {
     let bridge = &config.bridge;
     let removed = match iptables::list().await {
         Ok(listing) => apply(&plan::removal(bridge, &listing)).await.map(drop),
-        Err(_) => native::forbid_forwarding(bridge).await,
+        Err(_) => native_nft::forbid_forwarding(bridge).await,
     };
     // firewalld is opened only if this can be listed.
     let tables = listing::firewalls().await.unwrap_or_default();

@@ -34,7 +34,7 @@ struct Table<'a> {
 
 /// How much of the traffic that reaches a rule it denies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Refuses {
+enum DenyScope {
     Nothing,
     Part,
     All,
@@ -62,11 +62,11 @@ impl<'a> Table<'a> {
         let mark = format!("-m comment --comment \"{}\" -j ACCEPT", comment(bridge));
         let is_ours = |rule: &&str| rule.ends_with(&mark);
         let (ours, theirs): (Vec<&str>, Vec<&str>) = self.rules(chain).iter().copied().partition(is_ours);
-        let refusals: Vec<Refuses> = theirs.iter().map(|rule| self.refuses(rule)).collect();
-        let last = refusals.iter().position(|it| *it == Refuses::All);
+        let refusals: Vec<DenyScope> = theirs.iter().map(|rule| self.refuses(rule)).collect();
+        let last = refusals.iter().position(|it| *it == DenyScope::All);
         let last = last.or(self.dropping.contains(chain).then_some(theirs.len()));
         let before = refusals.iter().take(last.unwrap_or_default());
-        let first = before.copied().rposition(|it| it == Refuses::Part).map_or(0, |at| at + 1);
+        let first = before.copied().rposition(|it| it == DenyScope::Part).map_or(0, |at| at + 1);
         let wanted =
             Vec::from_iter(matches.iter().filter(|_| last.is_some()).map(|it| format!("{it} {mark}")));
         // Any position in that range is fine. Otherwise two clusters would keep displacing each other's
@@ -81,21 +81,21 @@ impl<'a> Table<'a> {
     }
 
     /// The recursion ends, because the kernel allows no loops of chains.
-    fn refuses(&self, rule: &str) -> Refuses {
+    fn refuses(&self, rule: &str) -> DenyScope {
         let (is_for_all, name) = target(rule);
-        let mut most = if is_for_all { Refuses::All } else { Refuses::Part };
+        let mut most = if is_for_all { DenyScope::All } else { DenyScope::Part };
         if matches!(name, "DROP" | "REJECT") {
             return most;
         }
         let mut within = self.rules(name).iter().map(|rule| {
             // Returned packets reach later rules, so this chain is not a default deny.
             if target(rule).1 == "RETURN" {
-                most = Refuses::Part;
+                most = DenyScope::Part;
             }
             self.refuses(rule).min(most)
         });
         // Nor is a chain that begins with specific deny rules, which we must not bypass.
-        within.find(|it| *it != Refuses::Nothing).unwrap_or(Refuses::Nothing)
+        within.find(|it| *it != DenyScope::Nothing).unwrap_or(DenyScope::Nothing)
     }
 }
 

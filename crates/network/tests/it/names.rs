@@ -168,7 +168,7 @@ async fn foreign_names_are_asked_of_others() {
 }
 
 #[tokio::test]
-async fn nobody_answers() {
+async fn no_resolver_responds() {
     let shutdown = CancellationToken::new();
     let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let server = server(vec![closed], &shutdown).await;
@@ -322,7 +322,7 @@ async fn the_next_server_has_the_port_and_the_names_until_the_api_answers() {
         let informers = SharedInformers::new(api.client(), entropy.clone());
         // An address on which no other test can take the port in the meantime.
         let config =
-            Config { memory: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
+            Config { checkpoint: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
         let server = Server::build(config, &informers, entropy).await.unwrap();
         let shutdown = CancellationToken::new();
         (server.addresses()[0], tokio::spawn(server.run(shutdown.clone())), shutdown)

@@ -130,7 +130,7 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
         }
         iptables::apply("-F INPUT\n-F FORWARD\n").await.unwrap();
         assert!(ask(&world.pods[0].namespace, "10.96.0.1:80").is_err());
-        drop(firewall::keep(config.clone(), Status::default()).await);
+        drop(firewall::reconcile(config.clone(), Status::default()).await);
         assert_eq!(reached(), [true, true, false], "the first round is over");
         firewall::cleanup(&config).await.unwrap();
         let native =

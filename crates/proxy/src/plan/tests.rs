@@ -1,7 +1,7 @@
 use super::*;
 use crate::observe;
 use crate::ruleset::{self, diff, replace};
-use crate::stale::Stale;
+use crate::stale_flows::StaleFlows;
 use crate::testing::{service, slice};
 use linux::conntrack::Flow;
 use tree::{Value, json};
@@ -122,11 +122,11 @@ ip cluster/n/web/tcp/80: meta l4proto tcp dnat to 10.244.3.8:8080
 }
 
 /// An endpoint as for [`all`], the zones that it is hinted for, and the nodes.
-type Hinted<'a> = (&'a str, &'a str, &'a str);
+type HintedEndpoint<'a> = (&'a str, &'a str, &'a str);
 
-fn hinted(spec: Value, endpoints: &[Hinted<'_>]) -> Vec<ServicePort> {
+fn hinted(spec: Value, endpoints: &[HintedEndpoint<'_>]) -> Vec<ServicePort> {
     let names = |list: &str| -> Value { list.split_whitespace().map(|name| json!({"name": name})).collect() };
-    let one = |&(text, zones, nodes): &Hinted<'_>| {
+    let one = |&(text, zones, nodes): &HintedEndpoint<'_>| {
         let hints = json!({"hints": {"forZones": names(zones), "forNodes": names(nodes)}});
         with(all(&[text]).as_array().unwrap()[0].clone(), hints)
     };
@@ -137,7 +137,7 @@ fn hinted(spec: Value, endpoints: &[Hinted<'_>]) -> Vec<ServicePort> {
 #[test]
 fn hints_say_which_endpoints_are_used() {
     // The rules are those of a Service that has only the wanted endpoints.
-    let check = |why: &str, zone: &str, endpoints: &[Hinted<'_>], want: &[&str]| {
+    let check = |why: &str, zone: &str, endpoints: &[HintedEndpoint<'_>], want: &[&str]| {
         let node = Node { zone: zone.into(), ..node() };
         let rules = |ports: &[ServicePort]| particulars(&plan(&config(), &node, ports));
         assert_eq!(rules(&hinted(cluster_ip(), endpoints)), rules(&ports(cluster_ip(), want)), "{why}");
@@ -474,7 +474,7 @@ flush chain ip corten-0 cluster/n/web/tcp/80
 
 /// The sample flows that are stale after a change.
 fn forgotten(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> String {
-    let Some(stale) = Stale::plan(old, new, replaced) else { return "no look".into() };
+    let Some(stale) = StaleFlows::plan(old, new, replaced) else { return "no look".into() };
     let flows = [
         ("a", "10.96.0.9:53", "10.244.3.5:53"),
         ("lost", "10.96.0.9:53", "10.96.0.9:53"),

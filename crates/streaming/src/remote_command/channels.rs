@@ -8,7 +8,7 @@ use crate::websocket::Message;
 /// Followed by a channel number, this closes that channel. New in v5.
 const CLOSE: u8 = 255;
 /// The maximum length of a resize message, and of a buffered incomplete terminal size.
-const LONGEST_SIZE: usize = 4096;
+const MAX_RESIZE_BYTES: usize = 4096;
 
 /// In the order of their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Channel {
 
 /// A parsed client message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ClientMessage {
     Data(Channel, Bytes),
     Close(Channel),
     /// An empty message or an unknown channel, which upstream ignores.
@@ -44,14 +44,14 @@ pub enum Said {
     Broken,
 }
 
-pub fn parse(message: Bytes) -> Said {
+pub fn parse(message: Bytes) -> ClientMessage {
     match *message {
-        [] => Said::Nothing,
-        [CLOSE, number] => Channel::from_number(number).map_or(Said::Broken, Said::Close),
-        [CLOSE, ..] => Said::Broken,
+        [] => ClientMessage::Nothing,
+        [CLOSE, number] => Channel::from_number(number).map_or(ClientMessage::Broken, ClientMessage::Close),
+        [CLOSE, ..] => ClientMessage::Broken,
         [number, ..] => {
-            let data = |channel| Said::Data(channel, message.slice(1..));
-            Channel::from_number(number).map_or(Said::Nothing, data)
+            let data = |channel| ClientMessage::Data(channel, message.slice(1..));
+            Channel::from_number(number).map_or(ClientMessage::Nothing, data)
         }
     }
 }
@@ -77,7 +77,7 @@ impl Sizes {
     pub fn take(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut out = Vec::new();
         // `{}` is a valid size, and expands to many times its two bytes.
-        self.broken |= bytes.len() > LONGEST_SIZE;
+        self.broken |= bytes.len() > MAX_RESIZE_BYTES;
         if self.broken {
             return out;
         }
@@ -99,7 +99,7 @@ impl Sizes {
             }
         }
         self.rest.drain(..read);
-        self.broken |= self.rest.len() > LONGEST_SIZE;
+        self.broken |= self.rest.len() > MAX_RESIZE_BYTES;
         if self.broken {
             self.rest = Vec::new();
         }
@@ -114,17 +114,17 @@ mod tests {
     #[test]
     fn messages() {
         for (message, expect) in [
-            (&[][..], Said::Nothing),
-            (&[0], Said::Data(Channel::Stdin, Bytes::new())),
-            (b"\0hi", Said::Data(Channel::Stdin, Bytes::from_static(b"hi"))),
-            (b"\x04{}", Said::Data(Channel::Resize, Bytes::from_static(b"{}"))),
-            (b"\x05x", Said::Nothing),
-            (b"\xfex", Said::Nothing),
-            (&[255, 0], Said::Close(Channel::Stdin)),
-            (&[255, 4], Said::Close(Channel::Resize)),
-            (&[255, 5], Said::Broken),
-            (&[255], Said::Broken),
-            (&[255, 0, 0], Said::Broken),
+            (&[][..], ClientMessage::Nothing),
+            (&[0], ClientMessage::Data(Channel::Stdin, Bytes::new())),
+            (b"\0hi", ClientMessage::Data(Channel::Stdin, Bytes::from_static(b"hi"))),
+            (b"\x04{}", ClientMessage::Data(Channel::Resize, Bytes::from_static(b"{}"))),
+            (b"\x05x", ClientMessage::Nothing),
+            (b"\xfex", ClientMessage::Nothing),
+            (&[255, 0], ClientMessage::Close(Channel::Stdin)),
+            (&[255, 4], ClientMessage::Close(Channel::Resize)),
+            (&[255, 5], ClientMessage::Broken),
+            (&[255], ClientMessage::Broken),
+            (&[255, 0, 0], ClientMessage::Broken),
         ] {
             assert_eq!(parse(Bytes::from_static(message)), expect, "{message:?}");
         }
@@ -156,12 +156,14 @@ mod tests {
         }
         let mut sizes = Sizes::default();
         for _ in 0..3 {
-            assert!(sizes.take(&vec![b' '; LONGEST_SIZE]).is_empty() && sizes.rest.len() <= LONGEST_SIZE);
+            assert!(
+                sizes.take(&vec![b' '; MAX_RESIZE_BYTES]).is_empty() && sizes.rest.len() <= MAX_RESIZE_BYTES
+            );
         }
     }
 
     #[test]
     fn no_flood_of_sizes() {
-        assert!(Sizes::default().take(&b"{}".repeat(LONGEST_SIZE)).is_empty());
+        assert!(Sizes::default().take(&b"{}".repeat(MAX_RESIZE_BYTES)).is_empty());
     }
 }

@@ -23,9 +23,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::channels::{Channel, Said, Sizes};
-use super::Upgraded;
-use super::tail::DRAIN;
+use self::channels::{Channel, ClientMessage, Sizes};
+use super::SpdyConnection;
+use super::tail::DRAIN_TIMEOUT;
 use super::websocket::{self, Message};
 
 /// The only protocol that is translated. The servers handle older ones themselves.
@@ -94,9 +94,9 @@ pub async fn serve<C, B, D>(client: C, streams: Streams, dial: D) -> u16
 where
     C: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
-    D: Future<Output = Result<Upgraded<B>, Status>>,
+    D: Future<Output = Result<SpdyConnection<B>, Status>>,
 {
-    let (mut sink, source) = websocket::accept(client, websocket::LONGEST_MESSAGE).await.split();
+    let (mut sink, source) = websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await.split();
     let activity = Activity::new();
     let (inputs, taken) = mpsc::channel(1);
     let mut reading = pin!(read(source, streams, inputs, activity.clone()));
@@ -132,7 +132,7 @@ where
         websocket::finish(&mut sink).await
     };
     // Concurrently, because a client may finish sending its input before it reads.
-    let _ = timeout(DRAIN, futures::future::join(last, reading)).await;
+    let _ = timeout(DRAIN_TIMEOUT, futures::future::join(last, reading)).await;
     outcome::code(&outcome)
 }
 
@@ -159,19 +159,19 @@ async fn read<C: AsyncRead + AsyncWrite + Unpin>(
         };
         // Once the session has ended, sends fail, and this loop only waits for the client to close.
         match channels::parse(bytes) {
-            Said::Data(Channel::Stdin, bytes) if streams.stdin && !bytes.is_empty() => {
+            ClientMessage::Data(Channel::Stdin, bytes) if streams.stdin && !bytes.is_empty() => {
                 let _ = inputs.send(Input::Data(bytes)).await;
             }
-            Said::Close(Channel::Stdin) if streams.stdin => {
+            ClientMessage::Close(Channel::Stdin) if streams.stdin => {
                 let _ = inputs.send(Input::End).await;
             }
-            Said::Data(Channel::Resize, bytes) if streams.tty => {
+            ClientMessage::Data(Channel::Resize, bytes) if streams.tty => {
                 for size in sizes.take(&bytes) {
                     let _ = inputs.send(Input::Size(size)).await;
                 }
             }
-            Said::Data(..) | Said::Close(_) | Said::Nothing => {}
-            Said::Broken => return,
+            ClientMessage::Data(..) | ClientMessage::Close(_) | ClientMessage::Nothing => {}
+            ClientMessage::Broken => return,
         }
     }
 }

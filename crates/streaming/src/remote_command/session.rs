@@ -18,29 +18,29 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout
 use super::channels::Channel;
 use super::outcome::{self, Outcome};
 use super::{Activity, Input, Streams};
-use crate::Upgraded;
+use crate::SpdyConnection;
 use crate::spdy::{self, Decoder, Encoder, Frame};
-use crate::tail::Lull;
+use crate::tail::IdleDetector;
 use crate::websocket::Message;
 
 /// The timeout for the server to accept the streams.
-const OPENING: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ping interval, which keeps idle connections through load balancers alive, as upstream does.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for sending the closing frames to the server.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The read size, and the longest message sent to the client.
 const BLOCK: usize = 32 << 10;
 /// The write size, limited so that a ping is not queued behind a whole file.
 const CHUNK: usize = 64 << 10;
 /// The maximum length of the error stream.
-const LONGEST_ERROR: usize = 1 << 20;
+const MAX_ERROR_BYTES: usize = 1 << 20;
 /// The capacity of the writer's queue. When it is full, pings get no reply.
-const ANSWERS: usize = 64;
+const WRITER_QUEUE_CAPACITY: usize = 64;
 
 /// A stream that we opened.
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenStream {
     id: u32,
     channel: Channel,
     replied: bool,
@@ -49,7 +49,7 @@ struct Open {
 }
 
 /// The streams to open, the error stream first.
-fn streams(wanted: Streams, protocol: Option<&str>) -> Vec<Open> {
+fn streams(wanted: Streams, protocol: Option<&str>) -> Vec<OpenStream> {
     let resizes = !matches!(protocol, None | Some("" | "channel.k8s.io" | "v2.channel.k8s.io"));
     [
         (Channel::Error, true),
@@ -61,7 +61,7 @@ fn streams(wanted: Streams, protocol: Option<&str>) -> Vec<Open> {
     .into_iter()
     .filter(|(_, open)| *open)
     .zip((1..).step_by(2))
-    .map(|((channel, _), id)| Open { id, channel, replied: false, receives: true })
+    .map(|((channel, _), id)| OpenStream { id, channel, replied: false, receives: true })
     .collect()
 }
 
@@ -77,7 +77,7 @@ fn name(channel: Channel) -> &'static str {
 
 /// A request from the reader to the writer.
 #[derive(Debug)]
-enum Answer {
+enum WriterCommand {
     Pong(u32),
     /// Refuse a stream that the server tried to open.
     Refuse(u32),
@@ -91,7 +91,7 @@ enum Answer {
 
 /// Runs a command's streams until they have ended.
 pub async fn run<B, S>(
-    server: Upgraded<B>,
+    server: SpdyConnection<B>,
     wanted: Streams,
     inputs: mpsc::Receiver<Input>,
     client: &mut S,
@@ -103,8 +103,8 @@ where
 {
     let open = streams(wanted, server.protocol.as_deref());
     let (from, to) = split(server.io);
-    let (answers, asked) = mpsc::channel(ANSWERS);
-    let lull = Lull::default();
+    let (answers, asked) = mpsc::channel(WRITER_QUEUE_CAPACITY);
+    let lull = IdleDetector::default();
     let mut writing = pin!(write(to, open.clone(), inputs, asked, &lull));
     let mut reader = Reader {
         from,
@@ -126,16 +126,16 @@ where
     };
     if writes {
         let unfinished = reader.open.iter().filter(|open| open.receives).map(|open| open.id).collect();
-        let farewell = async { tokio::join!(answers.send(Answer::Bye(unfinished)), writing) };
-        let _ = timeout(FAREWELL, farewell).await;
+        let farewell = async { tokio::join!(answers.send(WriterCommand::Bye(unfinished)), writing) };
+        let _ = timeout(CLOSE_TIMEOUT, farewell).await;
     }
     outcome
 }
 
 struct Reader<'a, R, S> {
     from: R,
-    open: Vec<Open>,
-    answers: mpsc::Sender<Answer>,
+    open: Vec<OpenStream>,
+    answers: mpsc::Sender<WriterCommand>,
     /// `None` once the client has disconnected; further output is dropped.
     client: Option<&'a mut S>,
     activity: &'a Activity,
@@ -145,9 +145,9 @@ struct Reader<'a, R, S> {
 }
 
 impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
-    async fn read(&mut self, lull: &Lull) -> Outcome {
+    async fn read(&mut self, lull: &IdleDetector) -> Outcome {
         let (mut decoder, mut block) = (Decoder::default(), vec![0; BLOCK]);
-        let late = Instant::now() + OPENING;
+        let late = Instant::now() + OPEN_TIMEOUT;
         let mut opened = false;
         while !self.over() {
             let length = tokio::select! {
@@ -171,7 +171,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
             }
             if !opened && self.open.iter().all(|open| open.replied) {
                 opened = true;
-                self.answer(Answer::Opened);
+                self.answer(WriterCommand::Opened);
             }
         }
         outcome::of_error_stream(self.protocol.as_deref(), &self.message)
@@ -179,7 +179,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
 
     /// Whether the output and error streams have all closed.
     fn over(&self) -> bool {
-        let tells = |open: &&Open| !matches!(open.channel, Channel::Stdin | Channel::Resize);
+        let tells = |open: &&OpenStream| !matches!(open.channel, Channel::Stdin | Channel::Resize);
         self.open.iter().filter(tells).all(|open| !open.receives)
     }
 
@@ -195,7 +195,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
         outcome::of_error_stream(self.protocol.as_deref(), &self.message)
     }
 
-    fn answer(&self, answer: Answer) {
+    fn answer(&self, answer: WriterCommand) {
         // A peer that floods us with pings gets no replies.
         let _ = self.answers.try_send(answer);
     }
@@ -224,8 +224,8 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
             }
             Frame::Headers { stream, fin: true, .. } => self.close(stream),
             // Odd IDs are replies to our own pings.
-            Frame::Ping { id } if id % 2 == 0 => self.answer(Answer::Pong(id)),
-            Frame::SynStream { stream, .. } => self.answer(Answer::Refuse(stream)),
+            Frame::Ping { id } if id % 2 == 0 => self.answer(WriterCommand::Pong(id)),
+            Frame::SynStream { stream, .. } => self.answer(WriterCommand::Refuse(stream)),
             Frame::Headers { .. } | Frame::Ping { .. } | Frame::GoAway { .. } => {}
         }
         Ok(())
@@ -239,7 +239,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
         };
         match channel {
             Channel::Error => {
-                if self.message.len() + bytes.len() > LONGEST_ERROR {
+                if self.message.len() + bytes.len() > MAX_ERROR_BYTES {
                     return Err(Status::internal("the error stream is too long").into());
                 }
                 self.message.extend_from_slice(bytes);
@@ -265,7 +265,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
     fn close(&mut self, stream: u32) {
         let Some(open) = self.open.iter_mut().find(|open| open.id == stream) else { return };
         if std::mem::replace(&mut open.receives, false) && open.channel == Channel::Stdin {
-            self.answer(Answer::StdinClosed);
+            self.answer(WriterCommand::StdinClosed);
         }
     }
 }
@@ -273,14 +273,14 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
 /// Writes until the session ends or a write fails.
 async fn write<W: AsyncWrite + Unpin>(
     mut to: W,
-    open: Vec<Open>,
+    open: Vec<OpenStream>,
     mut inputs: mpsc::Receiver<Input>,
-    mut answers: mpsc::Receiver<Answer>,
-    lull: &Lull,
+    mut answers: mpsc::Receiver<WriterCommand>,
+    lull: &IdleDetector,
 ) {
     let id = |channel: Channel| open.iter().find(|open| open.channel == channel).map(|open| open.id);
     let (mut stdin, resize) = (id(Channel::Stdin), id(Channel::Resize));
-    let mut ping = interval_at(Instant::now() + PING, PING);
+    let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pings = (1..).step_by(2);
     let (mut encoder, mut out) = (Encoder::default(), Vec::new());
@@ -302,16 +302,16 @@ async fn write<W: AsyncWrite + Unpin>(
         tokio::select! {
             biased;
             answer = answers.recv() => match answer {
-                Some(Answer::Pong(id)) => say(&Frame::Ping { id }),
-                Some(Answer::Refuse(stream)) => say(&Frame::RstStream { stream, status: spdy::REFUSED_STREAM }),
-                Some(Answer::Opened) => opened = true,
-                Some(Answer::StdinClosed) => {
+                Some(WriterCommand::Pong(id)) => say(&Frame::Ping { id }),
+                Some(WriterCommand::Refuse(stream)) => say(&Frame::RstStream { stream, status: spdy::REFUSED_STREAM }),
+                Some(WriterCommand::Opened) => opened = true,
+                Some(WriterCommand::StdinClosed) => {
                     if let Some(stream) = stdin.take() {
                         say(&fin(stream));
                     }
                     rest = Bytes::new();
                 }
-                Some(Answer::Bye(unfinished)) => {
+                Some(WriterCommand::Bye(unfinished)) => {
                     for stream in unfinished {
                         say(&Frame::RstStream { stream, status: spdy::CANCEL });
                     }

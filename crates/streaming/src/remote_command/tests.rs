@@ -125,7 +125,7 @@ async fn start(streams: Streams, protocol: Option<&'static str>) -> (Client, Ser
     let (near, far) = tokio::io::duplex(4096);
     let (backend, server) = tokio::io::duplex(4096);
     let protocol = protocol.map(str::to_owned);
-    let dial = async move { Ok(Upgraded { io: backend, protocol }) };
+    let dial = async move { Ok(SpdyConnection { io: backend, protocol }) };
     let task = tokio::spawn(serve(near, streams, dial));
     let client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
     (Client(client), Server::new(server), task)
@@ -256,7 +256,7 @@ async fn servers_that_fail() {
         let dial = async move {
             match what {
                 "cannot be reached" => Err(Status::internal("unable to upgrade connection: no")),
-                _ => Ok(Upgraded { io: backend, protocol: V4.map(str::to_owned) }),
+                _ => Ok(SpdyConnection { io: backend, protocol: V4.map(str::to_owned) }),
             }
         };
         let task = tokio::spawn(serve(near, ALL, dial));
@@ -321,7 +321,7 @@ async fn clients_that_go() {
 /// If the client does not read, the server can send no more than the buffers hold. If the server does not
 /// read, the client cannot send more, but still gets all output.
 #[tokio::test(start_paused = true)]
-async fn nobody_is_overrun() {
+async fn a_slow_reader_applies_backpressure() {
     let (mut client, mut server, _task) = start(ALL, V4).await;
     client.hear().await;
     server.accept(&["error", "stdin", "stdout", "stderr"]).await;

@@ -10,8 +10,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{DigitallySignedStruct, Error};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::certificate::Certificate;
 use crate::curves::signing_key;
-use crate::direct::Certificate;
 
 /// Pairs a chain with the key of its first certificate.
 ///
@@ -33,32 +33,32 @@ pub fn pair(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Res
 ///
 /// # Errors
 /// As [`pair`].
-pub fn showing(
+pub fn cert_resolver(
     chain: Vec<CertificateDer<'static>>,
     key: &PrivateKeyDer<'_>,
 ) -> Result<Arc<SingleCertAndKey>, String> {
     Ok(Arc::new(SingleCertAndKey::from(pair(chain, key)?)))
 }
 
-pub fn of_tls12(
+pub fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    match Certificate::read(certificate).filter(Certificate::is_of_version_1) {
+    match Certificate::read(certificate).filter(Certificate::is_version_1) {
         Some(old) => old.verify_tls12(message, signature, algorithms),
         None => verify_tls12_signature(message, certificate, signature, algorithms),
     }
 }
 
-pub fn of_tls13(
+pub fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    match Certificate::read(certificate).filter(Certificate::is_of_version_1) {
+    match Certificate::read(certificate).filter(Certificate::is_version_1) {
         Some(old) => old.verify_tls13(message, signature, algorithms),
         None => verify_tls13_signature(message, certificate, signature, algorithms),
     }

@@ -33,13 +33,13 @@ impl<'a> Certificate<'a> {
     }
 
     /// Version 1 certificates have no extensions, and webpki does not even parse them.
-    pub fn is_of_version_1(&self) -> bool {
+    pub fn is_version_1(&self) -> bool {
         self.parsed.version() == X509Version::V1 && self.parsed.extensions().is_empty()
     }
 
     /// Whether only Go, and not webpki, accepts it as a leaf certificate.
-    pub fn is_unusual(&self) -> bool {
-        self.is_of_version_1()
+    pub fn is_go_only_leaf(&self) -> bool {
+        self.is_version_1()
             || self.parsed.is_ca()
             || matches!(self.parsed.extended_key_usage(), Ok(Some(usage)) if usage.value.any)
     }
@@ -55,7 +55,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether all its extensions parse, and none is both critical and unsupported.
-    pub fn is_understood(&self) -> bool {
+    pub fn has_supported_extensions(&self) -> bool {
         self.parsed.extensions().iter().all(|extension| match extension.parsed_extension() {
             ParsedExtension::ExtendedKeyUsage(_)
             | ParsedExtension::BasicConstraints(_)
@@ -68,12 +68,12 @@ impl<'a> Certificate<'a> {
 
     /// Whether it may sign certificates. Version 1 cannot express that, and is allowed to.
     pub fn may_sign(&self) -> bool {
-        (self.is_of_version_1() || self.parsed.is_ca())
+        (self.is_version_1() || self.parsed.is_ca())
             && self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
     }
 
     /// The path length constraint: the maximum number of intermediates between it and a leaf.
-    pub fn most_below(&self) -> usize {
+    pub fn path_len_limit(&self) -> usize {
         let most = self.parsed.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
         most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX)
     }
@@ -98,7 +98,11 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether `root` has signed it and has no name constraints, which this module cannot enforce.
-    pub fn is_from(&self, root: &Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
+    pub fn is_issued_directly_by(
+        &self,
+        root: &Certificate<'_>,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> bool {
         matches!(root.parsed.name_constraints(), Ok(None)) && self.is_signed_by(root, algorithms)
     }
 

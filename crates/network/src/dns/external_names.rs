@@ -22,23 +22,23 @@ pub enum Source {
     Servers(Arc<Resolvers>),
 }
 
-pub struct Site {
+pub struct ExternalNames {
     nodes: Store<Node>,
     of_node: Arc<Resolvers>,
-    custom: RwLock<Custom>,
+    custom: RwLock<CustomZones>,
     entropy: Arc<dyn Entropy>,
 }
 
 #[derive(Default)]
-struct Custom {
+struct CustomZones {
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
     /// `None` for a zone that has no other names than its hosts.
     zones: BTreeMap<String, Option<Arc<Resolvers>>>,
 }
 
-impl Site {
-    pub fn new(nodes: Store<Node>, of_node: Resolvers, entropy: Arc<dyn Entropy>) -> Site {
-        Site { nodes, of_node: Arc::new(of_node), custom: RwLock::default(), entropy }
+impl ExternalNames {
+    pub fn new(nodes: Store<Node>, of_node: Resolvers, entropy: Arc<dyn Entropy>) -> ExternalNames {
+        ExternalNames { nodes, of_node: Arc::new(of_node), custom: RwLock::default(), entropy }
     }
 
     pub fn set_custom(&self, config: CustomConfig) {
@@ -48,7 +48,8 @@ impl Site {
             Upstream::Servers(servers) => Some(Arc::new(Resolvers::new(servers, None, self.entropy.clone()))),
         };
         let zones = config.zones.into_iter().map(|(zone, upstream)| (zone, resolvers(upstream))).collect();
-        *self.custom.write().unwrap_or_else(PoisonError::into_inner) = Custom { hosts: config.hosts, zones };
+        *self.custom.write().unwrap_or_else(PoisonError::into_inner) =
+            CustomZones { hosts: config.hosts, zones };
     }
 
     pub fn source(&self, question: &Question) -> Source {

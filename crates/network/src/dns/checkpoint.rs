@@ -14,20 +14,20 @@ use tokio_util::sync::CancellationToken;
 
 /// The minimum interval between writes, and so the most that a crash can lose. It limits flash wear on small
 /// machines.
-const PAUSE: Duration = Duration::from_secs(10);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The content of [`Config::memory`](super::Config::memory).
+/// The content of [`Config::checkpoint`](super::Config::checkpoint).
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct Checkpoint {
     /// The addresses that the server listened on, to which the proxy's rules still point.
     pub addresses: Vec<SocketAddr>,
     pub(super) services: Vec<Service>,
     pub(super) slices: Vec<EndpointSlice>,
 }
 
-impl Memory {
+impl Checkpoint {
     /// `None` if the file is missing or corrupt; all its data can be read from the API again.
-    pub fn read(path: &Path) -> Option<Memory> {
+    pub fn read(path: &Path) -> Option<Checkpoint> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
@@ -37,9 +37,9 @@ impl Memory {
 }
 
 /// Writes the result of `now` at once, after changes, and at `shutdown`.
-pub(super) async fn keep(
+pub(super) async fn write_on_change(
     path: &Path,
-    now: impl Fn() -> Memory,
+    now: impl Fn() -> Checkpoint,
     changed: &Notify,
     shutdown: &CancellationToken,
 ) {
@@ -52,7 +52,7 @@ pub(super) async fn keep(
         if is_last {
             return;
         }
-        shutdown.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
+        shutdown.run_until_cancelled(tokio::time::sleep(MIN_WRITE_INTERVAL)).await;
         shutdown.run_until_cancelled(changed.notified()).await;
     }
 }

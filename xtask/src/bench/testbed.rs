@@ -22,18 +22,18 @@ const PODS: [&str; 2] = ["--cluster-cidr", "10.192.0.0/12"];
 /// Clock ticks per second, on every Linux that Rust runs on.
 const TICKS: f64 = 100.0;
 
-pub struct Bed {
+pub struct Testbed {
     program: PathBuf,
     directory: PathBuf,
     port: u16,
 }
 
-impl Bed {
+impl Testbed {
     /// `program` is a `corten` binary.
-    pub fn new(program: PathBuf) -> Result<Bed> {
+    pub fn new(program: PathBuf) -> Result<Testbed> {
         let directory = std::env::temp_dir().join(format!("corten-bench-{}", std::process::id()));
         let port = TcpListener::bind("127.0.0.1:0").context("finding a free port")?.local_addr()?.port();
-        Ok(Bed { program, directory, port })
+        Ok(Testbed { program, directory, port })
     }
 
     fn corten(&self, args: &[&str]) -> Command {
@@ -161,7 +161,7 @@ impl Bed {
         self.spawn(name, &self.component_command(name)[1..])
     }
 
-    /// The command that [`Bed::component`] runs.
+    /// The command that [`Testbed::component`] runs.
     pub fn component_command(&self, name: &str) -> Vec<String> {
         let kubeconfig = self.path("admin.conf").to_string_lossy().into_owned();
         let mut words = vec![

@@ -1,8 +1,8 @@
 //! Write coalescing for a connection.
 //!
 //! `h2` writes and flushes each frame of more than 256 bytes separately, which costs a TLS record and a
-//! system call for every event of every watch. A [`Wire`] collects frames in one buffer, and
-//! [`Wire::poll_send`] sends them once the connection has no more output for now.
+//! system call for every event of every watch. A [`CoalescingStream`] collects frames in one buffer, and
+//! [`CoalescingStream::poll_send`] sends them once the connection has no more output for now.
 //!
 //! In HTTP/1 a flush is never deferred. hyper does its own buffering there, and considers the connection idle
 //! after a flush: it would close it while the end of a slow client's response is still buffered here. Code
@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// write.
 const LIMIT: usize = 64 << 10;
 /// An idle connection keeps a buffer of up to this size.
-const KEEP: usize = 4 << 10;
+const IDLE_CAPACITY: usize = 4 << 10;
 
 thread_local! {
     /// The buffer of the last long response, for reuse by any connection. The allocator does not cache blocks
@@ -32,7 +32,7 @@ thread_local! {
 
 /// A stream that coalesces writes. Clones share the stream: hyper has one, and the task that drives hyper has
 /// the other.
-pub struct Wire<S>(Arc<Mutex<State<S>>>);
+pub struct CoalescingStream<S>(Arc<Mutex<State<S>>>);
 
 struct State<S> {
     stream: S,
@@ -46,13 +46,13 @@ struct State<S> {
     is_http1: Option<bool>,
 }
 
-impl<S> Clone for Wire<S> {
+impl<S> Clone for CoalescingStream<S> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingStream<S> {
     pub fn new(stream: S) -> Self {
         let state = State { stream, buffer: Vec::new(), sent: 0, unflushed: false, is_http1: None };
         Self(Arc::new(Mutex::new(state)))
@@ -81,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> State<S> {
         self.sent = 0;
         self.buffer.clear();
         match self.buffer.capacity() {
-            ..=KEEP => {}
+            ..=IDLE_CAPACITY => {}
             capacity if (LIMIT..=2 * LIMIT).contains(&capacity) => {
                 SPARE.set(std::mem::take(&mut self.buffer))
             }
@@ -100,13 +100,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> State<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for CoalescingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.lock().stream).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
     }
@@ -123,9 +123,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
             ready!(state.poll_drain(cx))?;
         }
         let length = LIMIT.min(parts.iter().map(|part| part.len()).sum());
-        if state.buffer.len() + length > state.buffer.capacity().max(KEEP) {
+        if state.buffer.len() + length > state.buffer.capacity().max(IDLE_CAPACITY) {
             // One allocation for a long response, or for many short ones.
-            if state.buffer.capacity() <= KEEP {
+            if state.buffer.capacity() <= IDLE_CAPACITY {
                 let short = std::mem::replace(&mut state.buffer, SPARE.take());
                 state.buffer.extend_from_slice(&short);
             }
@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn writes_wait_for_the_end_of_the_turn() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
-        let wire = Wire::new(near);
+        let wire = CoalescingStream::new(near);
         let mut writer = wire.clone();
         let mut got = [0; 8];
         for part in ["ab", "cd"] {
@@ -199,7 +199,7 @@ mod tests {
     #[tokio::test]
     async fn in_http_1_nothing_waits_and_a_flush_ends_when_all_is_out() {
         let (near, mut far) = tokio::io::duplex(8);
-        let (mut wire, mut got) = (Wire::new(near), [0; 8]);
+        let (mut wire, mut got) = (CoalescingStream::new(near), [0; 8]);
         for part in ["HTTP/1.1", " 200 OK\r\n"] {
             wire.write_all(part.as_bytes()).await.unwrap();
         }
@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_long_is_taken_in_parts() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
-        let mut wire = Wire::new(near);
+        let mut wire = CoalescingStream::new(near);
         let long = vec![7; 3 * LIMIT];
         let parts = [b"head".as_slice(), &long, b"tail"];
         assert_eq!(wire.write_vectored(&parts.map(io::IoSlice::new)).await.unwrap(), LIMIT);
@@ -226,7 +226,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_stream_holds_the_writer_back() {
         let (near, mut far) = tokio::io::duplex(1024);
-        let mut wire = Wire::new(near);
+        let mut wire = CoalescingStream::new(near);
         wire.write_all(&vec![1; LIMIT]).await.unwrap();
         assert!(futures::poll!(std::pin::pin!(wire.clone().write_all(b"x"))).is_pending());
         let reading = async {

@@ -11,29 +11,29 @@ use linux::conntrack::Flow;
 use super::services::{Policy, Protocol, ServicePort, key};
 
 /// Service frontends by address and port. A node port has the unspecified address of its family.
-pub(super) struct Stale(BTreeMap<SocketAddr, Entrance>);
+pub(super) struct StaleFlows(BTreeMap<SocketAddr, Frontend>);
 
 #[derive(Default)]
-struct Entrance {
+struct Frontend {
     has_changed: bool,
     /// The serving endpoints of each Service that has this frontend and any endpoints. Several Services may
     /// share an external IP.
     serving: Vec<Arc<BTreeSet<SocketAddr>>>,
 }
 
-impl Stale {
+impl StaleFlows {
     /// The stale flows after a change from `old` to `new`; `None` if there can be none. If the rules were
     /// `replaced`, the previous state is unknown: a flow that began without rules leads nowhere, and each of
     /// its packets keeps it alive.
-    pub(super) fn plan(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> Option<Stale> {
+    pub(super) fn plan(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> Option<StaleFlows> {
         let [old, new] = [old, new].map(|ports| {
             BTreeMap::from_iter(ports.iter().filter(|p| p.protocol == Protocol::Udp).map(|p| (key(p), p)))
         });
-        let mut all = BTreeMap::<SocketAddr, Entrance>::new();
+        let mut all = BTreeMap::<SocketAddr, Frontend>::new();
         let is_spared =
             |key| !replaced && old.get(key).zip(new.get(key)).is_some_and(|(a, b)| strands_none(a, b));
         for (_, port) in old.iter().chain(&new).filter(|(key, _)| !is_spared(*key)) {
-            entrances(port).for_each(|at| all.entry(at).or_default().has_changed = true);
+            frontends(port).for_each(|at| all.entry(at).or_default().has_changed = true);
         }
         if all.is_empty() {
             return None;
@@ -41,10 +41,10 @@ impl Stale {
         for port in new.values() {
             let serving = Arc::new(serving(port));
             if !serving.is_empty() {
-                entrances(port).for_each(|at| all.entry(at).or_default().serving.push(serving.clone()));
+                frontends(port).for_each(|at| all.entry(at).or_default().serving.push(serving.clone()));
             }
         }
-        Some(Stale(all))
+        Some(StaleFlows(all))
     }
 
     /// `machine` has the machine's addresses. An untranslated flow to any other address is unrelated to our
@@ -70,7 +70,7 @@ fn strands_none(old: &ServicePort, new: &ServicePort) -> bool {
     let shut =
         |p: &ServicePort| [Policy::Cluster, p.internal, p.external].map(|policy| p.usable(policy).is_empty());
     old == new
-        || (entrances(old).eq(entrances(new))
+        || (frontends(old).eq(frontends(new))
             && shut(old) == shut(new)
             && serving(old).is_subset(&serving(new)))
 }
@@ -83,7 +83,7 @@ fn serving(port: &ServicePort) -> BTreeSet<SocketAddr> {
         .collect()
 }
 
-fn entrances(port: &ServicePort) -> impl Iterator<Item = SocketAddr> {
+fn frontends(port: &ServicePort) -> impl Iterator<Item = SocketAddr> {
     let addresses =
         std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
     let of_node = (port.node_port != 0).then(|| node_port(port.cluster_ip, port.node_port));

@@ -15,11 +15,11 @@ use super::{Config, Error, Leases, Setup, repair, setup};
 use crate::status::{Failure, Part, Status};
 
 /// How often the bridge is checked for changes by other programs, as the proxy does for its rules.
-const CHECK: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of a pod network that is ready for pods.
 #[derive(Debug)]
-pub struct Laid {
+pub struct BridgeState {
     /// See [`Setup::gateways`].
     pub gateways: Vec<IpAddr>,
     /// See [`Leases::cut_off`].
@@ -31,12 +31,12 @@ pub struct Laid {
 ///
 /// # Errors
 /// The first setup fails. Later failures are reported and retried.
-pub async fn keep(
+pub async fn reconcile_bridge(
     mut config: Config,
     node_name: &str,
     nodes: &Informer<Node>,
     status: &Status,
-    mut tell: impl FnMut(Laid),
+    mut tell: impl FnMut(BridgeState),
 ) -> Result<(), Error> {
     let (mut wanted, mut leases) = (pod_cidrs(node_name, nodes), Leases::default());
     let (mut is_followed, mut is_first, mut is_new) = (wanted.changed().await.is_ok(), true, true);
@@ -53,7 +53,7 @@ pub async fn keep(
             Ok((done, cut_off)) => {
                 report(&done, is_new, status);
                 (is_first, is_new) = (false, false);
-                tell(Laid { gateways: done.gateways, cut_off });
+                tell(BridgeState { gateways: done.gateways, cut_off });
             }
             Err(error) if is_first => return Err(error),
             Err(error) => {
@@ -68,7 +68,7 @@ pub async fn keep(
                 status.report(Part::Bridge, Some(failure));
             }
         }
-        if let Ok(changed) = tokio::time::timeout(CHECK, wanted.changed()).await {
+        if let Ok(changed) = tokio::time::timeout(CHECK_INTERVAL, wanted.changed()).await {
             (is_followed, is_new) = (changed.is_ok(), true);
         }
     }

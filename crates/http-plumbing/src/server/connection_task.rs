@@ -3,8 +3,8 @@
 //! With a task per stream, an event for a hundred watches of one connection wakes a hundred tasks, on any
 //! thread, and each wakes the connection again. Here it wakes one task, once. That task takes a turn: it
 //! polls every ready stream, then the connection, and then flushes all output together. A stream's
-//! computation delays the other streams, so long work must be spawned. A turn is limited to a [`SLICE`] of
-//! time; otherwise a client with a thousand requests in flight would get a thousand times the share of a
+//! computation delays the other streams, so long work must be spawned. A turn is limited to a [`TIME_SLICE`]
+//! of time; otherwise a client with a thousand requests in flight would get a thousand times the share of a
 //! client with one.
 
 use std::{
@@ -25,20 +25,20 @@ use tokio::{
     time::Instant,
 };
 
-use super::{BoxError, Wire};
+use super::{BoxError, CoalescingStream};
 
 /// After this many rounds in one turn, the task flushes and yields the thread.
-const ROUNDS: usize = 8;
+const MAX_ROUNDS: usize = 8;
 /// The time limit of a turn. The remaining streams run first in the next turn.
-const SLICE: Duration = Duration::from_millis(2);
+const TIME_SLICE: Duration = Duration::from_millis(2);
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The executor given to hyper: it queues new streams until the connection's task takes them.
 #[derive(Clone, Default)]
-pub struct Begun(Arc<Mutex<Vec<Work>>>);
+pub struct StreamExecutor(Arc<Mutex<Vec<Work>>>);
 
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Begun {
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, future: F) {
         // As with a task per stream, a panic aborts only this request.
         let caught = AssertUnwindSafe(future).catch_unwind().map(|ended| {
@@ -50,7 +50,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Begun {
     }
 }
 
-impl Begun {
+impl StreamExecutor {
     fn take(&self) -> Vec<Work> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -58,7 +58,7 @@ impl Begun {
 
 /// A waker that flags one part (the connection, the streams or shutdown) as ready. During a turn the task
 /// checks the flags itself, so it is not woken.
-struct Bell {
+struct ReadyFlag {
     rung: AtomicBool,
     task: Arc<Task>,
 }
@@ -74,7 +74,7 @@ struct Task {
 impl Task {
     fn begin_turn(&self) {
         self.in_turn.store(true, SeqCst);
-        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + SLICE);
+        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + TIME_SLICE);
     }
 
     fn is_late(&self) -> bool {
@@ -84,12 +84,12 @@ impl Task {
 
 /// A stream in the `FuturesUnordered`. That set returns only when a future is ready, so the stream that
 /// exhausts the turn reports itself ready and returns its unfinished work.
-struct Sliced {
+struct TimeSlicedStream {
     work: Option<Work>,
     task: Arc<Task>,
 }
 
-impl Future for Sliced {
+impl Future for TimeSlicedStream {
     type Output = Option<Work>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Work>> {
@@ -101,7 +101,7 @@ impl Future for Sliced {
     }
 }
 
-impl Wake for Bell {
+impl Wake for ReadyFlag {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -114,7 +114,7 @@ impl Wake for Bell {
     }
 }
 
-impl Bell {
+impl ReadyFlag {
     fn new(task: &Arc<Task>) -> Arc<Self> {
         Arc::new(Self { rung: AtomicBool::new(true), task: task.clone() })
     }
@@ -128,33 +128,34 @@ impl Bell {
     }
 }
 
-/// The task of a connection. `C` is hyper's connection over the [`Wire`], with the [`Begun`] as its executor.
-pub struct Turns<C, S> {
+/// The task of a connection. `C` is hyper's connection over the [`CoalescingStream`], with the
+/// [`StreamExecutor`] as its executor.
+pub struct ConnectionTask<C, S> {
     connection: Pin<Box<C>>,
-    wire: Wire<S>,
-    begun: Begun,
-    streams: FuturesUnordered<Sliced>,
+    wire: CoalescingStream<S>,
+    begun: StreamExecutor,
+    streams: FuturesUnordered<TimeSlicedStream>,
     task: Arc<Task>,
-    connection_bell: Arc<Bell>,
-    streams_bell: Arc<Bell>,
+    connection_bell: Arc<ReadyFlag>,
+    streams_bell: Arc<ReadyFlag>,
     /// The connection's result, held while its last bytes are flushed.
     ended: Option<Result<(), BoxError>>,
 }
 
-impl<C, S> Turns<C, S>
+impl<C, S> ConnectionTask<C, S>
 where
     C: Future<Output = Result<(), BoxError>>,
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    pub fn new(connection: C, wire: Wire<S>, begun: Begun) -> Self {
+    pub fn new(connection: C, wire: CoalescingStream<S>, begun: StreamExecutor) -> Self {
         let task = Arc::<Task>::default();
         Self {
             connection: Box::pin(connection),
             wire,
             begun,
             streams: FuturesUnordered::new(),
-            connection_bell: Bell::new(&task),
-            streams_bell: Bell::new(&task),
+            connection_bell: ReadyFlag::new(&task),
+            streams_bell: ReadyFlag::new(&task),
             task,
             ended: None,
         }
@@ -168,7 +169,7 @@ where
     ) -> Result<(), BoxError> {
         // `ending` has its own waker, because polling it at every turn takes locks that all connections
         // share.
-        let bell = Bell::new(&self.task);
+        let bell = ReadyFlag::new(&self.task);
         let (waker, mut ending, mut end) = (Waker::from(bell.clone()), std::pin::pin!(ending), Some(end));
         std::future::poll_fn(|cx| {
             let ended = Pin::new(&mut self).poll(cx);
@@ -187,7 +188,7 @@ where
     }
 
     fn add(&mut self, work: Work) {
-        self.streams.push(Sliced { work: Some(work), task: self.task.clone() });
+        self.streams.push(TimeSlicedStream { work: Some(work), task: self.task.clone() });
     }
 
     /// Polls the ready streams. Returns whether the time slice ran out first.
@@ -208,7 +209,7 @@ where
     /// Runs one turn. Returns whether the time slice ran out before the work did.
     fn turn(&mut self, connection_waker: &Waker) -> bool {
         let streams_waker = Waker::from(self.streams_bell.clone());
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             let is_late = self.streams_bell.answer() && self.run_streams(&streams_waker);
             if self.connection_bell.answer() {
                 let cx = &mut Context::from_waker(connection_waker);
@@ -229,7 +230,7 @@ where
     }
 }
 
-impl<C, S> Future for Turns<C, S>
+impl<C, S> Future for ConnectionTask<C, S>
 where
     C: Future<Output = Result<(), BoxError>>,
     S: AsyncRead + AsyncWrite + Unpin,
@@ -278,13 +279,13 @@ mod tests {
     /// Half of the streams finish after their work, as reads do; the others then wait, as writes do.
     #[tokio::test(start_paused = true)]
     async fn a_turn_ends_with_its_time_and_the_next_goes_on_in_order() {
-        let (begun, done) = (Begun::default(), Arc::new(Mutex::new(Vec::new())));
+        let (begun, done) = (StreamExecutor::default(), Arc::new(Mutex::new(Vec::new())));
         let mut waiting = Vec::new();
         for number in 0..8 {
             let (done, (answer, answered)) = (done.clone(), tokio::sync::oneshot::channel::<()>());
             waiting.push(answer);
             begun.execute(async move {
-                let _ = tokio::time::advance(SLICE / 2).now_or_never();
+                let _ = tokio::time::advance(TIME_SLICE / 2).now_or_never();
                 done.lock().unwrap().push(number);
                 if number >= 4 {
                     let _ = answered.await;
@@ -292,7 +293,7 @@ mod tests {
             });
         }
         let (ours, _theirs) = tokio::io::duplex(1);
-        let mut turns = Turns::new(std::future::pending(), Wire::new(ours), begun);
+        let mut turns = ConnectionTask::new(std::future::pending(), CoalescingStream::new(ours), begun);
         for until in [2, 4, 6, 8, 8] {
             assert!(futures::poll!(&mut turns).is_pending());
             assert_eq!(*done.lock().unwrap(), Vec::from_iter(0..until));

@@ -11,15 +11,15 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error, RootCertStore};
 
-use crate::direct::{Certificate, Side};
+use crate::certificate::{Certificate, Side};
 
 /// The maximum number of a client's intermediates that are considered. webpki tries them in every order
 /// before it checks a signature, which takes seconds if an unauthenticated client sends many with the same
 /// name.
-pub const MOST_INTERMEDIATES: usize = 5;
+pub const MAX_INTERMEDIATES: usize = 5;
 
 #[derive(Debug)]
-pub struct Authorities {
+pub struct CaBundle {
     side: Side,
     all: Vec<CertificateDer<'static>>,
     /// The CAs that may sign for this side, with their validity periods.
@@ -28,7 +28,7 @@ pub struct Authorities {
     limits: Vec<(Vec<u8>, usize)>,
 }
 
-impl Authorities {
+impl CaBundle {
     pub fn new(all: Vec<CertificateDer<'static>>, side: Side) -> Self {
         let (mut signers, mut limits) = (Vec::new(), Vec::new());
         for der in &all {
@@ -36,8 +36,8 @@ impl Authorities {
                 continue;
             };
             signers.push((der.clone(), it.seconds()));
-            if it.most_below() < usize::MAX {
-                limits.push((it.subject().to_vec(), it.most_below()));
+            if it.path_len_limit() < usize::MAX {
+                limits.push((it.subject().to_vec(), it.path_len_limit()));
             }
         }
         Self { side, all, signers, limits }
@@ -49,7 +49,7 @@ impl Authorities {
     }
 
     /// For each signer, whether it is valid at `now`.
-    pub fn holding(&self, now: UnixTime) -> Vec<bool> {
+    pub fn valid_signers(&self, now: UnixTime) -> Vec<bool> {
         self.signers.iter().map(|(_, seconds)| seconds.contains(&second(now))).collect()
     }
 
@@ -78,14 +78,14 @@ impl Authorities {
         }
         let roots: Vec<Certificate<'_>> =
             self.signing(now).filter_map(|der| Certificate::read(der)).collect();
-        let first = intermediates.iter().take(MOST_INTERMEDIATES).filter_map(|der| Certificate::read(der));
+        let first = intermediates.iter().take(MAX_INTERMEDIATES).filter_map(|der| Certificate::read(der));
         let mut left: Vec<Certificate<'_>> = first.filter(|it| it.seconds().contains(&second(now))).collect();
         // The certificates that are reached through `below` intermediates.
         let mut reached: Vec<Certificate<'_>> = Certificate::read(own).into_iter().collect();
-        for below in 0..=MOST_INTERMEDIATES {
+        for below in 0..=MAX_INTERMEDIATES {
             let has_signed =
                 |issuer: &Certificate<'_>| reached.iter().any(|it| it.is_signed_by(issuer, algorithms));
-            if roots.iter().any(|root| below <= root.most_below() && has_signed(root)) {
+            if roots.iter().any(|root| below <= root.path_len_limit() && has_signed(root)) {
                 return Ok(());
             }
             let (next, rest): (Vec<_>, Vec<_>) = left.into_iter().partition(has_signed);
@@ -95,7 +95,7 @@ impl Authorities {
     }
 
     /// Checks by Go's rules a certificate that webpki has rejected with `fault`.
-    pub fn reconsider(
+    pub fn verify_by_go_rules(
         &self,
         der: &CertificateDer<'_>,
         fault: Error,
@@ -104,7 +104,7 @@ impl Authorities {
     ) -> Result<(), Error> {
         let is_listed = self.all.iter().any(|own| own.as_ref() == der.as_ref());
         let Some(it) = Certificate::read(der) else { return Err(fault) };
-        if !((is_listed || it.is_unusual()) && it.is_for(self.side) && it.is_understood()) {
+        if !((is_listed || it.is_go_only_leaf()) && it.is_for(self.side) && it.has_supported_extensions()) {
             return Err(fault);
         }
         if second(now) < *it.seconds().start() {
@@ -114,7 +114,7 @@ impl Authorities {
             return Err(CertificateError::Expired.into());
         }
         let mut signers = self.signing(now).filter_map(|signer| Certificate::read(signer));
-        match is_listed || signers.any(|signer| it.is_from(&signer, algorithms)) {
+        match is_listed || signers.any(|signer| it.is_issued_directly_by(&signer, algorithms)) {
             true => Ok(()),
             false => Err(CertificateError::UnknownIssuer.into()),
         }

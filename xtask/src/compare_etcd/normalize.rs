@@ -10,7 +10,7 @@ pub fn errors_of(text: &str) -> String {
 }
 
 /// Masks the parts that differ between runs.
-pub fn bare(text: &str, leases: &[String]) -> String {
+pub fn normalize(text: &str, leases: &[String]) -> String {
     let mut text = text.to_owned();
     for (at, lease) in leases.iter().enumerate() {
         let name = format!("LEASE{at}");
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn what_differs_each_time_is_taken_out() {
         let leases = ["00000000000000ff".to_owned()];
-        let check = |text: &str, expected: &str| assert_eq!(bare(text, &leases), expected);
+        let check = |text: &str, expected: &str| assert_eq!(normalize(text, &leases), expected);
         check(
             "lease 00000000000000ff granted with TTL(5s), remaining(4s)",
             "lease LEASE0 granted with TTL(5s), remaining(*s)",

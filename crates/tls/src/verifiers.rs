@@ -14,24 +14,24 @@ use rustls::{
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::authorities::{Authorities, MOST_INTERMEDIATES, issuers};
+use crate::ca_bundle::{CaBundle, MAX_INTERMEDIATES, issuers};
+use crate::certificate::{Certificate, Side};
 use crate::curves::{algorithms, provider};
-use crate::direct::{Certificate, Side};
-use crate::proof;
+use crate::key_pair;
 
 /// A verifier for server certificates issued by these CAs. CA certificates that do not parse are ignored.
-pub fn believing(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
+pub fn server_verifier(authorities: Vec<CertificateDer<'static>>) -> Arc<dyn ServerCertVerifier> {
     let algorithms = algorithms();
-    Arc::new(Believing { authorities: Authorities::new(authorities, Side::Server), algorithms })
+    Arc::new(ServerVerifier { authorities: CaBundle::new(authorities, Side::Server), algorithms })
 }
 
 #[derive(Debug)]
-struct Believing {
-    authorities: Authorities,
+struct ServerVerifier {
+    authorities: CaBundle,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Believing {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -44,7 +44,7 @@ impl ServerCertVerifier for Believing {
         let chain = issuers(intermediates);
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &chain, now, self.algorithms.all)
             .and_then(|()| self.authorities.check_length(end_entity, &chain, &self.algorithms, now))
-            .or_else(|fault| self.authorities.reconsider(end_entity, fault, &self.algorithms, now))?;
+            .or_else(|fault| self.authorities.verify_by_go_rules(end_entity, fault, &self.algorithms, now))?;
         verify_server_name(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -55,7 +55,7 @@ impl ServerCertVerifier for Believing {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls12(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls12(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -64,7 +64,7 @@ impl ServerCertVerifier for Believing {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls13(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls13(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -76,7 +76,7 @@ impl ServerCertVerifier for Believing {
 ///
 /// # Errors
 /// There is no CA, or a CA certificate or CRL does not parse.
-pub fn admitting(
+pub fn client_verifier(
     authorities: Vec<CertificateDer<'static>>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
 ) -> Result<Arc<dyn ClientCertVerifier>, String> {
@@ -87,12 +87,12 @@ pub fn admitting(
     if all.is_empty() {
         return Err("no certificate in it".to_owned());
     }
-    let authorities = Authorities::new(authorities, Side::Client);
+    let authorities = CaBundle::new(authorities, Side::Client);
     // Only to report a CRL that does not parse.
     webpki(all.clone(), &revoked).map_err(|e| e.to_string())?;
     let algorithms = algorithms();
     let serials = serials(&revoked);
-    Ok(Arc::new(Admitting {
+    Ok(Arc::new(ClientVerifier {
         authorities,
         named: all.subjects(),
         revoked,
@@ -123,25 +123,25 @@ fn webpki(
 }
 
 #[derive(Debug)]
-struct Admitting {
-    authorities: Authorities,
+struct ClientVerifier {
+    authorities: CaBundle,
     named: Vec<DistinguishedName>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
     serials: Option<BTreeSet<Vec<u8>>>,
-    built: Mutex<Built>,
+    built: Mutex<VerifierCache>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// Building a verifier parses all CRLs, so it is done only when a CA becomes valid or expires, not for every
 /// unauthenticated client.
 #[derive(Debug, Default)]
-struct Built {
-    holding: Vec<bool>,
+struct VerifierCache {
+    valid_signers: Vec<bool>,
     /// `None` if no CA is valid.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-impl Admitting {
+impl ClientVerifier {
     /// Checks by serial number alone, as etcd does. Used for certificates that webpki cannot verify.
     fn is_unrevoked(&self, der: &CertificateDer<'_>) -> bool {
         self.serials.as_ref().is_some_and(|all| {
@@ -150,16 +150,19 @@ impl Admitting {
     }
 
     fn verifier(&self, now: UnixTime) -> Option<Arc<dyn ClientCertVerifier>> {
-        let holding = self.authorities.holding(now);
+        let valid_signers = self.authorities.valid_signers(now);
         let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
-        if built.holding != holding {
-            *built = Built { holding, verifier: webpki(self.authorities.roots(now), &self.revoked).ok() };
+        if built.valid_signers != valid_signers {
+            *built = VerifierCache {
+                valid_signers,
+                verifier: webpki(self.authorities.roots(now), &self.revoked).ok(),
+            };
         }
         built.verifier.clone()
     }
 }
 
-impl ClientCertVerifier for Admitting {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.named
     }
@@ -170,7 +173,7 @@ impl ClientCertVerifier for Admitting {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = issuers(intermediates.get(..MOST_INTERMEDIATES).unwrap_or(intermediates));
+        let chain = issuers(intermediates.get(..MAX_INTERMEDIATES).unwrap_or(intermediates));
         let verifier = self.verifier(now).ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer));
         let verified = verifier.and_then(|it| {
             let verified = it.verify_client_cert(end_entity, &chain, now)?;
@@ -178,7 +181,7 @@ impl ClientCertVerifier for Admitting {
         });
         match verified {
             Err(fault) if self.is_unrevoked(end_entity) => {
-                self.authorities.reconsider(end_entity, fault, &self.algorithms, now)?;
+                self.authorities.verify_by_go_rules(end_entity, fault, &self.algorithms, now)?;
                 Ok(ClientCertVerified::assertion())
             }
             verified => verified,
@@ -191,7 +194,7 @@ impl ClientCertVerifier for Admitting {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls12(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls12(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -200,7 +203,7 @@ impl ClientCertVerifier for Admitting {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof::of_tls13(message, certificate, signature, &self.algorithms)
+        key_pair::verify_tls13(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

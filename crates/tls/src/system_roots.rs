@@ -20,7 +20,7 @@ const BUNDLES: [&str; 6] = [
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// The system's CAs, for clients that configure none. Loaded once, as in Go.
-pub fn machines_authorities() -> Vec<CertificateDer<'static>> {
+pub fn system_roots() -> Vec<CertificateDer<'static>> {
     static READ: LazyLock<Vec<CertificateDer<'static>>> =
         LazyLock::new(|| read(|name| std::env::var_os(name)));
     READ.clone()
